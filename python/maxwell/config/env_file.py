@@ -1,0 +1,203 @@
+"""Parses `.env` files in the syntax of python-dotenv and Docker Compose.
+
+python-dotenv's own parser is not used: it takes quadratic time on some input, does not bound
+interpolation, and rejects or misreads Compose's forms. The tests compare the two parsers.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import ChainMap
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.config.text_file import decode_text
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+ENV_FILE_BYTES_MAX: Final = 1 << 20
+"""Limit on the file, and on all its variables after interpolation."""
+VARIABLE_BYTES_MAX: Final = (128 << 10) - 1
+"""Linux's limit on one `NAME=value` string."""
+_NESTING_MAX: Final = 16
+
+_SPACE: Final = r"[^\S\r\n]"
+_NAME: Final = rf"(?:export{_SPACE}++(?=[\w']))?'?(?P<name>[\w.\[\]-]++)'?{_SPACE}*+"
+_SEPARATOR: Final = rf"(?:=|:(?!\S)){_SPACE}*+"
+_QUOTED: Final = r"""'(?:\\.|[^'\\])*+'|"(?:\\.|[^"\\])*+\""""
+_UNQUOTED: Final = rf"(?:{_SPACE}*+(?!(?<=\s)#)\S++)*+"
+_LINE_END: Final = rf"{_SPACE}*+(?:#[^\r\n]*+)?(?![^\r\n])"
+_IGNORED: Final = re.compile(r"(?:[\s\ufeff]++|#[^\n]*+)*+")
+_STATEMENT: Final = re.compile(
+    rf"{_NAME}(?:{_SEPARATOR}(?P<value>{_QUOTED}|(?!['\"“”„‘’]){_UNQUOTED}))?{_LINE_END}", re.DOTALL
+)
+_ASSIGNMENT: Final = re.compile(
+    rf"(?<![^\r\n])(?P<indent>(?:{_SPACE}|[#\ufeff])*+)(?:(?i:set |declare -x |\$env:))?"
+    rf"{_NAME}[=:]{_SPACE}*+(?=(?P<value>(?:{_QUOTED})(?={_LINE_END})|{_UNQUOTED}))",
+    re.DOTALL,
+)
+_TOKEN: Final = re.compile(
+    r"\$\{(?P<braced>[\w.]++)(?:\}|(?P<operator>:?[-+?]))|\$(?P<bare>\w++)|\$\$|\\.|[^$\\}]++|.",
+    re.DOTALL,
+)
+_ESCAPES: Final = {
+    f"\\{letter}": character
+    for letter, character in zip("\\'\"$abfnrtv", "\\'\"$\a\b\f\n\r\t\v", strict=True)
+}
+
+
+class Assignment(NamedTuple):
+    """A line that looks like `NAME=value`."""
+
+    name: str
+    value: str
+    """Without its quotes, and not interpolated."""
+    span: tuple[int, int]
+    """Position of the value in the text, quotes included."""
+    is_comment: bool
+
+
+def find_assignments(text: str) -> Iterator[Assignment]:
+    """Yields every line that looks like an assignment, in linear time, to search for secrets.
+
+    This includes malformed lines, commented-out lines and lines inside a multi-line value.
+    """
+    for match in _ASSIGNMENT.finditer(text):
+        value = match["value"].strip("'\"")
+        yield Assignment(match["name"], value, match.span("value"), "#" in match["indent"])
+
+
+def read_env_file(path: Path) -> dict[str, str]:
+    """Returns the variables that a `.env` file or a pipe defines.
+
+    References resolve to earlier lines first, then to this process's environment. A name without
+    `=` takes its value from the environment, as with `docker run --env-file`.
+
+    Raises:
+        ConfigError: MX1002 when the file is unreadable, too large or malformed. The message names
+            the file and the line, and never contains a value.
+    """
+    text = _read(path)
+    variables: dict[str, str] = {}
+    scope = ChainMap(variables, dict(os.environ))
+    position = total_bytes = 0
+    while (ignored := _IGNORED.match(text, position)) and ignored.end() < len(text):
+        start = ignored.end()
+        try:
+            statement = _STATEMENT.match(text, start)
+            if statement is None:
+                raise ValueError(_syntax_error(text[start:]))
+            position = statement.end()
+            name, source = statement["name"], statement["value"]
+            if source is None and not name.isidentifier():
+                raise ValueError("expected NAME=value")  # such as a key pasted on its own line
+            value = scope.get(name) if source is None else _evaluate(source, scope)
+            if value is None:
+                continue
+            size_bytes = len(f"{name}={value}".encode(errors="surrogateescape"))
+            total_bytes += size_bytes
+            _check_size(size_bytes)
+            if total_bytes > ENV_FILE_BYTES_MAX:
+                raise ValueError("the variables expand to more than 1 MiB")
+            variables[name] = value
+        except ValueError as error:
+            line = text.count("\n", 0, start) + 1
+            raise ConfigError(
+                f"{path}:{line}: {error}",
+                code="MX1002",
+                hint="write one NAME=value per line; a value in single quotes is not interpolated",
+            ) from None
+    return variables
+
+
+def _read(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            data = file.read(ENV_FILE_BYTES_MAX + 1)
+        if len(data) > ENV_FILE_BYTES_MAX:
+            raise OSError("larger than 1 MiB")
+    except OSError as error:
+        raise ConfigError(
+            f"cannot read environment file: {path}: {error.strerror or error}",
+            code="MX1002",
+            hint="give the path of a file of NAME=value lines, such as .env",
+        ) from error
+    try:
+        return decode_text(data, name=str(path))
+    except ConfigError as error:
+        # The offending byte may be part of a secret.
+        message = re.sub(r"(at byte \d+): b.+$", r"\1", error.message)
+        raise ConfigError(message, code=error.code, hint=error.hint) from None
+
+
+def _syntax_error(text: str) -> str:
+    """Describes the malformed statement at the start of `text` without quoting it."""
+    head = re.match(_NAME + _SEPARATOR, text)
+    if head is None:
+        return "expected NAME=value"
+    if text[head.end()] not in "'\"":
+        return "the value starts with a typographic quote; use a straight quote"
+    if re.match(_QUOTED, text[head.end() :], re.DOTALL):
+        return "missing closing quote, or unexpected text after it"
+    return "missing closing quote"
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > VARIABLE_BYTES_MAX:
+        raise ValueError("the variable is larger than 128 KiB")
+
+
+def _evaluate(source: str, scope: Mapping[str, str]) -> str:
+    if source.startswith("'"):
+        return re.sub(r"\\([\\'])", r"\1", source[1:-1])
+    if source.startswith('"'):
+        return _interpolate(_TOKEN.finditer(source[1:-1]), scope)
+    return _interpolate(_TOKEN.finditer(source.replace("\\", "\\\\")), scope)
+
+
+def _interpolate(
+    tokens: Iterator[re.Match[str]], scope: Mapping[str, str] | None, depth: int = 0
+) -> str:
+    """Expands tokens up to the brace that closes `depth`. Without a scope, only skips them."""
+    if depth > _NESTING_MAX:
+        raise ValueError(f"references are nested more than {_NESTING_MAX} levels deep")
+    parts: list[str] = []
+    length = 0
+    for token in tokens:
+        if depth and token[0] == "}":
+            return "".join(parts)
+        if token["braced"]:
+            part = _resolve(token, tokens, scope, depth + 1)
+        elif token["bare"] and scope is not None:
+            # An undefined `$word` is more likely part of a password than a reference.
+            part = scope.get(token["bare"], token[0])
+        else:
+            part = _ESCAPES.get(token[0], token[0])
+        parts.append(part)
+        length += len(part)
+        _check_size(length)
+    if depth:
+        raise ValueError("missing closing brace")
+    return "".join(parts)
+
+
+def _resolve(
+    reference: re.Match[str],
+    tokens: Iterator[re.Match[str]],
+    scope: Mapping[str, str] | None,
+    depth: int,
+) -> str:
+    """Expands `${NAME}`, `${NAME:-default}`, `${NAME:+alternative}` or `${NAME:?message}`."""
+    name, operator = reference["braced"], reference["operator"]
+    value = None if scope is None else scope.get(name)
+    if operator:
+        is_set = bool(value) if operator.startswith(":") else value is not None
+        if operator.endswith("+" if is_set else "-"):
+            return _interpolate(tokens, scope, depth)
+        _interpolate(tokens, None, depth)
+        if operator.endswith("?") and not is_set and scope is not None:
+            raise ValueError(f"required variable {name[:80]} is not set")
+    return value or ""
