@@ -1,0 +1,197 @@
+"""Detects provider keys and `.env` files that let a program bypass the model gateway."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import stat
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.environment import GATEWAY_VARIABLE, without_keys
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+_PROVIDERS: Final = """
+    AI21 AI_GATEWAY AIHUBMIX AIML ALEPH_ALPHA ALEPHALPHA AMAZON_NOVA ANTHROPIC ANYSCALE ARK
+    ASSEMBLYAI AZURE_AI AZURE_INFERENCE AZURE_OPENAI BASETEN BEDROCK BFL BIGMODEL BYTEZ CEREBRAS
+    CHUTES CLARIFAI CLAUDE CODESTRAL CODEX COHERE COMETAPI CRUSOE DASHSCOPE DATABRICKS DEEPGRAM
+    DEEPINFRA DEEPSEEK EDENAI ELEVENLABS FAL FEATHERLESS FIREWORKS FRIENDLI GEMINI GIGACHAT GMI
+    GOOGLE_AI GOOGLE_GENAI GOOGLE_GENERATIVE_AI GRADIENT_AI GROK GROQ HELICONE HEROKU_INFERENCE HF
+    HUGGING_FACE HUGGINGFACE HUGGINGFACEHUB HYPERBOLIC INCEPTION JINA KIMI LITELLM LLAMA LLM
+    LM_STUDIO MARITALK MINIMAX MISTRAL MODELSCOPE MOONSHOT MORPH NANOGPT NEBIUS NLP_CLOUD NOVITA
+    NSCALE NVIDIA OLLAMA OPEN_AI OPEN_ROUTER OPENAI OPENCODE OPENROUTER PALM PARASAIL PERPLEXITY POE
+    PORTKEY PPLX PREDIBASE QWEN RECRAFT REKA REPLICATE RUNWAYML SAMBANOVA SARVAM SILICONFLOW
+    STABILITY TOGETHER UPSTAGE VENICE VERTEX VLLM VOLCENGINE VOYAGE WATSONX XAI XINFERENCE ZAI ZHIPU
+"""
+_KEY_SUFFIX: Final = re.compile(
+    r"_(?:API_?KEYS?(?:_(?!FILE|PATH)[A-Z0-9]+|\d+)?|KEY(?:_?\d+)?|TOKEN|SECRET|PAT|CREDENTIALS?)$"
+)
+_PROVIDER_WORD: Final = re.compile(rf"(?:^|_)(?:{'|'.join(_PROVIDERS.split())})(?:AI)?_")
+_SETTING: Final = re.compile(r"_(?:DISABLE|MAX|PER|USE)_")
+_OTHER_KEYS: Final = frozenset({
+    "AWS_BEARER_TOKEN_BEDROCK", "AZURE_AD_TOKEN", "AZURE_API_KEY", "CO_API_KEY", "GITHUB_API_KEY",
+    "GOOGLE_API_KEY", "LAMBDA_API_KEY", "OR_API_KEY", "OVHCLOUD_API_KEY", "WX_API_KEY",
+})  # fmt: skip
+"""Keys whose prefix is also used for credentials that have nothing to do with models."""
+_GATEWAY_KEY_PREFIX: Final = "sk-maxwell-"
+_NAME_LENGTH_MAX: Final = 80
+
+ENV_FILE_NAME: Final = re.compile(r"\.env(?:rc)?(?:[-._~].*)?|.+\.env|\.flaskenv", re.DOTALL)
+COMMON_ENV_FILES: Final = (".env", ".env.local", ".env.development", ".env.production")
+"""Checked by name, so that they are found in a directory too large to list."""
+_NOT_LOADED: Final = re.compile(r"\b(?:example|sample|template|dist|envrc)\b")
+_ENCODINGS: Final = (
+    (codecs.BOM_UTF32_LE, "utf-32-le"),
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
+)
+
+# These bound the time that one check takes on the daemon's event loop.
+_ARGUMENTS_MAX: Final = 16
+_DIRECTORIES_MAX: Final = 64
+_ENTRIES_MAX: Final = 1_000
+_FILES_MAX: Final = 32
+_SCAN_BYTES_MAX: Final = 128 << 10
+_NAMES_SHOWN: Final = 12
+
+
+def is_provider_key(name: str) -> bool:
+    """Returns whether a variable holds a model provider's credential, judging by its name."""
+    name = name.upper()  # pydantic-settings ignores case
+    if len(name) > _NAME_LENGTH_MAX or _SETTING.search(name):
+        return False
+    return name in _OTHER_KEYS or bool(_KEY_SUFFIX.search(name) and _PROVIDER_WORD.search(name))
+
+
+def provider_variables(names: Iterable[str]) -> set[str]:
+    """Selects the names of provider keys, and of the addresses that the gateway replaces."""
+    upper = {name: name.upper() for name in names if len(name) <= _NAME_LENGTH_MAX}
+    unrouted = without_keys(dict.fromkeys(upper.values(), "set"))
+    return {name for name in upper if upper[name] not in unrouted or is_provider_key(name)}
+
+
+def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Selects the variables that hold the gateway's key or address."""
+    address = environ.get(GATEWAY_VARIABLE)
+    return {
+        name: value
+        for name, value in environ.items()
+        if address and f"{value}/".startswith((_GATEWAY_KEY_PREFIX, f"{address}/"))
+    }
+
+
+def read_regular_file(path: Path, bytes_max: int) -> bytes | None:
+    """Reads a file without blocking; returns None for a special file or one over the limit.
+
+    Raises:
+        OSError: the file cannot be read.
+    """
+    status = path.stat()  # opening a FIFO, even without blocking, would wake its writer
+    if not stat.S_ISREG(status.st_mode) or status.st_size > bytes_max:
+        return None
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    try:
+        return os.read(descriptor, status.st_size)
+    finally:
+        os.close(descriptor)
+
+
+def detect_encoding(data: bytes) -> str:
+    """Returns the encoding that a byte order mark indicates, or UTF-8."""
+    return next((encoding for mark, encoding in _ENCODINGS if data.startswith(mark)), "utf-8")
+
+
+def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> list[str]:
+    """Returns one-line warnings about ways for an unconfined command to make uncounted calls.
+
+    Does a bounded amount of work, never raises, and never includes a variable's value.
+
+    Args:
+        environ: the command's final environment, with the gateway's variables substituted.
+        cwd: its working directory.
+        argv: the command; `.env` files are also looked for next to the scripts that it names.
+    """
+    warnings: list[str] = []
+    routed = gateway_variables(environ)
+    keys = [n for n in environ if is_provider_key(n) and environ[n].strip() and n not in routed]
+    if keys:
+        warnings.append(
+            f"model calls made with {_join(keys)} bypass the gateway and are not counted or "
+            "limited; use --confine to block them"
+        )
+    remaining_bytes = _SCAN_BYTES_MAX
+    for path in islice(_env_files(cwd, argv), _FILES_MAX):
+        try:
+            data = read_regular_file(path, remaining_bytes)
+        except OSError:
+            continue  # the command cannot read it either
+        remaining_bytes -= len(data or b"")
+        if data is None:
+            finding = "was not checked for provider keys (too large, or a pipe)"
+        elif names := _assigned_provider_variables(data):
+            finding = f"sets {_join(names)}"
+        else:
+            continue
+        warnings.append(
+            f"{_printable(str(path))} {finding}: a program that loads this file can bypass the "
+            "gateway; use --env-file to count its calls and --confine to enforce that"
+        )
+    return warnings
+
+
+def _assigned_provider_variables(data: bytes) -> set[str]:
+    from maxwell.config.env_file import find_assignments
+
+    lines = find_assignments(data.decode(detect_encoding(data), "replace"))
+    return provider_variables({line.name for line in lines if line.value and not line.is_comment})
+
+
+def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
+    """Yields each `.env` file that the command is likely to load, once."""
+    starts = dict.fromkeys(_start_directories(cwd, argv))
+    parents = dict.fromkeys(up for at in starts for up in islice(at.parents, _DIRECTORIES_MAX))
+    seen: set[tuple[int, int]] = set()
+    for directory in islice(starts | parents, _DIRECTORIES_MAX):
+        names: set[str] = set(COMMON_ENV_FILES)
+        if directory in starts:
+            with suppress(OSError), os.scandir(directory) as entries:
+                listed = (entry.name for entry in islice(entries, _ENTRIES_MAX))
+                names.update(filter(ENV_FILE_NAME.fullmatch, listed))
+        for name in sorted(names)[:_FILES_MAX]:
+            with suppress(OSError):
+                status = (directory / name).stat()
+                identity = status.st_dev, status.st_ino
+                is_loadable = stat.S_IFMT(status.st_mode) in {stat.S_IFREG, stat.S_IFIFO}
+                if is_loadable and identity not in seen and not _NOT_LOADED.search(name):
+                    seen.add(identity)
+                    yield directory / name
+
+
+def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
+    """Yields the working directory and the directories of the scripts and modules in `argv`."""
+    words = ["."]
+    for argument in argv[:_ARGUMENTS_MAX]:
+        words += argument.split(maxsplit=_ARGUMENTS_MAX) if words[-1] == "-c" else [argument]
+    for previous, word in zip(["", *words], words, strict=False):
+        module = word.replace(".", "/")
+        for name in (module, f"{module}.py") if previous == "-m" else (word,):
+            with suppress(OSError, ValueError):  # most arguments are not paths
+                path = os.path.join(cwd, name)
+                is_directory = stat.S_ISDIR(os.stat(path).st_mode)
+                yield Path(os.path.realpath(path if is_directory else os.path.dirname(path)))
+
+
+def _join(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    more = f" and {len(ordered) - _NAMES_SHOWN} more" if len(ordered) > _NAMES_SHOWN else ""
+    return ", ".join(map(_printable, ordered[:_NAMES_SHOWN])) + more
+
+
+def _printable(text: str) -> str:
+    return text if text.isprintable() else ascii(text)
