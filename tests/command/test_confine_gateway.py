@@ -51,3 +51,15 @@ def test_a_confined_program_reaches_its_provider_through_the_gateway(
     assert answer
     assert past == "no way past"
     assert len(provider.seen) == 1
+
+
+def test_load_dotenv_with_override_still_uses_the_gateway(place: Place, provider: Provider) -> None:
+    lines = [f"{name}={value}\n" for name, value in provider.environ.items()]
+    (place.work / ".env").write_text("".join(lines))
+    script = "import dotenv; assert dotenv.load_dotenv(override=True)" + CALLS
+    port = str(provider.server_address[1])
+    words = ("--budget", "10 kJ", "--", sys.executable, "-c", script, port)
+    done = place.confined(*words, env=provider.environ)
+    assert done.returncode == 0, done.stderr
+    assert len(provider.seen) == 1
+    assert "gpt-4o-mini" in done.stderr

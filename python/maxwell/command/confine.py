@@ -13,13 +13,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.command.confine_env_files import mask_env_files
 from maxwell.command.confine_filter import call_filter
 from maxwell.command.confine_kernel import Attempt
-from maxwell.command.confine_outside import FILTER
+from maxwell.command.confine_outside import FILES_VARIABLE, FILTER
 from maxwell.command.confine_python import find_program
 from maxwell.command.confine_view import View
 from maxwell.command.wire import CONFINED
 from maxwell.errors import ConfigError, ModuleError
+from maxwell.gateway.bypass import gateway_variables
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -45,10 +47,12 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         env: names of variables that pass.
         kept: paths in the working folder that stay as they are, such as the run's own folder.
+        env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
     """
 
     env: tuple[str, ...] = ()
     kept: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
 
     def wrap(
         self,
@@ -72,6 +76,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             ModuleError: MX1105 when there is no such program.
         """
         folder = Path(os.path.realpath(cwd or Path.cwd()))
+        gateway = {} if door is None else gateway_variables(environ)
         with Attempt() as attempt:
             view = View(folder, environ)
             program = find_program(argv[0], environ, folder)
@@ -95,6 +100,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             view.mount(Path(__file__).with_name("confine_inside.py"), _INSIDE)
             if door is not None:
                 view.mount(door.socket, _SOCKET)
+            mask_env_files(view, self.env_files, gateway)
             attempt.check()
         filtered = ("--seccomp", str(FILTER)) if call_filter() else ()
         words = (
@@ -102,16 +108,15 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             str(own.path), "-I", "-S", str(_INSIDE), str(door.port if door else 0), str(_SOCKET),
             str(program.path), *argv[1:],
         )  # fmt: skip
-        return words, self._variables(environ, door, program.path, python and python.path)
+        variables = self._variables(environ, gateway, program.path, python and python.path)
+        if view.files:
+            variables[FILES_VARIABLE] = ",".join(content.hex() for content in view.files)
+        return words, variables
 
     def _variables(
-        self, environ: Mapping[str, str], door: Door | None, *programs: Path | None
+        self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
-        names = {*VARIABLES, *self.env}
-        if door is not None:
-            from maxwell.gateway.environment import variables
-
-            names.update(variables(door.port, "", {}))
+        names = {*VARIABLES, *self.env, *gateway} - {FILES_VARIABLE}
         found = {name: value for name, value in environ.items() if name in names}
         folders = found.get("PATH", os.defpath).split(":")
         for program in programs:

@@ -38,6 +38,10 @@ _HANDED_IN: Final = frozenset(
 _COMPLAINT_BYTES: Final = 4_096
 FILTER: Final = 7
 """The descriptor that bubblewrap reads `call_filter` from."""
+FIRST_FILE: Final = 8
+"""The first of the descriptors that bubblewrap reads replaced files from."""
+FILES_VARIABLE: Final = "maxwell:files"
+"""Carries the contents of those files, as comma-separated hex. It is removed before `execve`."""
 
 
 def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoReturn:
@@ -99,14 +103,26 @@ def _become_walls(
         nothing = os.open(os.devnull, os.O_RDWR)
         rules, written = os.pipe()
         os.write(written, call_filter())
-        sources = (nothing, nothing, complaints, *passed, rules)
-        high = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, 16) for descriptor in sources]
+        environ = dict(environ)
+        contents = environ.pop(FILES_VARIABLE).split(",") if FILES_VARIABLE in environ else []
+        files = [_memory_file(bytes.fromhex(content)) for content in contents]
+        sources = (nothing, nothing, complaints, *passed, rules, *files)
+        high = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(sources)) for descriptor in sources]
         for descriptor, source in enumerate(high):
             os.dup2(source, descriptor)
         _close_all_but(*range(len(high)))
         os.execve(words[0], list(words), environ)  # noqa: S606 - it is what it is for
     finally:
         os._exit(126)
+
+
+def _memory_file(content: bytes) -> int:
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("maxwell-file")
+    else:  # Python built against glibc before 2.27
+        descriptor = os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)  # noqa: S108 - unnamed
+    os.pwrite(descriptor, content, 0)
+    return descriptor
 
 
 def _close_all_but(*kept: int) -> None:

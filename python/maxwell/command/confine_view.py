@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.command.confine_outside import FIRST_FILE
 from maxwell.command.confine_python import own_home, trace
 from maxwell.errors import ConfigError
 
@@ -48,12 +49,16 @@ class View:
         cwd: the working folder, which may be written.
         environ: the caller's variables.
 
+    Attributes:
+        files: the contents given to `replace`, in the order of their descriptors.
+
     Raises:
         ConfigError: MX1060 when the folder holds what has to stay hidden.
     """
 
     def __init__(self, cwd: Path, environ: Mapping[str, str]) -> None:
         self.cwd = cwd
+        self.files: list[bytes] = []
         check_folder(cwd, environ)
         self._rules: dict[Path, tuple[str, ...]] = {}
         self._closed = [Path("/dev"), Path("/proc")]
@@ -95,6 +100,13 @@ class View:
     def mount(self, source: Path, target: Path) -> None:
         """Shows a file under another name."""
         self._rules[target] = ("--ro-bind", str(source), str(target))
+
+    def replace(self, path: Path, content: bytes) -> None:
+        """Covers a path without symbolic links with a read-only file that cannot be moved."""
+        if self._may_write(path):
+            self._pin(path)
+        self._rules[path] = ("--ro-bind-data", str(FIRST_FILE + len(self.files)), str(path))
+        self.files.append(content)
 
     def sees(self, path: Path) -> bool:
         """Returns whether a path without symbolic links is there."""
