@@ -1,0 +1,159 @@
+"""The provider's HTTP server: routing, authentication and framing."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qs, unquote, urlsplit
+
+from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
+from support.provider.billing import Invoice
+from support.provider.request import ApiError, Behavior, Request, Stream
+
+KEYS = {
+    name: f"sk-fake-{name}-key" for name in ("openai", "anthropic", "azure", "gemini", "openrouter")
+}
+SERVICES = (
+    # Name, path prefix, API, and the key header that is accepted besides a bearer token.
+    ("anthropic", r"/v1(?=/messages)", anthropic_api, "x-api-key"),
+    ("gemini", r"/v1(beta|alpha)?/models/[^:]+(?=:)", gemini_api, "x-goog-api-key"),
+    ("azure", r"/openai(/v1|/deployments/[^/]+)?", openai_api, "api-key"),
+    ("openrouter", r"/api/v1", openai_api, ""),
+    ("ollama", r"(/ollama)?/api", ollama_api, ""),
+    ("ollama", r"/ollama/v1", openai_api, ""),
+    ("openai", r"/v1", openai_api, ""),
+)
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Provider
+
+    def log_message(self, *args: object) -> None:
+        pass
+
+    def do_POST(self) -> None:
+        provider = self.server
+        text = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+        with provider.lock:
+            request = Request(
+                number=len(provider.requests) + 1,
+                path=unquote(urlsplit(self.path).path),
+                headers={name.lower(): value for name, value in self.headers.items()},
+                body=json.loads(text or "{}"),
+                behavior=provider.behavior.overridden_by(text),
+                invoice=provider.invoice,
+                stored_tokens=provider.stored_tokens,
+            )
+            provider.requests.append(request)
+            lines_before = len(provider.invoice.lines)
+            reply = self._dispatch(request)
+            billed = len(provider.invoice.lines) > lines_before
+        if billed and request.behavior.hold:
+            provider.release.wait()
+        self._send(request.status, reply, disconnect=billed and request.behavior.disconnect)
+
+    do_GET = do_POST
+
+    def _dispatch(self, request: Request) -> dict | Stream:
+        for name, prefix, api, key_header in SERVICES:
+            match = re.match(prefix, request.path)
+            if match is None or (route := api.ROUTES.get(request.path[match.end() :])) is None:
+                continue
+            try:
+                self._check_access(request, name, key_header)
+                if request.behavior.status:
+                    raise ApiError(request.behavior.status, "The request failed.")
+                return route(request)
+            except ApiError as error:
+                request.status = error.status
+                return api.error_body(error)
+        request.status = 404
+        return openai_api.error_body(ApiError(404, f"Invalid URL ({request.path})"))
+
+    def _check_access(self, request: Request, service: str, key_header: str) -> None:
+        query = parse_qs(urlsplit(self.path).query)
+        key = request.headers.get(key_header)
+        key = key or request.headers.get("authorization", "").removeprefix("Bearer ")
+        if service == "gemini":
+            key = query.get("key", [key])[0]
+        if service in KEYS and key != KEYS[service]:
+            raise ApiError(401, "Incorrect API key provided.")
+        if service == "azure" and "/v1/" not in request.path and "api-version" not in query:
+            raise ApiError(404, "Resource not found")
+        if service == "anthropic" and "anthropic-version" not in request.headers:
+            raise ApiError(400, "anthropic-version: header is required")
+
+    def _send(self, status: int, reply: dict | Stream, *, disconnect: bool) -> None:
+        self.send_response(status)
+        if isinstance(reply, Stream):
+            self.send_header("content-type", reply.content_type)
+            self.send_header("transfer-encoding", "chunked")
+            chunks = [chunk.encode() for chunk in (*reply.chunks, "")]
+            frames = [b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in chunks]
+        else:
+            data = json.dumps(reply).encode()
+            self.send_header("content-type", "application/json")
+            self.send_header("content-length", str(len(data)))
+            frames = [data[:10], data[10:]]
+        self.end_headers()
+        if disconnect:
+            frames = frames[: len(frames) // 2]
+            self.close_connection = True
+        self.wfile.writelines(frames)
+
+
+class Provider(ThreadingHTTPServer):
+    """Serves every API on one loopback port."""
+
+    request_queue_size = 128
+
+    def __init__(self, behavior: Behavior) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.behavior = behavior
+        self.invoice = Invoice()
+        self.requests: list[Request] = []
+        self.stored_tokens: dict[str, int] = {}
+        self.release = threading.Event()
+        self.lock = threading.Lock()
+
+    def environ(self, *services: str) -> dict[str, str]:
+        """Returns the variables that point the clients of these services at this server."""
+        variables = {
+            "openai": ("OPENAI_BASE_URL", "/v1", "OPENAI_API_KEY"),
+            "anthropic": ("ANTHROPIC_BASE_URL", "", "ANTHROPIC_API_KEY"),
+            "azure": ("AZURE_OPENAI_ENDPOINT", "", "AZURE_OPENAI_API_KEY"),
+            "gemini": ("GOOGLE_GEMINI_BASE_URL", "", "GEMINI_API_KEY"),
+            "openrouter": ("OPENROUTER_API_BASE", "/api/v1", "OPENROUTER_API_KEY"),
+            "ollama": ("OLLAMA_HOST", "/ollama", None),
+        }
+        environ = {}
+        for service in services:
+            url_variable, path, key_variable = variables[service]
+            environ[url_variable] = self.url + path
+            if key_variable:
+                environ[key_variable] = KEYS[service]
+        return environ
+
+    def handle_error(self, request, client_address) -> None:
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
+
+@contextmanager
+def serving(behavior: Behavior | None = None) -> Iterator[Provider]:
+    """Runs a provider in a background thread."""
+    with Provider(behavior or Behavior()) as provider:
+        threading.Thread(target=provider.serve_forever, args=(0.02,), daemon=True).start()
+        try:
+            yield provider
+        finally:
+            provider.release.set()
+            provider.shutdown()
