@@ -349,6 +349,7 @@ impl Cell {
         match message {
             ToCell::Spawn(spawn) => self.spawn(spawn),
             ToCell::Fund { pid, credits } => self.fund(pid, credits),
+            ToCell::Withdraw { pid, credits } => self.withdraw(pid, credits),
             ToCell::Rewards { pid, open } => {
                 if let Some(&index) = self.by_pid.get(&pid) {
                     let flag = &self.processes[index].shared.rewards_open;

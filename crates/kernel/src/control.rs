@@ -177,6 +177,13 @@ pub enum ToCell {
         /// How much.
         credits: u64,
     },
+    /// Take credits out of a purse for a model call. A running process replies with `Withdrawn`.
+    Withdraw {
+        /// The paying process.
+        pid: u32,
+        /// The most to take; the rent runway stays in the purse.
+        credits: u64,
+    },
     /// Open or close a process's reports.
     Rewards {
         /// Whose.
@@ -387,6 +394,15 @@ pub enum CellEvent {
         /// To.
         to: u32,
         /// How many.
+        credits: u64,
+    },
+    /// The reply to `Withdraw`.
+    Withdrawn {
+        /// The paying process.
+        pid: u32,
+        /// Credits requested.
+        requested: u64,
+        /// Credits that left the purse.
         credits: u64,
     },
     /// An outbound request; its price in advance has left the purse.

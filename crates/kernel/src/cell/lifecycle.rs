@@ -196,6 +196,28 @@ impl Cell {
             self.events.push(CellEvent::Unknown { pid, credits });
             return Ok(());
         }
+        self.purse_changed(index)
+    }
+
+    /// Takes up to `requested` credits out of a purse and replies at once: a model call is waiting.
+    pub(super) fn withdraw(&mut self, pid: u32, requested: u64) -> Result<()> {
+        let index = self.by_pid.get(&pid).copied();
+        let Some(index) = index.filter(|&index| !self.processes[index].is_dead()) else {
+            return Ok(());
+        };
+        let mut books = self.processes[index].shared.books();
+        let available = requested.min(books.spendable());
+        let credits = if books.purse.send(available, 0) { available } else { 0 };
+        drop(books);
+        // The parent checks the reply against the slot, so the slot is published first.
+        self.purse_changed(index)?;
+        self.events.push(CellEvent::Withdrawn { pid, requested, credits });
+        self.send_part();
+        Ok(())
+    }
+
+    /// Updates the bid, the rent timer and the slot after the parent changed a purse.
+    fn purse_changed(&mut self, index: usize) -> Result<()> {
         let now = self.clock.now_ns();
         match self.processes[index].life {
             Life::Ready | Life::Born | Life::Broke => {
