@@ -235,9 +235,12 @@ class ModelCalls:
     @property
     def is_conserved(self) -> bool:
         """Whether the bill is what the purse has spent, and nothing is left in flight."""
-        billed = Amount(
-            sum(bill.energy_uj for bill in self.models),
-            sum(bill.cost_microusd for bill in self.models),
+        billed = (
+            Amount(
+                sum(bill.energy_uj for bill in self.models),
+                sum(bill.cost_microusd for bill in self.models),
+            )
+            - self._purse.overrun
         )
         paid = self._funds is None or self._funds.spent == billed.energy_uj
         return paid and billed == self._purse.spent and self._purse.reserved == Amount()

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple, TypeAlias
+from functools import reduce
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from maxwell.gateway.purse import NOTHING, Amount
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 MODELS_MAX: Final = 200
 """Names are the program's choice; further ones share a line."""
@@ -32,6 +36,10 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the provider answered with an error or not at all."""
     refused: bool = False
     """Whether it never left, for want of funds or because its cost has no bound."""
+    reason: str = ""
+    """Why the gateway rejected the call, when the cause was not a lack of funds."""
+    truncated: bool = False
+    """Whether the answer stopped at an output maximum that the gateway set or lowered."""
 
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
@@ -47,9 +55,11 @@ class CallStep(NamedTuple):
     """0: the whole run's, otherwise a part."""
     call: CallRecord
     amount: Amount
-    """What was set aside, or paid, or would have been needed."""
+    """The reservation, the true cost, or the smallest reservation of a refused call."""
     left: tuple[int | None, int | None] = (None, None)
     """Of a refused call: the energy and the money that there was for it."""
+    overrun: Amount = NOTHING
+    """The part of a settled call's cost that exceeded a limit."""
 
 
 class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +79,12 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         cost_microusd: what they did cost, by `cost_source`.
         energy_source: where the joules come from; empty when nobody has a figure.
         cost_source: where the dollars come from; empty when nobody has a figure.
+        truncated: answers that stopped at an output maximum set by the gateway.
+        unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
+        unconfirmed_microusd: the part of `cost_microusd` assumed for calls with unknown usage.
+        overrun_uj: the part of `energy_uj` that exceeded a limit.
+        overrun_microusd: the part of `cost_microusd` that exceeded a limit.
+        refusal: why the gateway last rejected a call, unless the cause was a lack of funds.
     """
 
     provider: str
@@ -84,40 +100,81 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     cost_microusd: int = 0
     energy_source: str = ""
     cost_source: str = ""
+    truncated: int = 0
+    unconfirmed_uj: int = 0
+    unconfirmed_microusd: int = 0
+    overrun_uj: int = 0
+    overrun_microusd: int = 0
+    refusal: str = ""
 
-    def plus(self, call: CallRecord, paid: Amount) -> ModelBill:
-        """Returns the bill with a further call and what was paid for it."""
-        return ModelBill(
-            provider=self.provider,
-            model=self.model,
-            calls=self.calls + (not call.refused),
-            failed=self.failed + call.failed,
-            refused=self.refused + call.refused,
-            reserve_charged=self.reserve_charged + (not call.counted),
-            input_tokens=self.input_tokens + call.input_tokens,
-            cached_tokens=self.cached_tokens + call.cached_tokens,
-            output_tokens=self.output_tokens + call.output_tokens,
-            energy_uj=self.energy_uj + paid.energy_uj,
-            cost_microusd=self.cost_microusd + paid.cost_microusd,
-            energy_source=call.energy_source or self.energy_source,
-            cost_source=call.cost_source or self.cost_source,
-        )
+    def merged(self, later: ModelBill) -> ModelBill:
+        """Returns the sum of both bills under this bill's name; the later texts win."""
+        sums = {name: getattr(self, name) + getattr(later, name) for name in _SUMMED}
+        texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
+        return msgspec.structs.replace(self, **sums, **texts)
+
+
+_TEXTS: Final = ("energy_source", "cost_source", "refusal")
+_SUMMED: Final = tuple(
+    name for name in ModelBill.__struct_fields__ if name not in {"provider", "model", *_TEXTS}
+)
 
 
 class Bill:
-    """The bills of all models, in the order in which they were first asked."""
+    """Per-model bills, in order of first use.
 
-    def __init__(self) -> None:
+    Args:
+        models: bills to start from; those of the same model are merged.
+    """
+
+    def __init__(self, models: Iterable[ModelBill] = ()) -> None:
         self._models: dict[tuple[str, str], ModelBill] = {}
+        for model in models:
+            self._merge(model)
 
-    def add(self, call: CallRecord, paid: Amount) -> None:
-        """Adds a call and what was paid for it."""
-        key = (call.provider, call.model)
+    def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
+        """Adds a call with its true cost, and the part of that cost which exceeded a limit."""
+        unconfirmed = NOTHING if call.counted else cost
+        self._merge(
+            ModelBill(
+                provider=call.provider,
+                model=call.model,
+                calls=not call.refused,
+                failed=call.failed,
+                refused=call.refused,
+                reserve_charged=not call.counted,
+                input_tokens=call.input_tokens,
+                cached_tokens=call.cached_tokens,
+                output_tokens=call.output_tokens,
+                energy_uj=cost.energy_uj,
+                cost_microusd=cost.cost_microusd,
+                energy_source=call.energy_source,
+                cost_source=call.cost_source,
+                truncated=call.truncated,
+                unconfirmed_uj=unconfirmed.energy_uj,
+                unconfirmed_microusd=unconfirmed.cost_microusd,
+                overrun_uj=overrun.energy_uj,
+                overrun_microusd=overrun.cost_microusd,
+                refusal=call.reason,
+            )
+        )
+
+    def add_interrupted(self, call: CallRecord, reserved: Amount) -> None:
+        """Adds a call that was never settled, at the cost of its reservation."""
+        self.add(msgspec.structs.replace(call, counted=False, failed=True), reserved)
+
+    def _merge(self, model: ModelBill) -> None:
+        key = (model.provider, model.model)
         if key not in self._models and len(self._models) >= MODELS_MAX:
-            key = (call.provider, OTHERS)
+            key = (model.provider, OTHERS)
         known = self._models.get(key) or ModelBill(provider=key[0], model=key[1])
-        self._models[key] = known.plus(call, paid)
+        self._models[key] = known.merged(model)
 
     def models(self) -> list[ModelBill]:
         """Returns a bill for each model."""
         return list(self._models.values())
+
+
+def total(models: Iterable[ModelBill]) -> ModelBill:
+    """Returns the sum over all models."""
+    return reduce(ModelBill.merged, models, ModelBill(provider="", model=""))

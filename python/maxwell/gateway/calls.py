@@ -10,7 +10,6 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from maxwell.gateway.advice import lacking, larger
 from maxwell.gateway.apis import Refusal
 from maxwell.gateway.asked import Asked, Json
 from maxwell.gateway.bill import CallRecord
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.tariff import Terms
     from maxwell.gateway.till import Till
-    from maxwell.gateway.wire import Granted, Provider
+    from maxwell.gateway.wire import Provider
 
 GONE_S_MAX: Final = 60.0
 """So long an answer is still read for its usage when its client has gone."""
@@ -109,7 +108,7 @@ class Call:
         wanted = bound(self._asked, self._terms, granted)
         answer = await self._till.reserve(number, wanted.most, wanted.least, self._record)
         if answer.amount is None:
-            raise Refusal("purse", _too_dear(self._record.model, wanted.least, answer, number))
+            raise Refusal("purse", answer.reason)
         self._number, self._reserved = answer.id, answer.amount
         if not wanted.sets_limit:
             return None
@@ -283,14 +282,3 @@ def _shorter(status: int, body: bytes, limit: int | None) -> int | None:
     if named is not None and 0 < int(named[1]) < limit:
         return int(named[1])
     return limit // 4
-
-
-def _too_dear(model: str, least: Amount, answer: Granted, purse: int) -> str:
-    """Says what the call needs, what there is, and what to do."""
-    more = f"start the run with more: {larger(least, answer.left)}"
-    if purse:
-        more = "give this helper a larger part"
-    return (
-        f"the run's budget does not allow this call: {model} may need "
-        f"{lacking(least, answer.left)}; ask for a shorter answer, or {more}"
-    )

@@ -28,6 +28,7 @@ import msgspec
 from maxwell.gateway.bill import Bill, CallRecord, CallStep
 from maxwell.gateway.environment import new_key, providers, variables
 from maxwell.gateway.own_table import read_own_table, tariff_file
+from maxwell.gateway.owner import PurseOwner
 from maxwell.gateway.purse import NOTHING, Amount, Purse, Reservation
 from maxwell.gateway.wire import (
     LINE_BYTES_MAX,
@@ -69,6 +70,7 @@ class Gateway:
         silence_s_max: how long a provider may send nothing.
         on_step: called with whatever is booked of a call, from the thread that calls `poll`.
         has_socket: whether there is a Unix socket too.
+        owner: hooks for a purse that is shared or persisted.
 
     Attributes:
         port: of the address on 127.0.0.1.
@@ -86,12 +88,14 @@ class Gateway:
         silence_s_max: float = SILENCE_S_MAX,
         on_step: Callable[[CallStep], None] | None = None,
         has_socket: bool = True,
+        owner: PurseOwner | None = None,
     ) -> None:
         self._purses: dict[int, Purse] = {0: purse}
         self._tariff = tariff
         self._silence_s_max = silence_s_max
         self._on_step = on_step
         self._has_socket = has_socket
+        self._owner = owner or PurseOwner()
         self._epoll = select.epoll()
         self._listeners: list[socket.socket] = []
         self._folder: Path | None = None
@@ -100,6 +104,8 @@ class Gateway:
         self._buffer = bytearray()
         self._held: dict[int, _Held] = {}
         self._waiting: dict[int, Reserve] = {}
+        self._uncommitted: dict[int, Granted] = {}
+        """Replies that are held back until the owner has committed their reservations."""
         self._bill = Bill()
         self._parts = 0
         self._ended_cpu_ns = 0
@@ -122,9 +128,12 @@ class Gateway:
         own = read_own_table(path, wanted=self._tariff is not None)
         granted = self._purses[0]
         known = providers(environ)
+        limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
+        requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
         self._setup = Setup(
             key=self.key,
             granted=(granted.energy.ceiling, granted.cost.ceiling),
+            requires=(requires_energy, limits_cost),
             providers=known,
             own=own,
             tariff_file=str(path),
@@ -170,6 +179,11 @@ class Gateway:
         """How many calls have left and are not settled."""
         return len(self._held)
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a call waits for funds or for a commit, which `fileno` does not signal."""
+        return bool(self._waiting or self._uncommitted)
+
     def poll(self) -> None:
         """Answers what the gateway has asked since the last call; never waits."""
         for descriptor, _ in self._epoll.poll(0):
@@ -186,7 +200,7 @@ class Gateway:
         does with it from now on nobody will tell.
         """
         self._close_listeners()
-        self._waiting.clear()
+        self._drop_waiting()
         if self._control is not None:
             with suppress(OSError):
                 # The gateway settles what is in flight, and ends.
@@ -269,12 +283,23 @@ class Gateway:
         self._process.wait()
         self._process = None
         self._buffer.clear()
+        self._drop_waiting()
+        for number, held in list(self._held.items()):
+            used = held.funds.amount
+            call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
+            self._settle(number, call)
+
+    def _drop_waiting(self) -> None:
+        """Cancels, free of charge, the calls that were never sent to a provider."""
         self._waiting.clear()
-        for number, held in self._held.items():
-            held.purse.settle(held.funds, held.funds.amount)
-            call = msgspec.structs.replace(held.call, counted=False, failed=True)
-            self._book(CallStep("settled", number, held.number, call, held.funds.amount))
-        self._held.clear()
+        while self._uncommitted:
+            number, _ = self._uncommitted.popitem()
+            self._settle(number, msgspec.structs.replace(self._held[number].call, failed=True))
+
+    def _settle(self, number: int, call: CallRecord) -> None:
+        held = self._held.pop(number)
+        overrun = held.purse.pay(held.funds, call.used)
+        self._book(CallStep("settled", number, held.number, call, call.used, overrun=overrun))
 
     # What it says.
 
@@ -307,13 +332,7 @@ class Gateway:
             case Reserve() as asked:
                 self._waiting[asked.id] = asked
             case Settle(id=number, call=call):
-                held = self._held.pop(number)
-                lacking = held.purse.settle(held.funds, call.used, beyond=True)
-                paid = Amount(
-                    call.used.energy_uj - lacking.energy_uj,
-                    call.used.cost_microusd - lacking.cost_microusd,
-                )
-                self._book(CallStep("settled", number, held.number, call, paid))
+                self._settle(number, call)
             case Refused(call=call):
                 self._book(CallStep("refused", 0, 0, call, NOTHING))
             case Split() as asked:
@@ -336,6 +355,8 @@ class Gateway:
 
     def _serve_waiting(self) -> None:
         """Grants what fits now, in the order of asking, and refuses what never will."""
+        if not self._listeners or not self._release_committed():
+            return
         blocked: set[int] = set()
         for asked in list(self._waiting.values()):
             if asked.purse in blocked:
@@ -353,27 +374,39 @@ class Gateway:
             if purse is not None and funds is not None:
                 self._held[asked.id] = _Held(asked.purse, purse, funds, asked.call)
                 self._book(CallStep("reserved", asked.id, asked.purse, asked.call, funds.amount))
+                self._uncommitted[asked.id] = Granted(asked.id, funds.amount, left)
             else:
                 call = msgspec.structs.replace(asked.call, refused=True)
-                self._book(CallStep("refused", asked.id, asked.purse, call, asked.least, left))
-            self._send(Granted(asked.id, None if funds is None else funds.amount, left))
+                step = CallStep("refused", asked.id, asked.purse, call, asked.least, left)
+                self._book(step)
+                self._send(Granted(asked.id, None, left, reason=self._owner.explain(step)))
+        self._release_committed()
+
+    def _release_committed(self) -> bool:
+        """Lets reserved calls proceed once they are committed; returns whether all could."""
+        if self._uncommitted and self._owner.is_committed():
+            for granted in self._uncommitted.values():
+                self._send(granted)
+            self._uncommitted.clear()
+        return not self._uncommitted
 
     def _book(self, step: CallStep) -> None:
         """Puts a call on the bill, and tells of it."""
         if step.step != "reserved":
-            self._bill.add(step.call, NOTHING if step.step == "refused" else step.amount)
+            cost = NOTHING if step.step == "refused" else step.amount
+            self._bill.add(step.call, cost, step.overrun)
         if self._on_step is not None:
             self._on_step(step)
 
     def _will_fit(self, purse: Purse, least: Amount) -> bool:
         """Returns whether calls in flight hold funds that, set free, would be enough."""
-        others = self._held.values()
-        energy_uj = sum(
+        others, elsewhere = self._held.values(), self._owner.held_elsewhere()
+        energy_uj = elsewhere.energy_uj + sum(
             held.funds.amount.energy_uj
             for held in others
             if held.purse.energy.source is purse.energy.source
         )
-        cost_microusd = sum(
+        cost_microusd = elsewhere.cost_microusd + sum(
             held.funds.amount.cost_microusd
             for held in others
             if held.purse.cost.source is purse.cost.source

@@ -27,6 +27,12 @@ class Amount(msgspec.Struct, frozen=True):
     energy_uj: int = 0
     cost_microusd: int = 0
 
+    def __add__(self, other: Amount) -> Amount:
+        return Amount(self.energy_uj + other.energy_uj, self.cost_microusd + other.cost_microusd)
+
+    def __sub__(self, other: Amount) -> Amount:
+        return Amount(self.energy_uj - other.energy_uj, self.cost_microusd - other.cost_microusd)
+
 
 NOTHING: Final = Amount()
 
@@ -199,6 +205,9 @@ class Purse:
             program for want of CPU time.
         energy_from: who keeps the energy, when it is not this purse; `energy_uj` is None then.
         cost_from: likewise for the money.
+
+    Attributes:
+        overrun: the cost that exceeded the ceilings. After an overrun nothing can be reserved.
     """
 
     def __init__(
@@ -213,6 +222,17 @@ class Purse:
     ) -> None:
         self.energy = Balance(energy_uj, _of.energy if _of else energy_from, kept=kept_uj)
         self.cost = Balance(cost_microusd, _of.cost if _of else cost_from)
+        self.overrun = NOTHING
+        self._of = _of
+        self._debt = NOTHING
+        """Cost that open reservations may still cover when they are released."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether an unpaid cost, here or in the parent purse, prevents reservations."""
+        if self._of is not None:
+            return self._of.is_blocked
+        return self.overrun != NOTHING or self._debt != NOTHING
 
     @property
     def spent(self) -> Amount:
@@ -237,7 +257,7 @@ class Purse:
         floor = most if least is None else least
         energy_uj = _fit(self.energy, floor.energy_uj, most.energy_uj)
         microusd = _fit(self.cost, floor.cost_microusd, most.cost_microusd)
-        if energy_uj is None or microusd is None:
+        if energy_uj is None or microusd is None or self.is_blocked:
             return None
         self.energy.hold(energy_uj)
         self.cost.hold(microusd)
@@ -266,6 +286,28 @@ class Purse:
             _pay(self.cost, held.amount.cost_microusd, used.cost_microusd),
         )
 
+    def pay(self, held: Reservation, used: Amount) -> Amount:
+        """Settles a call at its true cost; returns the amount by which the overrun grew."""
+        return self.collect(self.settle(held, used, beyond=True))
+
+    def collect(self, unpaid: Amount = NOTHING) -> Amount:
+        """Pays an unpaid cost and earlier debt; returns the amount by which the overrun grew.
+
+        A part passes what it cannot pay to its parent. A cost becomes an overrun only when the
+        open reservations could not cover it either.
+        """
+        unpaid += self._debt
+        if unpaid != NOTHING:
+            unpaid = self.charge(unpaid)
+        if self._of is not None:
+            return self._of.collect(unpaid)
+        self._debt = Amount(
+            min(unpaid.energy_uj, self.energy.reserved),
+            min(unpaid.cost_microusd, self.cost.reserved),
+        )
+        self.overrun += unpaid - self._debt
+        return unpaid - self._debt
+
     def charge(self, used: Amount) -> Amount:
         """Spends what was used already, such as CPU time; returns what could not be paid."""
         return self.settle(Reservation(NOTHING), used, beyond=True)
@@ -284,6 +326,7 @@ class Purse:
         """Gives the free funds of a part back to the purse that it came from."""
         self.energy.close()
         self.cost.close()
+        self.collect()
 
 
 def _fit(balance: Balance, least: int, most: int) -> int | None:

@@ -49,8 +49,7 @@ class Server:
         self._session = session
         ready = tuple(name for name, provider in setup.providers.items() if provider.ready)
         self._parts = Parts(setup.key, setup.granted, till, ready)
-        energy, cost = setup.granted
-        self._tariff = Tariff(setup.own, setup.tariff_file, (energy is not None, cost is not None))
+        self._tariff = Tariff(setup.own, setup.tariff_file, setup.requires)
         self._longest: dict[str, int] = {}
         self._tasks: set[asyncio.Task[object]] = set()
 

@@ -62,6 +62,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     key: str
     """Good for the whole purse."""
     granted: tuple[int | None, int | None]
+    requires: tuple[bool, bool]
+    """Whether a model needs an energy figure to be served, and whether it needs a price."""
     providers: dict[str, Provider]
     own: dict[str, OwnModel]
     tariff_file: str
@@ -78,6 +80,8 @@ class Granted(msgspec.Struct, tag="granted"):
     left: tuple[int | None, int | None] = (None, None)
     """What the purse still has for calls: energy and money."""
     purse: int = 0
+    reason: str = ""
+    """The message for the client of a refused call."""
 
 
 # From the gateway.
