@@ -1,4 +1,4 @@
-"""Files of jobs, from node to node by their SHA-256."""
+"""Transfers job files between nodes by SHA-256, and retains them while jobs need them."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
+from nats.errors import Error as NatsError
 
+from maxwell.cluster.failures import as_job_error, log, log_errors
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.serve.api import Submission
 from maxwell.serve.packing import BLOCK_BYTES
+from maxwell.serve.uploads import NoRoom
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
@@ -23,8 +26,10 @@ if TYPE_CHECKING:
     from maxwell.serve.uploads import Uploads
 
 LOOK_S: Final = 0.5
-TOUCH_S: Final = 600.0
-"""Nodes drop files that nobody has asked for in an hour."""
+CLEANUP_S: Final = 60.0
+"""Unused files are unpinned after this much uninterrupted cluster membership."""
+STALL_TIMEOUT_S: Final = 60.0
+UNREACHABLE: Final = "MX2031"
 PATH: Final = "/v1/cluster/files/"
 
 
@@ -52,20 +57,34 @@ class Files:
         self._member = member
         self._uploads = uploads
         self._coming: dict[str, asyncio.Lock] = {}
+        self._pinned: set[tuple[str, str]] = set()
+        """The ID and current archive of each job whose files are pinned."""
+        self._written_back: set[str] = set()
+        """IDs of jobs whose write-back is done but not yet recorded in their rows."""
 
-    async def get(self, digests: Iterable[str]) -> None:
-        """Gets files; those that are here stay for another hour.
+    async def get(self, digests: Iterable[str], *, verify: bool = False) -> None:
+        """Downloads the files that this node lacks, and pins all of them.
+
+        Args:
+            digests: the files.
+            verify: whether to check local copies and replace corrupt ones.
 
         Raises:
-            NodeError: MX2032 when nobody has one.
+            MaxwellError: MX2032 if no node has a file, MX2031 if an unreachable node may have it,
+                MX2022 if this node cannot store it.
         """
         for digest in sorted(set(digests)):
             lock = self._coming.setdefault(digest, asyncio.Lock())
-            async with lock:
-                if await asyncio.to_thread(self._uploads.find, digest) is None:
-                    await self._get(digest)
-            if not lock.locked():
-                self._coming.pop(digest, None)
+            try:
+                async with lock:
+                    if verify:
+                        await asyncio.to_thread(self._uploads.discard_if_corrupt, digest)
+                    if await asyncio.to_thread(self._uploads.find, digest) is None:
+                        await self._get(digest)
+                    await asyncio.to_thread(self._uploads.pin, [digest])
+            finally:
+                if not lock.locked():
+                    self._coming.pop(digest, None)
 
     async def send(self, node: str, digests: list[str]) -> None:
         """Has another node get files, too."""
@@ -85,53 +104,112 @@ class Files:
             with suppress(MaxwellError):
                 await self.send(others[0], digests_of(row))
 
-    async def keep(self) -> None:
-        """Has files stay as long as a job needs them, and brings folders home."""
-        touched_s = 0.0
+    def warn(self, row: JobRow, warnings: list[str]) -> None:
+        """Reports problems with a job's files."""
+        for warning in warnings:
+            log(f"job {row.name}: {warning}")
+
+    async def retain(self) -> None:
+        """Pins the files that jobs need, and periodically unpins the rest."""
+        member = self._member
+        cleanup_at_s = time.monotonic() + CLEANUP_S
         while True:
             await asyncio.sleep(LOOK_S)
-            rows = list(self._member.jobs.values())
-            for row in rows:
-                if row.state == "ended" and row.folder_at and row.home == self._member.name:
-                    await self._bring_home(row)
-            if time.monotonic() - touched_s > TOUCH_S:
-                touched_s = time.monotonic()
-                for row in rows:
-                    for digest in digests_of(row) if row.state != "ended" else ():
-                        await asyncio.to_thread(self._uploads.find, digest)
+            rows = [row for row in member.jobs.values() if row.state != "ended" or row.folder_at]
+            new = _needed(row for row in rows if (row.id, row.folder) not in self._pinned)
+            if new:
+                await asyncio.to_thread(self._uploads.pin, new)
+            self._pinned = {(row.id, row.folder) for row in rows}
+            # Without a lease, this node's view of the jobs may be empty or stale.
+            if not (member.is_connected and member.core.holds(member.now_ms())):
+                cleanup_at_s = time.monotonic() + CLEANUP_S
+            elif time.monotonic() >= cleanup_at_s:
+                cleanup_at_s = time.monotonic() + CLEANUP_S
+                await asyncio.to_thread(self._uploads.unpin_except, _needed(rows))
+                await asyncio.to_thread(member.folders.expire)
 
-    async def _bring_home(self, row: JobRow) -> None:
-        """Writes what a job has changed into the folder that it came from."""
-        with suppress(MaxwellError, OSError):  # its node may be away: another time
-            await self.get({row.folder, row.sent})
-            folders, folder = self._member.folders, Path(row.folder_at)
-            await asyncio.to_thread(folders.bring_back, row.folder, row.sent, folder)
-            self._member.core.amend(row.name, row.id, lambda row: replace(row, folder_at=""))
-            self._member.wake()
+    async def deliver_results(self) -> None:
+        """Writes back the results of finished jobs that were submitted to this node."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            rows = [
+                row
+                for row in self._member.jobs.values()
+                if row.state == "ended" and row.folder_at and row.home == self._member.name
+            ]
+            self._written_back &= {row.id for row in rows}
+            for row in rows:
+                if row.id not in self._written_back:
+                    await self._write_back(row)
+
+    async def _write_back(self, row: JobRow) -> None:
+        member = self._member
+        try:
+            if row.folder != row.sent:
+                await self.get([row.folder], verify=True)
+                with suppress(MaxwellError):  # `bring_back` reports it and retains the results.
+                    await self.get([row.sent], verify=True)
+                write, folder = member.folders.bring_back, Path(row.folder_at)
+                self.warn(row, await asyncio.to_thread(write, row.folder, row.sent, folder))
+        except Exception as cause:
+            error = as_job_error(cause)
+            if error.code == UNREACHABLE and await self._may_have(row.node, row.folder):
+                return  # Retry: the results arrive when that node is back.
+            self.warn(row, [f"results not written back: {error.message}"])
+        self._written_back.add(row.id)
+        member.core.amend(row.name, row.id, lambda row: replace(row, folder_at=""))
+        member.wake()
+
+    async def _may_have(self, node: str, digest: str) -> bool:
+        try:
+            await self._size(node, digest)
+        except MaxwellError as error:
+            return bool(node) and error.code == UNREACHABLE
+        return True
 
     async def _get(self, digest: str) -> None:
-        others = [
-            node.name
-            for node in self._member.core.nodes.values()
-            if node.name != self._member.name and node.is_up
-        ]
-        for node in others:
+        others = [row for row in self._member.core.nodes.values() if row.name != self._member.name]
+        unreachable = [node.name for node in others if not node.is_up]
+        for node in (node.name for node in others if node.is_up):
             try:
-                size = int((await self._member.relay.ask(node, "GET", f"{PATH}{digest}/size")).body)
-                _, pieces = await self._member.relay.stream(node, f"{PATH}{digest}")
-                receiving = await asyncio.to_thread(self._uploads.receive, digest, size)
-                with receiving:
-                    async for piece in pieces:
-                        await asyncio.to_thread(receiving.write, piece)
-                    await asyncio.to_thread(receiving.finish)
-            except MaxwellError:
-                continue
-            return
+                return await self._download(node, digest)
+            except NoRoom:
+                raise
+            except (TimeoutError, NatsError):
+                unreachable.append(node)
+            except MaxwellError as error:
+                if error.code == UNREACHABLE:
+                    unreachable.append(node)
+        if unreachable:
+            raise NodeError(
+                f"no reachable node has the job's file with SHA-256 {digest}",
+                code=UNREACHABLE,
+                hint=f"it may be on an unreachable node: {', '.join(sorted(unreachable))}",
+            )
         raise NodeError(
-            f"no node has the file with SHA-256 {digest}",
+            f"the job's file with SHA-256 {digest} is missing or corrupt on every node",
             code="MX2032",
-            hint="it was lost with its node: submit the job again",
+            hint="submit the job again",
         )
+
+    async def _size(self, node: str, digest: str) -> int:
+        return int((await self._member.relay.ask(node, "GET", f"{PATH}{digest}/size")).body)
+
+    async def _download(self, node: str, digest: str) -> None:
+        size = await self._size(node, digest)
+        with await asyncio.to_thread(self._uploads.receive, digest, size) as receiving:
+            _, pieces = await self._member.relay.stream(node, f"{PATH}{digest}")
+            while piece := await asyncio.wait_for(anext(pieces, b""), STALL_TIMEOUT_S):
+                await asyncio.to_thread(receiving.write, piece)
+            await asyncio.to_thread(receiving.finish)
+
+
+def _needed(rows: Iterable[JobRow]) -> set[str]:
+    digests: set[str] = set()
+    for row in rows:
+        with log_errors(f"listing the files of job {row.name}"):
+            digests.update(digests_of(row))
+    return digests
 
 
 async def read_blocks(path: Path) -> AsyncIterator[bytes]:

@@ -1,120 +1,156 @@
-"""Folders that go along with commands: packed, known by their SHA-256, and back home at the end."""
+"""Working directories of `--carry` jobs: packing, unpacking and writing results back."""
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import tarfile
 import tempfile
+import time
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.errors import ConfigError
-from maxwell.serve.packing import Content, measure
+from maxwell.cluster.archive import Skipped, is_larger_than, write_archive
+from maxwell.cluster.extract import extract_all, extract_changes
+from maxwell.cluster.failures import as_job_error, log
+from maxwell.cluster.tree import remove_tree
+from maxwell.errors import ConfigError, NodeError
+from maxwell.files import size_text
 from maxwell.serve.uploads import FILE_BYTES_MAX
 
 if TYPE_CHECKING:
     from maxwell.serve.uploads import Uploads
 
 FOLDER: Final = "jobs"
-"""In the node's own."""
+"""Relative to the node's state directory."""
+RETAIN_DAYS: Final = 7
+"""How long undelivered results are retained."""
+FREE_BYTES_MIN: Final = 64 << 20
+"""With less free disk space, undelivered results are deleted so that the node keeps working."""
+
+
+class Packed(NamedTuple):
+    """The SHA-256 of a directory's archive, and warnings about files missing from it."""
+
+    digest: str
+    warnings: list[str]
 
 
 class Folders:
-    """Packs and unpacks them. All calls may take long.
+    """Manages job directories. All methods block on disk I/O.
 
     Args:
-        root: where commands of other nodes find theirs.
-        uploads: keep packed ones.
+        root: the parent of the jobs' working directories.
+        uploads: stores the archives.
     """
 
     def __init__(self, root: Path, uploads: Uploads) -> None:
         self._root = root
+        self._undelivered = root / "undelivered"
         self._uploads = uploads
 
     def pack(self, folder: Path) -> str:
-        """Keeps a folder as it is; returns the SHA-256 of its pack.
+        """Archives a submitted directory.
 
         Raises:
-            ConfigError: MX2022 when it is too large, MX1101 when it cannot be read.
+            ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
         """
-        self._root.mkdir(mode=0o700, exist_ok=True)
-        with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as packed:
-            try:
-                _check_size(folder)
-                with tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as pack:
-                    pack.add(folder, arcname=".", filter=_plain)
-            except OSError as error:
+        try:
+            if is_larger_than(folder, FILE_BYTES_MAX, self._root.parent.stat()):
                 raise ConfigError(
-                    f"cannot read: {folder}: {error.strerror}", code="MX1101"
-                ) from error
-            packed.flush()
-            digest, size = measure(Path(packed.name))
-            if self._uploads.find(digest) is None:
-                with self._uploads.receive(digest, size) as receiving:
-                    for block in Content(Path(packed.name), size).blocks():
-                        receiving.write(block)
-                    receiving.finish()
+                    f"{folder} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
+                    code="MX2022",
+                    hint="choose a smaller directory with --folder",
+                )
+            digest, skipped = self._archive(folder)
+        except OSError as error:
+            code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
+            raise ConfigError(f"cannot pack {folder}: {error.strerror}", code=code) from error
+        for warning in skipped.warnings("not sent with the job"):
+            log(f"{folder}: {warning}")
         return digest
 
     def unpack(self, digest: str, name: str) -> Path:
-        """Returns a copy of a folder for one life of a job; there may be one already."""
-        folder = self._root / name
-        if not folder.exists():
+        """Creates a fresh working directory for one attempt of a job.
+
+        Raises:
+            MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
+        """
+        source, folder = self._uploads.place(digest, ""), self._root / name
+        self.drop(name)  # A crash may have left the directory of an earlier job with this name.
+        try:
             self._root.mkdir(mode=0o700, exist_ok=True)
-            draft = Path(tempfile.mkdtemp(dir=self._root))
-            with tarfile.open(self._uploads.place(digest, "")) as pack:
-                pack.extractall(draft, filter="data")
-            draft.rename(folder)
+            folder.mkdir(mode=0o700)
+            extract_all(source, folder)
+        except (OSError, tarfile.TarError) as error:
+            self.drop(name)
+            raise NodeError(f"cannot unpack the job's directory: {error}", code="MX2035") from error
         return folder
 
-    def drop(self, name: str) -> None:
-        """Removes such a copy."""
-        shutil.rmtree(self._root / name, ignore_errors=True)
+    def save(self, name: str) -> Packed:
+        """Archives a working directory after an attempt. The digest is empty on failure."""
+        folder = self._root / name
+        try:
+            digest, skipped = self._archive(folder)
+        except Exception as error:
+            reason = as_job_error(error).message
+            return Packed("", [f"results not saved: {reason}", *self._retain(folder)])
+        retained = self._retain(folder) if skipped.has_data else []
+        return Packed(digest, [*skipped.warnings("not saved"), *retained])
 
-    def bring_back(self, digest: str, sent: str, folder: Path) -> None:
-        """Writes what a job has changed into the folder that it came from.
+    def drop(self, name: str) -> None:
+        """Removes a working directory."""
+        remove_tree(self._root / name)
+
+    def bring_back(self, digest: str, sent: str, folder: Path) -> list[str]:
+        """Writes a job's changes to the directory it was submitted from, and returns warnings.
 
         Args:
-            digest: of the folder at its end,
-            sent: and as it was sent.
-            folder: where it came from.
+            digest: the archive of the job's final directory.
+            sent: the archive that was submitted.
+            folder: the destination.
+
+        Raises:
+            UploadError: MX2022 if the final archive is missing.
         """
-        with tarfile.open(self._uploads.place(sent, "")) as pack:
-            before = {member.name: _mark(member) for member in pack}
-        with tarfile.open(self._uploads.place(digest, "")) as pack:
-            changed = [
-                one for one in pack if before.get(one.name) != _mark(one) and one.name != "."
-            ]
-            pack.extractall(folder, [one for one in changed if not one.isdir()], filter="data")
+        source = self._uploads.place(digest, "results.tar")
+        warnings: list[str] = []
+        try:
+            if not os.path.lexists(folder):
+                folder.mkdir(mode=0o700)
+                warnings.append(f"{folder} no longer existed and was recreated for the results")
+            skipped = extract_changes(source, self._uploads.place(sent, "submitted.tar"), folder)
+        except Exception as error:
+            reason = as_job_error(error).message
+            return [f"results not written back: {reason}", *self._retain(source)]
+        retained = self._retain(source) if skipped.has_data else []
+        return [*warnings, *skipped.warnings("not written back"), *retained]
 
+    def expire(self) -> None:
+        """Deletes undelivered results that are too old or whose space is needed, oldest first."""
+        oldest_s = time.time() - RETAIN_DAYS * 86_400
+        retained = sorted((path.stat().st_mtime, path) for path in self._undelivered.glob("*"))
+        for modified_s, path in retained:
+            if modified_s < oldest_s or self._is_disk_low():
+                remove_tree(path)
 
-def _mark(member: tarfile.TarInfo) -> tuple[int, float, str]:
-    return member.size, member.mtime, member.linkname
+    def _archive(self, folder: Path) -> tuple[str, Skipped]:
+        self._root.mkdir(mode=0o700, exist_ok=True)
+        with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
+            skipped = write_archive(folder, out, FILE_BYTES_MAX, self._root.parent.stat())
+            return self._uploads.add_pinned(Path(out.name)), skipped
 
+    def _retain(self, path: Path) -> list[str]:
+        """Sets undelivered results aside if possible, and returns a warning with their location."""
+        with suppress(OSError):
+            if path.exists() and not path.is_symlink() and not self._is_disk_low():
+                self._undelivered.mkdir(mode=0o700, parents=True, exist_ok=True)
+                target = Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
+                (os.rename if path.is_dir() else os.link)(path, target)
+                return [f"the complete results are kept for {RETAIN_DAYS} days in {target}"]
+        return []
 
-def _plain(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leaves out what is no file, and whose it is: equal folders have equal packs."""
-    if not (member.isfile() or member.isdir() or member.issym() or member.islnk()):
-        return None
-    member.uid = member.gid = 0
-    member.uname = member.gname = ""
-    if member.isdir():
-        member.mtime = 0
-    return member
-
-
-def _check_size(folder: Path) -> None:
-    """Refuses what is too large before it is copied."""
-    size = 0
-    for place, _, files in os.walk(folder):
-        for file in files:
-            with suppress(OSError):
-                size += os.lstat(os.path.join(place, file)).st_size
-        if size > FILE_BYTES_MAX:
-            raise ConfigError(
-                f"{folder} holds more than {FILE_BYTES_MAX >> 30} GiB, and is to go along",
-                code="MX2022",
-                hint="--folder names a smaller one",
-            )
+    def _is_disk_low(self) -> bool:
+        return shutil.disk_usage(self._root.parent).free < FREE_BYTES_MIN

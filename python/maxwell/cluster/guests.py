@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +11,8 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.actions import Lease
+from maxwell.cluster.failures import as_job_error, log, log_errors
+from maxwell.cluster.files import UNREACHABLE
 from maxwell.cluster.lives import Lives
 from maxwell.cluster.told import refusal_text
 from maxwell.cluster.work import read_work
@@ -33,6 +36,10 @@ _MISTAKES: Final = ("MX10", "MX11", "MX12", "MX15")
 
 _POOR: Final = "MX1301"
 """The account holds too little: at a job's home that is said to who submits it."""
+_BUSY: Final = (_POOR, "MX2005", "MX2007")
+"""Codes of conditions that a queued job waits out: no funds, name in use, admission paused."""
+START_RETRY_S: Final = 600.0
+"""A job that this node cannot prepare is retried for at most this long."""
 
 _submission: Final = msgspec.json.Decoder(api.Submission)
 _encode: Final = msgspec.json.Encoder().encode
@@ -67,6 +74,10 @@ class Guests:
         self._leased = Lease(0, 0)
         """What the cells were told."""
         self._stopping: set[tuple[str, int]] = set()
+        self._unpacked: set[str] = set()
+        """Jobs that may have a working directory on this node."""
+        self._failing_since_s: dict[str, float] = {}
+        """When this node first failed to prepare each job, by job ID."""
         self._lives = Lives(lives)
         self.read: dict[str, verbs.Submit] = {}
         """Jobs that are being submitted here, by their ids: they need not be read again."""
@@ -77,21 +88,21 @@ class Guests:
         """Finds what an earlier life of this part has begun."""
         for name, (job, fence) in self._lives.known.items():
             self._core.adopt(name, job, fence)
-            self._do(self._find(name, fence))
+            self._unpacked.add(name)
+            self._do(self._supervise(name, fence, self._find(name, fence)))
 
     async def _find(self, name: str, fence: int) -> None:
         try:
             watch = await self._engine.watch(name)
         except MaxwellError:
+            await self._clean_up(name, fence)
             self._core.ended(name, fence, "", is_lost=True)
-            self._lives.forget(name)
             return
         await self._follow(name, fence, watch)
-        self._member.wake()
 
     def start(self, row: JobRow) -> None:
         """Runs a job, or finds it running."""
-        self._do(self._run(row))
+        self._do(self._supervise(row.name, row.fence, self._run(row)))
 
     def stop(self, name: str, fence: int, reason: str) -> None:
         """Ends what runs for a job."""
@@ -134,6 +145,20 @@ class Guests:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
+    async def _supervise(self, name: str, fence: int, attempt: Awaitable[None]) -> None:
+        """Runs one attempt of a job; an unexpected error ends the job with a reason."""
+        try:
+            await attempt
+        except Exception as cause:
+            error = as_job_error(cause)
+            with log_errors(f"stopping job {name}"):
+                if name in self._lives.known:
+                    await self._end(name, fence, error.message)
+            await self._clean_up(name, fence)
+            self._core.ended(name, fence, refusal_text(error), is_final=True)
+        finally:
+            self._member.wake()
+
     async def _run(self, row: JobRow) -> None:
         name, fence = row.name, row.fence
         work = _submission.decode(row.work)
@@ -148,24 +173,44 @@ class Guests:
                 watch = await self._engine.watch(name)
             else:
                 watch = await self._begin(row, work)
-        except MaxwellError as error:
+        except (MaxwellError, OSError) as cause:
             if not self._engine.ended.is_set():
-                is_first = row.node == row.home and row.fence == 1
-                is_final = error.code.startswith(_MISTAKES) or (is_first and error.code == _POOR)
-                self._lives.forget(name)
+                error = as_job_error(cause)
+                is_final = not self._should_retry(row, error)
+                await self._clean_up(name, fence)
                 self._core.refused(name, fence, refusal_text(error), is_final=is_final)
         else:
+            self._failing_since_s.pop(row.id, None)
             await self._follow(name, fence, watch)
-        finally:
-            self._member.wake()
+
+    def _should_retry(self, row: JobRow, error: MaxwellError) -> bool:
+        """Returns whether a job that failed to start may still start later or on another node."""
+        is_first = row.node == row.home and row.fence == 1
+        if error.code.startswith(_MISTAKES) or (is_first and error.code == _POOR):
+            return False
+        if error.code in _BUSY:
+            return True
+        unstarted = {j.id for j in self._core.jobs.values() if j.state in ("waiting", "reserved")}
+        self._failing_since_s = {
+            job: since_s for job, since_s in self._failing_since_s.items() if job in unstarted
+        }
+        if row.id not in self._failing_since_s:
+            log(f"cannot start job {row.name}: {error.message}")
+            self._failing_since_s[row.id] = time.monotonic()
+        if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
+            return False
+        available = {node.name for node in self._core.nodes.values() if node.state == "up"}
+        return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
 
     async def _begin(self, row: JobRow, work: api.Submission) -> Watch:
         """Has a life of a job begin, with all that it needs; returns what becomes of it."""
-        await self._member.files.get({*work.files.values(), row.folder} - {""})
+        await self._member.files.get(work.files.values())
         terms = _terms(row, work)
         if row.folder:
+            await self._member.files.get([row.folder], verify=True)
             unpack = self._member.folders.unpack
-            folder = await asyncio.to_thread(unpack, row.folder, _place(row))
+            folder = await asyncio.to_thread(unpack, row.folder, _place(row.name, row.fence))
+            self._unpacked.add(row.name)
             terms["folder"] = str(folder)
         self._lives.note(row.name, row.id, row.fence)
         read = self.read.get(row.id)
@@ -189,29 +234,40 @@ class Guests:
         finally:
             self._engine.leave(watch)
         process = watch.process
+        # After a restart, the job's row is needed to save its results.
+        await self._member.until(lambda: self._member.is_connected or name in self._core.jobs)
         row = self._core.jobs.get(name)
         if row is not None and row.fence == fence:
             if row.folder:
                 await self._keep_folder(row)
-            await self._member.money.bill(row, process.paid_credits)
+            with log_errors(f"billing job {name}"):  # The billing loop retries.
+                await self._member.money.bill(row, process.paid_credits)
         is_lost = process.outcome == "lost" or process.reason == verbs.STOPPED
+        await self._clean_up(name, fence)
         is_final = name in self.unwanted
         self.unwanted.discard(name)
-        self._bids.pop(name, None)
-        self._frozen.discard(name)
-        self._stopping.discard((name, fence))
-        self._lives.forget(name)
         self._core.ended(name, fence, _encode(process).decode(), is_lost=is_lost, is_final=is_final)
 
+    async def _clean_up(self, name: str, fence: int) -> None:
+        """Removes the working directory and the local records of an attempt."""
+        with log_errors(f"cleaning up job {name}"):
+            if name in self._unpacked:
+                self._unpacked.discard(name)
+                await asyncio.to_thread(self._member.folders.drop, _place(name, fence))
+            self._bids.pop(name, None)
+            self._frozen.discard(name)
+            self._stopping.discard((name, fence))
+            self._lives.forget(name)
+
     async def _keep_folder(self, row: JobRow) -> None:
-        """Keeps what it has written for its next life, and for its home."""
-        folders = self._member.folders
-        with suppress(MaxwellError):  # it may have written too much: then it stays as it was
-            folder = await asyncio.to_thread(folders.unpack, row.folder, _place(row))
-            pack = await asyncio.to_thread(folders.pack, folder)
-            self._core.amend(row.name, row.id, lambda row: replace(row, folder=pack))
-            await self._member.files.send(row.home, [pack])
-        await asyncio.to_thread(folders.drop, _place(row))
+        """Saves a job's directory for its next attempt, and copies it to the job's home node."""
+        self._unpacked.add(row.name)
+        saved = await asyncio.to_thread(self._member.folders.save, _place(row.name, row.fence))
+        self._member.files.warn(row, saved.warnings)
+        if saved.digest:
+            self._core.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
+            with suppress(MaxwellError):  # The home node fetches it when the job ends.
+                await self._member.files.send(row.home, [saved.digest])
 
     async def _end(self, name: str, fence: int, reason: str) -> None:
         """Ends it; who follows it hears when it has."""
@@ -229,9 +285,9 @@ class Guests:
             await self._engine.ask(verbs.Rebid(name, bid_ppm=bid_ppm), verbs.Processes)
 
 
-def _place(row: JobRow) -> str:
-    """Returns the name of the folder of one life."""
-    return f"{row.name}.{row.fence}"
+def _place(name: str, fence: int) -> str:
+    """Returns the name of an attempt's working directory."""
+    return f"{name}.{fence}"
 
 
 def _terms(row: JobRow, work: api.Submission) -> dict[str, object]:

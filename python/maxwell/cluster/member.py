@@ -9,10 +9,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
-import os
 import secrets
 import socket
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +23,7 @@ from msgspec.structs import replace
 from maxwell.cluster import actions
 from maxwell.cluster.bound import Bound
 from maxwell.cluster.core import Core
+from maxwell.cluster.failures import log, supervise
 from maxwell.cluster.files import Files
 from maxwell.cluster.folders import FOLDER, Folders
 from maxwell.cluster.guests import Guests
@@ -36,6 +35,7 @@ from maxwell.config.records import HeatConfig
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.files import put_file
 from maxwell.serve import verbs
+from maxwell.serve.uploads import CLUSTER_KEY_FILE
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from maxwell.serve.http.engine import Engine
     from maxwell.serve.uploads import Uploads
 
-KEY_FILE: Final = "cluster.key"
 LIVES_FILE: Final = "cluster.lives"
 TURN_S: Final = 0.5
 """Leases and silent nodes are looked at so often."""
@@ -99,7 +98,7 @@ class Member:
     def __init__(self, joined: Joined, engine: Engine, uploads: Uploads) -> None:
         self._joined = joined
         self._engine = engine
-        secret = _own_secret(Path(joined.state) / KEY_FILE)
+        secret = _own_secret(Path(joined.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = joined.name or f"{_machine()}-{id_[:4]}"
         self.core: Final = Core(self.name, id_, draw=SystemRandom(), room=self._room)
@@ -165,9 +164,10 @@ class Member:
                 for work in (
                     rows.listen(),
                     self._turn(app),
-                    self._measure(),
-                    self.money.keep(),
-                    self.files.keep(),
+                    supervise("publishing metrics", self._measure),
+                    supervise("billing", self.money.keep),
+                    supervise("retaining job files", self.files.retain),
+                    supervise("delivering results", self.files.deliver_results),
                     self._heat(rows),
                 )
             ]
@@ -206,7 +206,7 @@ class Member:
                 return await connect(self._joined.url, self.name, on_denied=self._denied)
             except MaxwellError as error:
                 if not is_told:
-                    _say(f"{error.message}; it tries again. {error.hint}")
+                    log(f"{error.message}; it tries again. {error.hint}")
                     is_told = True
                 await asyncio.sleep(1)
 
@@ -214,7 +214,7 @@ class Member:
         """Tells the operator that the server does not let this node do what nodes do."""
         if not self._is_denied:
             self._is_denied = True
-            _say(
+            log(
                 f"the NATS server does not let this user be the node {self.name}: {what}. "
                 "`--as` must be the name that the user's permissions are for"
             )
@@ -240,7 +240,7 @@ class Member:
         self._tell()
 
     def _went_back(self) -> None:
-        _say("the cluster's engine is older than it was: what this node knows is written again")
+        log("the cluster's engine is older than it was: what this node knows is written again")
         self.core.went_back(self.now_ms())
 
     def wake(self) -> None:
@@ -288,7 +288,7 @@ class Member:
         except NodeError as error:
             if not self._is_full:
                 self._is_full = True
-                _say(f"{error.message}: jobs wait until it has; {error.hint}")
+                log(f"{error.message}: jobs wait until it has; {error.hint}")
             raise
         finally:
             self.core.wrote(action, revision, self.now_ms())
@@ -317,7 +317,7 @@ class Member:
             news = self._standing() or told
             if news != told:
                 told = news
-                _say(news)
+                log(news)
             timer = loop.call_later(TURN_S, self._woken.set)
             await self._woken.wait()
             timer.cancel()
@@ -367,7 +367,7 @@ class Member:
         """Drops the oldest jobs that have ended."""
         assert self._rows is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
-        own = [row for row in ended if row.home == self.name and not row.grants]
+        own = [row for row in ended if row.home == self.name and not (row.grants or row.folder_at)]
         for row in own[: max(0, len(ended) - ENDED_MAX)][:50]:
             await self._rows.drop(row.name, self.core.revision_of(row.name))
 
@@ -418,15 +418,10 @@ async def _again(work: Callable[[], object], *, is_told: Callable[[], bool]) -> 
     """Does something until it is done: a cluster of servers chooses a leader first."""
     for tries in itertools.count(1):
         if tries == TRIES_TOLD and not is_told():
-            _say("the NATS server keeps no streams: is JetStream on, and may this node use it?")
+            log("the NATS server keeps no streams: is JetStream on, and may this node use it?")
         try:
             await work()  # type: ignore[misc]
         except Exception:
             await asyncio.sleep(1)
         else:
             return
-
-
-def _say(text: str) -> None:
-    """Tells the operator, in the log of the node."""
-    os.write(sys.stderr.fileno(), f"maxwell: {text}\n".encode())

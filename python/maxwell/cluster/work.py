@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.errors import MaxwellError
+from maxwell.cluster.failures import encodable
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.modules import resolve_file, resolve_module
 from maxwell.serve.http.asked import read_submission
-from maxwell.serve.packing import Content, measure
 
 if TYPE_CHECKING:
     from maxwell.serve.api import Submission
@@ -54,14 +55,7 @@ def gather(submission: Submission, uploads: Uploads) -> Submission:
     files = dict(submission.files)
     for key, name in files_of(submission):
         resolve = resolve_module if key == "module" else resolve_file
-        path = resolve(name, Path(submission.folder))
-        digest, size = measure(path)
-        files[name] = digest
-        if uploads.find(digest) is None:
-            with uploads.receive(digest, size) as receiving:
-                for block in Content(path, size).blocks():
-                    receiving.write(block)
-                receiving.finish()
+        files[name] = uploads.add_pinned(resolve(name, Path(submission.folder)))
     return replace(submission, files=files, folder="/")
 
 
@@ -79,7 +73,14 @@ async def read_work(submission: Submission, uploads: Uploads) -> Submit:
 
 
 def folder_of(submission: Submission) -> Path | None:
-    """Returns the folder that goes along."""
+    """Returns the directory of a `--carry` job, with symlinks resolved.
+
+    Raises:
+        ConfigError: MX1000 if its path is not UTF-8, which a job's row cannot store.
+    """
     if not submission.carry or submission.process is None:
         return None
-    return Path(submission.folder) / str(submission.process.get("folder", ""))
+    path = os.path.realpath(Path(submission.folder, str(submission.process.get("folder", ""))))
+    if encodable(path) != path:
+        raise ConfigError(f"--carry needs a directory whose path is UTF-8: {path!r}")
+    return Path(path)

@@ -35,6 +35,14 @@ class Came(NamedTuple):
     error: MaxwellError | None
 
 
+def _failed(number: int, error: BaseException) -> Came:
+    """Rejects one submission, so that no error stops the daemon or leaves a client waiting."""
+    if not isinstance(error, MaxwellError):
+        error = InternalError(f"admission: {type(error).__name__}: {error}")
+    error.message = error.message.encode(errors="backslashreplace").decode()
+    return Came(number, {}, error)
+
+
 class _Known(NamedTuple):
     size: int
     mtime_ns: int
@@ -78,8 +86,8 @@ class Admitting:
         try:
             paths = {p.name: resolve_module(p.module, folder) for p in processes if p.module}
             commands = {p.name: admitted_command(p) for p in processes if p.command}
-        except MaxwellError as error:
-            return Came(number, {}, error)
+        except Exception as error:
+            return _failed(number, error)
         known = {name: self._recall(path) for name, path in paths.items()}
         ready = {name: admitted for name, admitted in known.items() if admitted is not None}
         if len(ready) == len(known):
@@ -104,11 +112,8 @@ class Admitting:
             admitted = self._admissions.admit_all(paths.items())
             modules = {name: admitted[path] for name, path in paths.items()}
             came = Came(number, modules | commands, None)
-        except MaxwellError as error:
-            came = Came(number, {}, error)
-        except Exception as error:
-            wrong = InternalError(f"admission: {type(error).__name__}: {error}")
-            came = Came(number, {}, wrong)
+        except BaseException as error:  # A Rust panic is not an `Exception`.
+            came = _failed(number, error)
         self._done.append(came)
         with suppress(OSError):  # it is full, or the node ends
             os.write(self._write, b"!")

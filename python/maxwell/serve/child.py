@@ -19,7 +19,7 @@ from maxwell.serve.link import Link
 from maxwell.serve.listen import BACKLOG
 from maxwell.serve.state import CLUSTER_VARIABLE, TOKEN_VARIABLE, Card
 from maxwell.serve.tokens import TOKEN_FILE, own_token
-from maxwell.serve.uploads import FOLDER, Uploads
+from maxwell.serve.uploads import CLUSTER_KEY_FILE, FOLDER, Uploads
 from maxwell.serve.verbs import Question, Ready
 
 if TYPE_CHECKING:
@@ -66,6 +66,8 @@ class HttpChild:
         state.socket.chmod(0o600)
         self._socket.listen(BACKLOG)
         self.uploads: Final = Uploads(state.path / FOLDER)
+        if (state.path / CLUSTER_KEY_FILE).exists():
+            self.uploads.migrate_pins()
         self._sweep_at_s = 0.0
         ours, theirs = socket.socketpair()
         self.link: Final[Link[Question]] = Link(ours, Question, holds=True)

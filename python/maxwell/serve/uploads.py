@@ -4,6 +4,9 @@ Each has a folder of its own, `uploads/DIGEST`, with the content as `data` and o
 name that a submission had for it, which costs no space. The HTTP child writes them; the engine says
 which are needed, and the others go when nobody has asked for them for an hour. Both hold the
 folder's lock for that, so that none goes between a client's question and its submission.
+
+Cluster jobs outlive any downtime and are unknown to the engine, so their files are pinned by marker
+files in `uploads.pins`. Only a node with a current view of its cluster removes pins.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from maxwell.errors import ConfigError
 from maxwell.files import size_text
+from maxwell.serve.packing import Content, measure
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Iterable, Mapping
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
 
 FOLDER: Final = "uploads"
+CLUSTER_KEY_FILE: Final = "cluster.key"
+"""Exists in the state directory of every node that has ever been started with `--join`."""
 FILE_BYTES_MAX: Final = 1 << 30
 """Of one file,"""
 BYTES_MAX: Final = 8 << 30
@@ -80,6 +86,7 @@ class Uploads:
         self, folder: Path, *, file_bytes_max: int = FILE_BYTES_MAX, bytes_max: int = BYTES_MAX
     ) -> None:
         self.folder: Final = folder
+        self._pins = folder.with_name(f"{folder.name}.pins")
         self._file_bytes_max = file_bytes_max
         self._bytes_max = bytes_max
 
@@ -187,16 +194,69 @@ class Uploads:
                 hint="those that no process needs go after an hour; `maxwell ps` lists processes",
             )
 
+    def add_pinned(self, path: Path) -> str:
+        """Stores and pins a copy of a local file, and returns its SHA-256.
+
+        Raises:
+            ConfigError: MX1101 if it is unreadable, MX2022 if it cannot be stored.
+        """
+        digest, size = measure(path)
+        self.discard_if_corrupt(digest)
+        if self.find(digest) is None:
+            with self.receive(digest, size) as receiving:
+                for block in Content(path, size).blocks():
+                    receiving.write(block)
+                receiving.finish()
+        self.pin([digest])
+        return digest
+
+    def discard_if_corrupt(self, digest: str) -> None:
+        """Deletes a stored file whose content no longer matches its SHA-256."""
+        if self.find(digest) is not None and measure(self.folder / digest / _DATA)[0] != digest:
+            with _locked(self.folder):
+                shutil.rmtree(self.folder / digest, ignore_errors=True)
+
+    def pin(self, digests: Iterable[str]) -> None:
+        """Protects stored files from expiry, across restarts.
+
+        Raises:
+            UploadError: MX2022 if the disk is full.
+        """
+        try:
+            with _locked(self.folder):
+                self._pins.mkdir(mode=0o700, exist_ok=True)
+                stored = [d for d in digests if DIGEST.fullmatch(d) and (self.folder / d).exists()]
+                new = [self._pins / d for d in stored if not (self._pins / d).exists()]
+                for marker in new:
+                    marker.touch(0o600)
+            if new:
+                _sync(self._pins)
+        except OSError as error:
+            raise _refusal(self.folder, error) from error
+
+    def migrate_pins(self) -> None:
+        """Pins every file in a state directory that was written before pins existed."""
+        if not self._pins.exists():
+            self.pin(folder.name for folder in self._folders())
+
+    def unpin_except(self, needed: Collection[str]) -> None:
+        """Unpins unneeded files. Recently used ones stay pinned: their job may be in transit."""
+        with _locked(self.folder):
+            recent = {folder.name for folder in self._folders() if not _is_expired(folder)}
+            for marker in self._pins.glob("*"):
+                if marker.name not in needed and marker.name not in recent:
+                    marker.unlink(missing_ok=True)
+
     def keep(self, digests: Collection[str]) -> None:
-        """Removes files that nobody needs, and nobody has asked for in the last hour.
+        """Deletes files that are not needed, not pinned, and have been unused for an hour.
 
         Args:
-            digests: of those that processes need, see `digests_of`.
+            digests: the files that local processes need; see `digests_of`.
         """
-        oldest_s = time.time() - KEPT_S
         with _locked(self.folder):
             for folder in self._folders():
-                if folder.name not in digests and folder.stat().st_mtime < oldest_s:
+                is_needed = folder.name in digests or (self._pins / folder.name).exists()
+                if not is_needed and _is_expired(folder):
                     shutil.rmtree(folder.path, ignore_errors=True)
 
     def clear(self) -> None:
@@ -318,6 +378,10 @@ def shown_name(module: str) -> str:
     """Returns what a module was called where it was submitted."""
     folder, _, name = module.rpartition("/")
     return name if _HOME.search(folder) is not None else module
+
+
+def _is_expired(folder: os.DirEntry[str]) -> bool:
+    return folder.stat().st_mtime < time.time() - KEPT_S
 
 
 @contextmanager

@@ -1,0 +1,48 @@
+"""Job files expire only after a node with a current view of its cluster finds them unused."""
+
+import asyncio
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from maxwell.cluster import files
+from maxwell.cluster.folders import Folders
+from maxwell.cluster.rows import JobRow
+from maxwell.serve.uploads import Uploads
+
+
+@pytest.mark.parametrize(
+    ("is_connected", "has_lease", "expired"),
+    [(True, True, {"delivered"}), (True, False, set()), (False, False, set())],
+)
+def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease, expired):
+    monkeypatch.setattr(files, "LOOK_S", 0)
+    monkeypatch.setattr(files, "CLEANUP_S", 0)
+    uploads, rows = Uploads(tmp_path / "uploads"), {}
+    for name, state, folder_at in [
+        ("queued", "waiting", "/work"),
+        ("undelivered", "ended", "/work"),
+        ("delivered", "ended", ""),
+    ]:
+        (tmp_path / name).write_text(name)
+        digest = uploads.add_pinned(tmp_path / name)
+        os.utime(uploads.folder / digest, (0, 0))
+        rows[name] = JobRow(
+            name=name, id=name, home="a", work="{}", state=state, folder=digest, folder_at=folder_at
+        )
+    views = [rows if is_connected else {}] * 2
+
+    class Member(SimpleNamespace):
+        jobs = property(lambda _: views.pop())  # Ends the loop after two iterations.
+
+    member = Member(
+        is_connected=is_connected,
+        core=SimpleNamespace(holds=lambda _: has_lease),
+        now_ms=int,
+        folders=Folders(tmp_path / "jobs", uploads),
+    )
+    with pytest.raises(IndexError):
+        asyncio.run(files.Files(member, uploads).retain())
+    Uploads(uploads.folder).keep(())
+    assert {name for name, row in rows.items() if uploads.find(row.folder) is None} == expired
