@@ -12,7 +12,6 @@ import random
 import re
 import subprocess
 import sys
-import time
 
 import pytest
 from biscuit_auth import Biscuit, BlockBuilder, PublicKey
@@ -228,10 +227,8 @@ def test_conditions_of_others_hold_and_are_bounded() -> None:
         use(token.append(BlockBuilder('check if region("eu")')).to_base64())
     digits = "".join(f"n({digit});" for digit in range(10))
     endless = f"{digits} m($a, $b, $c, $d) <- n($a), n($b), n($c), n($d); check if m(1, 2, 3, 4)"
-    start_s = time.process_time()
-    with pytest.raises(GrantError):
+    with pytest.raises(GrantError, match="too expensive"):
         use(token.append(BlockBuilder(endless)).to_base64())
-    assert time.process_time() - start_s < 60  # it ends at all
 
 
 def test_modules_are_named_by_digest() -> None:

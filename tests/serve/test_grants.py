@@ -14,22 +14,25 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 import pytest
+from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 
 import maxwell
 from gateway.provider import Provider, serving
+from grants.test_attenuation import EXPENSIVE
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellError, NodeError
 from maxwell.serve.api import Grant, NewGrant
 from maxwell.serve.client import SyncNode
 from maxwell.serve.state import read_card
 from maxwell.token.audit import audit_folder
-from maxwell.token.grant import Terms, narrow
+from maxwell.token.grant import Terms, narrow, read_grant
 from receipts.node_oracle import verify_records
 from support.guests import wasm, write
-from support.program import HANG_S, await_true, environment
+from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = pytest.mark.native
 
@@ -40,12 +43,26 @@ def provider() -> Iterator[Provider]:
         yield server
 
 
+# The daemon's wall clock runs ahead by as many seconds as the file `clock` has bytes.
+DAEMON = """
+import os, time
+real_time = time.time
+time.time = lambda: real_time() + os.path.getsize({clock!r})
+"""
+
+
+def advance_clock(state: Path, seconds: int) -> None:
+    os.truncate(state / "clock", (state / "clock").stat().st_size + seconds)
+
+
 @pytest.fixture(scope="module")
 def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The folder of a node that runs."""
     folder = tmp_path_factory.mktemp("node")
     words = ["up", "--state", str(folder), "--port", "0", "--cells", "1", "--power", "3000 W"]
-    process = subprocess.Popen([sys.executable, "-m", "maxwell", *words], env=environment())
+    (folder / "clock").touch()
+    code = DAEMON.format(clock=str(folder / "clock")) + CODE
+    process = subprocess.Popen([sys.executable, "-c", code, *words], env=environment())
     try:
         await_true("the node is ready", lambda: read_card(folder) is not None)
         yield folder
@@ -217,16 +234,58 @@ def test_a_grant_expires_to_who_has_paid(owner: SyncNode, state: Path) -> None:
     def lab() -> int:
         return next(a.balance_credits for a in owner.accounts() if a.name == "lab")
 
-    made = owner.make_grant(NewGrant(energy="40 J", account="lab", expires="2 s"))
+    made = owner.make_grant(NewGrant(energy="40 J", account="lab", expires="300 s"))
     assert lab() == 60_000_000
     with holder(state, made.token) as alice:
         process = alice.submit(["sleep", "60"], funds="10 J")
+        advance_clock(state, 301)
         ending = process.wait()
         assert ending.reason == "its grant has expired"
         # Of the node's commons it got a little, since somebody worked on its grant.
         await_true("the rest is back", lambda: lab() >= 100_000_000 - ending.paid_credits)
         with pytest.raises(GrantError, match="expired"):
             alice.grants()
+
+
+def attenuate(token: str, block: str) -> str:
+    key = PublicKey(f"ed25519/{read_grant(token).mint}")
+    return Biscuit.from_base64(token, key).append(BlockBuilder(block)).to_base64()
+
+
+def test_third_party_expiry_ends_processes_and_rejects_requests(owner, state):
+    made = owner.make_grant(NewGrant(energy="40 J", expires="1 h"))
+    end = datetime.fromtimestamp(read_grant(made.token).expires_s - 3_300, UTC).isoformat()
+    with holder(state, attenuate(made.token, f"reject if time($t), {end} < $t")) as alice:
+        process = alice.submit(["sleep", "600"], funds="10 J")
+        process.fund("1 J")
+        advance_clock(state, 301)
+        for request in (
+            partial(process.fund, "1 J"),
+            partial(process.bid, 2),
+            process.kill,
+            partial(alice.submit, ["true"]),
+            alice.grants,
+        ):
+            with pytest.raises(GrantError, match="expired"):
+                request()
+        assert process.wait().reason == "its grant has expired"
+
+
+@pytest.mark.parametrize(
+    ("block", "why"),
+    [
+        (EXPENSIVE["join"][0], "too expensive"),
+        ("energy_uj(-1)", "non-negative"),
+        ("check if time($t), $t > 9000-01-01T00:00:00Z", "does not hold"),
+    ],
+    ids=["expensive", "negative", "not yet valid"],
+)
+def test_unusable_block_is_rejected(owner, state, block, why):
+    token = attenuate(owner.make_grant(NewGrant(energy="1 J")).token, block)
+    with holder(state, token) as alice:
+        for request in (partial(alice.submit, "samples:hello.wasm"), alice.grants):
+            with pytest.raises(GrantError, match=why):
+                request()
 
 
 def test_a_module_that_is_not_named_does_not_run(owner: SyncNode, state: Path) -> None:

@@ -252,13 +252,15 @@ class Grants:
         Raises:
             GrantError: MX1620 when it is not.
         """
-        grant = self._signed(text).grant
+        token = self._signed(text)
+        grant = token.grant
         if grant.id in self._dead:
             raise GrantError("this grant was revoked", hint="ask who gave it to you")
         if grant.expires_s < self._now_s:
             raise GrantError(
                 f"this grant expired at {_date(grant.expires_s)}", hint="ask for a new one"
             )
+        token.check_time(self._now_s)
         if grant.accounts[0] not in self._known:
             raise GrantError(
                 "this node has set no energy apart for this grant",
@@ -359,6 +361,11 @@ class Grants:
             # Who made up a signature with the id of another part would be counted there.
             if name in grants and grants[name].parent != parent:
                 raise GrantError("a part of this grant has the id of another one")
+        for name, block in zip(grant.accounts, grant.blocks, strict=True):
+            # Earlier releases stored no expiry for blocks that third-party tools wrote.
+            if name in grants and grants[name].expires_s != block.expires_s:
+                grants[name].expires_s = block.expires_s
+                grants.changed.add(name)
         missing = [at for at, name in enumerate(grant.accounts) if name not in grants]
         if not missing:
             return []

@@ -8,13 +8,15 @@ something away. How much of each block is spent, the node counts by the hash of 
     mint("…"); holder("alice"); energy_uj(50000000);
     check if time($time), $time <= 2027-01-01T00:00:00Z;
 
-No token is good for long computations: facts and iterations are bounded. Its time is not, since a
-machine under full load would refuse valid ones then.
+Blocks in the form that Maxwell writes are read directly. Any other block is analysed by
+`maxwell.token.datalog`, which rejects tokens that would be expensive to authorize.
 """
 
 from __future__ import annotations
 
 import re
+from base64 import urlsafe_b64decode
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
@@ -24,9 +26,12 @@ import msgspec
 from maxwell.errors import ConfigError, GrantError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Generator, Sequence
 
     import biscuit_auth
+
+    from maxwell.token.datalog.decode import Program
+    from maxwell.token.datalog.expiry import Period
 
 BLOCKS_MAX: Final = 8
 """The grant, and seven who narrow it one after the other."""
@@ -35,12 +40,14 @@ BYTES_MAX: Final = 8 << 10
 MODULES_MAX: Final = 16
 PREFIX: Final = "grant:"
 """Begins the name of the account that a grant is in the books."""
-_FACTS_MAX: Final = 200
-_ITERATIONS_MAX: Final = 20
+_SHORT_BYTES_MAX: Final = 2 << 10
+"""Longer tokens are decoded before they are printed: shared strings can expand to megabytes."""
+_AMOUNTS: Final = ("energy_uj", "spend_microusd")
 _TIME_MAX: Final = timedelta(hours=1)
 _INFO: Final = b"maxwell grants 1"
-_FACT: Final = re.compile(r"(energy_uj|spend_microusd)\((\d{1,19})\);")
 _NAMED: Final = re.compile(r'(mint|holder)\("([\w.:-]{1,80})"\);')
+_MINT_SYMBOLS: Final = re.compile(rb"\x0a\x04mint\x0a\x40([0-9a-f]{64})")
+"""The start of the encoded symbol table of every token that `Mint` signs."""
 _EXPIRY: Final = re.compile(r"check if time\(\$time\), \$time <= ([0-9TZ:-]{20});")
 _ONE: Final = r'module\("sha256:[0-9a-f]{64}"\)'
 _PLAIN: Final = re.compile(
@@ -111,6 +118,10 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True):
     cost_microusd: int | None = None
     expires_s: int | None = None
     modules: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if min(self.energy_uj or 0, self.cost_microusd or 0) < 0:
+            raise GrantError("the amounts of a grant cannot be negative")
 
     @property
     def code(self) -> str:
@@ -198,6 +209,7 @@ def narrow(text: str, terms: Terms) -> str:
     """
     from biscuit_auth import BlockBuilder
 
+    read_grant(text)
     token = _load(text, None)
     if not terms.code:
         raise ConfigError(
@@ -231,7 +243,49 @@ class Token:
 
     def __init__(self, text: str, mint: str | None) -> None:
         self._token = _load(text, mint)
-        self.grant, self._is_plain = _parse(self._token)
+        self._timeline: list[Period] = []
+        self._facts_max = 0
+        with _rejecting_malformed():
+            programs = _decode(text) if len(text) > _SHORT_BYTES_MAX else None
+            ids = [sha256(bytes.fromhex(s)).hexdigest()[:16] for s in self._token.revocation_ids]
+            self._sources = [self._token.block_source(index) for index in range(len(ids))]
+            plain = list(map(_plain_block, ids, self._sources))
+            blocks = [block for block in plain if block is not None]
+            self._is_plain = len(blocks) == len(ids)
+            if not self._is_plain:
+                blocks = self._analyse(programs or _decode(text), ids, plain)
+            named = dict(_NAMED.findall(self._sources[0]))
+            self.grant = Grant(named["mint"], named.get("holder", ""), tuple(blocks))
+        if blocks[0].energy_uj is None or blocks[0].expires_s is None:
+            raise _no_grant("it has no amount or no end")
+
+    def _analyse(
+        self, programs: list[Program], ids: list[str], plain: list[Block | None]
+    ) -> list[Block]:
+        """Bounds the cost of authorization, and reads the blocks that other tools wrote."""
+        from maxwell.token.datalog import cost, expiry
+
+        self._facts_max = cost.fact_limit(programs)
+        self._timeline = expiry.periods(programs)
+        return [
+            plain[index]
+            or _custom_block(id_, programs[index], expiry.expiry_s(self._timeline, index))
+            for index, id_ in enumerate(ids)
+        ]
+
+    def check_time(self, now_s: float) -> None:
+        """Checks the conditions that apply to every request, whatever the module.
+
+        Raises:
+            GrantError: MX1620 when the grant has expired or such a condition does not hold.
+        """
+        if self.grant.expires_s < int(now_s):
+            raise _refusal(Terms(expires_s=self.grant.expires_s).code.rstrip(";"), None)
+        failed = next((p.failed for p in self._timeline if int(now_s) <= p.until_s), ())
+        for source, index in zip(self._sources, failed, strict=False):
+            if index is not None:
+                why = "".join(re.findall(r"(?m)^(?:check|reject) .*", source)[index : index + 1])
+                raise GrantError(f"a condition of this grant does not hold: {why.rstrip(';')}")
 
     def check(self, *, now_s: float, module: str | None) -> None:
         """Checks all its conditions for something that it is to run.
@@ -243,11 +297,15 @@ class Token:
         Raises:
             GrantError: MX1620 when one does not hold.
         """
+        self.check_time(now_s)
         if self._is_plain:
-            for why in self._unmet(int(now_s), module):
-                raise _refusal(why, module)
+            for block in self.grant.blocks:
+                if block.modules and module not in block.modules:
+                    raise _refusal(Terms(modules=block.modules).code, module)
             return
         from biscuit_auth import AuthorizationError, AuthorizerBuilder
+
+        from maxwell.token.datalog.cost import ITERATIONS_MAX
 
         facts = f"time({_date(now_s)});\n"
         if module is not None:
@@ -255,22 +313,39 @@ class Token:
         # The package's stubs leave its limits out.
         builder: Any = AuthorizerBuilder(f"{facts}allow if true;")
         limits = builder.limits()
-        limits.max_facts, limits.max_iterations = _FACTS_MAX, _ITERATIONS_MAX
+        limits.max_facts, limits.max_iterations = self._facts_max, ITERATIONS_MAX
         limits.max_time = _TIME_MAX
         builder.set_limits(limits)
-        try:
-            builder.build(self._token).authorize()
-        except AuthorizationError as error:
-            failed = re.findall(r"block n°\d+: (.+?)(?:, Check n°|$)", str(error))
-            raise _refusal(failed[0] if failed else str(error), module) from error
+        with _rejecting_malformed():
+            try:
+                builder.build(self._token).authorize()
+            except AuthorizationError as error:
+                failed = re.search(r"block n°\d+: (.+?)(?:, Check n°|\n|$)", str(error))
+                raise _refusal(failed[1] if failed else str(error), module) from error
 
-    def _unmet(self, now_s: int, module: str | None) -> Iterator[str]:
-        """Yields the conditions of plain blocks that do not hold."""
-        for block in self.grant.blocks:
-            if block.expires_s is not None and block.expires_s < now_s:
-                yield Terms(expires_s=block.expires_s).code.rstrip(";")
-            if block.modules and module not in block.modules:
-                yield Terms(modules=block.modules).code.rstrip(";")
+
+def _decode(text: str) -> list[Program]:
+    from maxwell.token.datalog.decode import decode
+
+    return decode(text)
+
+
+@contextmanager
+def _rejecting_malformed() -> Generator[None]:
+    """Turns failures to decode, analyse or evaluate a token into `GrantError`."""
+    try:
+        yield
+    except (GrantError, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:  # A panic in the library is not an `Exception`.
+        from maxwell.token.datalog.decode import TooComplexError
+
+        if isinstance(error, TooComplexError):
+            raise GrantError(
+                "the conditions of this grant are too expensive to evaluate",
+                hint="narrow the parent grant again, with smaller joins, closures and patterns",
+            ) from error
+        raise _no_grant("it is malformed") from error
 
 
 def _refusal(why: str, module: str | None) -> GrantError:
@@ -309,59 +384,57 @@ def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
 
 
 def _mint_of(text: str) -> str:
-    """Returns who has signed a grant by its own word."""
+    """Returns the mint that an unverified token names, without the cost of printing a block."""
     from biscuit_auth import UnverifiedBiscuit
 
     try:
-        named = dict(_NAMED.findall(UnverifiedBiscuit.from_base64(text).block_source(0)))
-        return str(named["mint"])
+        UnverifiedBiscuit.from_base64(text)
+        return str(_MINT_SYMBOLS.findall(urlsafe_b64decode(text + "=="))[0], "ascii")
     except Exception as error:
         raise _no_grant("it was changed or cut, or never was one") from error
 
 
-def _parse(token: biscuit_auth.Biscuit) -> tuple[Grant, bool]:
-    """Returns what a token says, and whether that is all it says."""
-    sources = [token.block_source(number) for number in range(token.block_count())]
-    named = dict(_NAMED.findall(sources[0]))
-    found = [_block(*one) for one in zip(token.revocation_ids, sources, strict=True)]
-    blocks = tuple(block for block, _ in found)
-    if blocks[0].energy_uj is None or blocks[0].expires_s is None:
-        raise _no_grant("it has no amount or no end")
-    grant = Grant(named["mint"], named.get("holder", ""), blocks)
-    return grant, all(is_plain for _, is_plain in found)
-
-
-def _block(signature: str, source: str) -> tuple[Block, bool]:
-    id_ = sha256(bytes.fromhex(signature)).hexdigest()[:16]
-    if plain := _PLAIN.fullmatch(source):
-        energy, cost, ends, modules = plain.groups()
-        block = Block(
-            id=id_,
-            energy_uj=int(energy) if energy else None,
-            cost_microusd=int(cost) if cost else None,
-            expires_s=_seconds(ends) if ends else None,
-            modules=tuple(_MODULE.findall(modules)) if modules else (),
-        )
-        return block, True
-    limits: dict[str, int] = {}
-    expiries: list[int] = []
-    common: tuple[str, ...] = ()
-    for line in source.splitlines():
-        if not line.startswith("check"):
-            if match := _FACT.fullmatch(line):
-                limits[match[1]] = min(int(match[2]), limits.get(match[1], int(match[2])))
-        elif match := _EXPIRY.fullmatch(line):
-            expiries.append(_seconds(match[1]))
-        elif found := _MODULE.findall(line):
-            common = tuple(found)
-    block = Block(
+def _plain_block(id_: str, source: str) -> Block | None:
+    """Reads a block in the form that `Terms` writes; returns None for any other."""
+    plain = _PLAIN.fullmatch(source)
+    if plain is None:
+        return None
+    energy, cost, ends, modules = plain.groups()
+    return Block(
         id=id_,
-        energy_uj=limits.get("energy_uj"),
-        cost_microusd=limits.get("spend_microusd"),
-        expires_s=min(expiries, default=None),
-        modules=common,
+        energy_uj=int(energy) if energy else None,
+        cost_microusd=int(cost) if cost else None,
+        expires_s=_seconds(ends) if ends else None,
+        modules=tuple(_MODULE.findall(modules)) if modules else (),
     )
-    return block, False
+
+
+def _custom_block(id_: str, program: Program, expires_s: int | None) -> Block:
+    """Reads the limits of a block that another tool wrote."""
+    from maxwell.token.datalog.decode import Kind, Quantifier
+
+    amounts: dict[str, int] = {}
+    for name, terms in program.facts:
+        if name in _AMOUNTS:
+            if len(terms) != 1 or terms[0].kind is not Kind.INTEGER or terms[0].number < 0:
+                raise _invalid_amount(name)
+            amounts[name] = min(terms[0].number, amounts.get(name, terms[0].number))
+    for rule in program.rules:
+        if rule.head.name in _AMOUNTS:
+            raise _invalid_amount(rule.head.name)
+    modules: tuple[str, ...] = ()
+    for check in program.checks:
+        terms = [t for q in check.queries for p in q.body if p.name == "module" for t in p.terms]
+        if check.quantifier is not Quantifier.NONE:
+            modules = tuple(t.text for t in terms if _DIGEST.fullmatch(t.text)) or modules
+    return Block(id_, amounts.get("energy_uj"), amounts.get("spend_microusd"), expires_s, modules)
+
+
+def _invalid_amount(name: str) -> GrantError:
+    return GrantError(
+        f"invalid amount in this grant: {name} must be a fact with one non-negative integer",
+        hint=f"narrow the parent grant again, with a fact such as {name}(1000000)",
+    )
 
 
 def read_modules(texts: Sequence[str]) -> tuple[str, ...]:
