@@ -3,6 +3,7 @@ Method: the simulated plant of `test_calibrate` for the kernels, real files in a
 of the test, and a powercap tree that the test writes."""
 
 import time
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -19,14 +20,8 @@ S = 10**9
 HOUR, DAY = 3_600, 86_400
 
 
-class Host(HostPaths, frozen=True):
-    """A machine whose other programs take the share of a core that the test says."""
-
-    def busy_ns(self):
-        return round(time.monotonic_ns() * LOAD[0]) + time.process_time_ns()
-
-
 LOAD = [0.0]
+"""The share of a core that other programs use on the simulated host."""
 
 
 @pytest.fixture(autouse=True)
@@ -34,6 +29,14 @@ def plant(monkeypatch, tmp_path):
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path / "cache"))
     LOAD[0] = 0.0
     plant = Plant(Clock(), None, alpha=0, beta=0, idle_mw=0)
+
+    class Host(HostPaths, frozen=True):
+        def busy_ns(self):
+            return round(plant.clock() * (1 + LOAD[0]))
+
+    # A simulated calibration takes microseconds of real time, in which any jitter looks like load.
+    monkeypatch.setattr(kept, "time", SimpleNamespace(time=time.time, monotonic_ns=plant.clock))
+    monkeypatch.setattr(kept, "_own_ns", plant.clock)
     monkeypatch.setattr(kept, "HostPaths", lambda: Host(sysfs=tmp_path, procfs=tmp_path))
     monkeypatch.setattr(kept, "measure_kernel", plant.measure)
     return plant
@@ -59,6 +62,19 @@ def test_a_machine_is_measured_once(plant):
     assert len(plant.runs) == 2 * runs
     kept.calibrate_anew()
     assert len(plant.runs) == 3 * runs
+
+
+def test_slow_reading_of_host_load_is_not_a_disturbance(plant, monkeypatch, tmp_path):
+    delays_ns = iter([S, 0])
+
+    class SlowHost(HostPaths, frozen=True):
+        def busy_ns(self):
+            busy_ns = plant.clock()
+            plant.clock.advance(next(delays_ns))
+            return busy_ns
+
+    monkeypatch.setattr(kept, "HostPaths", lambda: SlowHost(sysfs=tmp_path, procfs=tmp_path))
+    assert not kept.calibration().disturbed
 
 
 def test_a_cache_that_nobody_may_change_keeps_nobody_from_measuring(plant, monkeypatch):

@@ -184,7 +184,8 @@ class _Watch:
 def _watched(host: HostPaths) -> Generator[_Watch]:
     watch = _Watch()
     start = time.monotonic_ns()
-    before, own = host.busy_ns(), _own_ns()
+    # Our own interval encloses the host's, so the cost of reading never counts as foreign load.
+    own, before = _own_ns(), host.busy_ns()
     yield watch
     after = host.busy_ns()
     if before is not None and after is not None:
