@@ -9,6 +9,7 @@ use wasmtime::{
 
 use crate::error::{KernelError, Result};
 use crate::prices::operator_cost;
+use crate::signal_mask;
 
 /// Version of the engine crate, part of receipts and of the report.
 pub const ENGINE_VERSION: &str = "wasmtime 48.0.8";
@@ -49,9 +50,12 @@ pub struct EngineOptions<'a> {
 
 /// Builds an engine. Engines of equal `metering` accept each other's compiled code.
 ///
+/// Also unblocks the trap signals on the calling thread, which goes on to run the guests.
+///
 /// # Errors
 /// [`KernelError::Engine`] when the host cannot reserve the address space or open the cache.
 pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
+    signal_mask::unblock(&signal_mask::TRAPS);
     let mut config = Config::new();
     config
         .strategy(Strategy::Cranelift)
@@ -68,6 +72,7 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
         .wasm_threads(true)
         .shared_memory(false)
         .collector(Collector::DeferredReferenceCounting)
+        // Timed preemption is unsound with backtraces; `WayOut::find` checks this.
         .wasm_backtrace_max_frames(None)
         .generate_address_map(false)
         .max_wasm_stack(WASM_STACK_BYTES_MAX)

@@ -31,6 +31,7 @@ pub mod questions;
 pub mod rent;
 pub mod requests;
 pub mod shared;
+mod signal_mask;
 pub mod slots;
 pub mod solo;
 pub mod tax;

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from maxwell.command.tree import Tree
 
 _PR_SET_PDEATHSIG: Final = 1
+_NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
+"""SIGTERM announces a limit. With SIGCHLD ignored, children exit without reporting CPU time."""
 
 
 def become_command(
@@ -41,8 +43,10 @@ def become_command(
     try:
         # What reaches it from here on is the command's: it waits until that is there.
         signal.pthread_sigmask(signal.SIG_BLOCK, MEANT_FOR_OTHERS)
-        for number in (*MEANT_FOR_OTHERS, signal.SIGCHLD):
-            if signal.getsignal(number) != signal.SIG_IGN:
+        # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
+        reset = signal.valid_signals() if order["is_held"] else _NEVER_INHERITED
+        for number in {*MEANT_FOR_OTHERS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
+            if number in reset or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, signal.SIG_DFL)
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         with suppress(OSError):
@@ -67,7 +71,7 @@ def become_command(
             from maxwell.command.confine_outside import stand
 
             stand(argv[1:], environ, failed)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(reset))
         execute(argv, environ)
     except OSError as error:
         code = error.errno or code

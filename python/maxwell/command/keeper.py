@@ -406,6 +406,8 @@ def main() -> NoReturn:
         os._exit(0)
     order = cast("Mapping[str, object]", message[0])
     mask = signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    # If SIGCHLD stayed ignored, the watchdog could not wait for the supervisor.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     prctl(_PR_SET_CHILD_SUBREAPER, 1)
     group = make_group(cast("int", order["processes_max"]), cast("str", order["meter"]))
     if group is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import select
+import signal
 import subprocess
 import sys
 import time
@@ -150,12 +151,16 @@ class Keeping:
                     reports.append(report)
                 case _:
                     reports.append(report)
-        if self.closed and self._group is not None and self.process.wait() < 0:
+        if self.closed and self._group is not None and self._may_have_been_killed():
             # Somebody has killed the guard, and maybe the keeper with it.
             kill_all(self._group)
             self._group.remove()
             self._group = None
         return reports
+
+    def _may_have_been_killed(self) -> bool:
+        """Waits for the watchdog; its exit status is lost if this process ignores SIGCHLD."""
+        return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
 
     def tree_terms(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
         """Returns how a cell holds the tree and reads its CPU time; None where none can.

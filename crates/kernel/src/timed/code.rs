@@ -75,12 +75,18 @@ impl WayOut {
     /// Finds the way out of a guest that was instantiated from what [`super::rewrite`] made.
     ///
     /// # Errors
-    /// [`KernelError::Engine`] when the engine does not keep functions as it is known to.
+    /// [`KernelError::Engine`] when the engine does not keep functions as it is known to, or
+    /// captures backtraces.
     pub fn find(
         mut store: impl AsContextMut<Data: 'static>,
         instance: &Instance,
         code: Arc<Code>,
     ) -> Result<Self> {
+        // The trampoline records its caller as the last Wasm frame. During an interruption that is
+        // the signal handler, which may have no frame pointer, so nothing may walk the stack.
+        if store.as_context().engine().get_wasm_backtrace_max_frames() != 0 {
+            return Err(broken("backtraces are enabled"));
+        }
         let here = instance.get_func(&mut store, HERE_EXPORT);
         let here = here.ok_or_else(|| broken("no function that was added"))?.to_raw(&mut store);
         let host = Func::wrap(&mut store, || {}).to_raw(&mut store);

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use super::code::WayOut;
 use super::turn;
 use crate::error::{KernelError, Result};
+use crate::signal_mask;
 
 /// `fcntl(2)`: who is told that something arrived.
 const F_SETOWN_EX: libc::c_int = 15;
@@ -36,6 +37,8 @@ impl Timer {
     /// [`KernelError::Setup`] when the system has no more of them for this user.
     pub(super) fn new() -> Result<Self> {
         install()?;
+        // After `install`: a pending signal is delivered as soon as it is unblocked.
+        signal_mask::unblock(&[number(), libc::SIGIO]);
         // SAFETY: `sigevent` is plain data, for which all zeros are valid.
         let mut event: libc::sigevent = unsafe { zeroed() };
         event.sigev_notify = libc::SIGEV_THREAD_ID;

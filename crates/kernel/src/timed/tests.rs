@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use proptest::prelude::*;
 use wasmtime::{Engine, Instance, Module, Store};
 
+use super::code::{Code, WayOut};
 use super::rewrite::rewrite;
 use super::trial::{Bench, TrialOptions, Turn, end_at_random};
 use crate::engine::{EngineOptions, Metering, engine};
@@ -91,6 +92,16 @@ fn hostile(code: &str) -> Vec<u8> {
 fn options(kills: u32, whole_every: u32) -> TrialOptions {
     let wasi = WasiConfig { random: RandomSource::Seeded([0; 32]), ..WasiConfig::default() };
     TrialOptions { wasi, kills, life_ns_max: 60_000, whole_every, seed: 4_242, cache_dir: None }
+}
+
+#[test]
+fn engine_with_backtraces_is_rejected() {
+    let engine = Engine::default();
+    let module = Module::new(&engine, wat::parse_str("(module)").unwrap()).unwrap();
+    let mut store = Store::new(&engine, ());
+    let instance = Instance::new(&mut store, &module, &[]).unwrap();
+    let error = WayOut::find(&mut store, &instance, Code::of(&module).into()).err().unwrap();
+    assert!(error.to_string().contains("backtraces are enabled"), "{error}");
 }
 
 #[test]
