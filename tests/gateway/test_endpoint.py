@@ -61,7 +61,8 @@ def test_it_starts_when_somebody_calls() -> None:
         assert answer.status_code == 401
         assert "OPENAI_API_KEY" in answer.json()["error"]["message"]
     finally:
-        assert run.close() == []
+        (bill,) = run.close()
+    assert (bill.calls, bill.refused) == (0, 1)
 
 
 def test_when_its_process_is_killed_the_reserve_is_charged_and_another_one_serves(

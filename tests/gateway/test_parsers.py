@@ -5,28 +5,26 @@ Method: hypothesis over streams, requests and usages, seeded; and the examples t
 
 from __future__ import annotations
 
+import inspect
 import json
+import random
+import re
 from contextlib import suppress
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell.gateway.apis import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, Refusal, find_api, find_free
+from maxwell.gateway.apis import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
 from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, understand
-from maxwell.gateway.published import read_usage
+from maxwell.gateway.protocols import gemini, ollama, openai
+from maxwell.gateway.refusal import Refusal
 from maxwell.gateway.streams import EVENT_BYTES_MAX, Events, TooLong, UsageWatch, event_data
 
-APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES]
-JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),
-    lambda inner: (
-        st.lists(inner, max_size=3)
-        | st.dictionaries(st.sampled_from(["type", "usage", "a"]), inner, max_size=3)
-    ),
-    max_leaves=5,
-)
+APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES, openai.Compaction()]
+APIS += [gemini.Generate(), gemini.Embed(), ollama.Generate(), ollama.Embed()]
 PIECES = st.sampled_from(
     [b"\n", b"\r\n", b"\r", b"data: ", b'{"usage":', b"null}", b'{"a": 1}', b": ping", b"event: x"]
 )
@@ -54,35 +52,41 @@ def test_an_event_without_end_is_given_up() -> None:
         events.feed(b"x")
 
 
-@settings(derandomize=True, max_examples=60)
-@given(st.sampled_from(APIS), st.binary(max_size=60), JSON)
-def test_any_event_is_passed_on(api: object, noise: bytes, value: object) -> None:
-    watch = UsageWatch(api, hides=False)  # type: ignore[arg-type]
-    for data in (noise, json.dumps({"usage": value}).encode(), json.dumps(value).encode()):
-        event = b"data: " + data + b"\n\n"
-        assert watch.take(event) == event
-    if watch.answer is not None:
-        counts = read_usage(api.provider, api.flavor, watch.answer)  # type: ignore[attr-defined]
-        assert counts is None or all(count >= 0 for count in counts.values())
+def random_object(rng: random.Random, words: list[str], depth: int = 0) -> dict:
+    def value() -> object:
+        if depth < 3 and rng.random() < 0.3:
+            inner = random_object(rng, words, depth + 1)
+            return rng.choice([inner, [inner]])
+        return rng.choice([None, True, -1, 0, 7, 1.5, 10**15, [], [1], *rng.sample(words, 6)])
+
+    return {key: value() for key in ["type", *rng.sample(words, 12 >> depth)]}
 
 
-@settings(derandomize=True, max_examples=60)
-@given(
-    st.sampled_from(APIS),
-    st.dictionaries(
-        st.sampled_from(
-            ["messages", "input", "tools", "n", "max_tokens", "stream", "stream_options", "system"]
-        ),
-        JSON,
-    ),
-)
-def test_any_request_is_understood_or_refused(api: object, body: dict[str, object]) -> None:
-    asked = None
-    with suppress(Refusal):
-        asked = understand(api, json.dumps(body | {"model": "m"}).encode())  # type: ignore[arg-type]
-    if asked is not None:
-        assert asked.input_tokens >= HIDDEN_TOKENS
-        assert asked.choices >= 1
+@pytest.mark.parametrize("api", APIS)
+def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
+    """Builds requests and events from the string literals in the adapter's source."""
+    source = "".join(Path(inspect.getfile(kind)).read_text() for kind in type(api).__mro__[:2])
+    words = sorted(set(re.findall(r'"([\w.]+)"', source)))
+    counts = dict.fromkeys(
+        ["input_tokens", "output_tokens", "prompt_tokens", "completion_tokens"], 5
+    )
+    rng, served = random.Random(1), 0
+    for _ in range(150):
+        with suppress(Refusal):
+            asked = understand(api, json.dumps(random_object(rng, words)).encode(), "m")
+            served += 1
+            assert asked.input_tokens > 0
+            assert asked.choices >= 1
+            json.dumps([api.with_limit(asked, 3, ("max_tokens",)), api.count_request(asked)])
+            data = random_object(rng, words) | {"usage": random_object(rng, words) | counts}
+            watch = UsageWatch(api, hides=False)
+            for payload in (json.dumps(data).encode(), rng.randbytes(20)):
+                event = b"data: " + payload + b"\n\n"
+                assert watch.take(event) == event
+            for answer in (data, watch.state.answer):
+                usage = api.read_usage(asked, answer)
+                assert usage is None or usage.total("output_tokens") >= 0
+    assert served > 30
 
 
 @given(st.binary(max_size=200))
@@ -112,7 +116,7 @@ def test_what_the_model_reads_is_bounded() -> None:
     claude = body(model="claude-sonnet-5", messages=message(nested))
     assert 4_784 < understand(MESSAGES, claude).input_tokens < 8_000
     kept = body(input="and then?", previous_response_id="resp_1")
-    assert understand(RESPONSES, kept).input_tokens > UNBOUNDED_TOKENS
+    assert understand(RESPONSES, kept).references == [("resp_1", UNBOUNDED_TOKENS)]
     file = {"type": "input_file", "file_id": "file_1"}
     assert understand(RESPONSES, body(input=message(file))).input_tokens > UNBOUNDED_TOKENS
     batch = understand(EMBEDDINGS, body(input=[[1, 2, 3]] * 1_000))
@@ -125,7 +129,13 @@ def test_what_the_model_reads_is_bounded() -> None:
         (RESPONSES, {"tools": [{"type": "code_interpreter"}]}, "'code_interpreter' is not served"),
         (MESSAGES, {"tools": [{"type": "web_search_20250305"}]}, "'web_search_20250305'"),
         (MESSAGES, {"mcp_servers": [{}]}, "mcp_servers"),
-        (CHAT, {"web_search_options": {"a": 1}}, "web_search_options"),
+        (CHAT, {"web_search_options": {}}, "web_search_options"),
+        (RESPONSES, {"multi_agent": {"enabled": True}}, "multi_agent"),
+        (RESPONSES, {"input": [{"type": "additional_tools", "tools": [{"type": "mcp"}]}]}, "mcp"),
+        (RESPONSES, {"tools": [{"type": "namespace", "tools": [{"type": "mcp"}]}]}, "mcp"),
+        (RESPONSES, {"tools": [{"type": "shell", "environment": {"type": "container"}}]}, "shell"),
+        (RESPONSES, {"tools": [{"type": "tool_search"}]}, "tool_search"),
+        (gemini.Generate(), {"tools": [{"google_search": {}}]}, "googleSearch"),
         (RESPONSES, {"background": True}, "background"),
         (CHAT, {"n": 0}, "n: expected a whole number above 0"),
         (CHAT, {"max_tokens": "many"}, "max_tokens: expected"),
@@ -138,15 +148,43 @@ def test_what_has_no_bound_is_refused_by_name(
         understand(api, body(**more))  # type: ignore[arg-type]
 
 
-def test_tools_of_the_programs_own_are_served() -> None:
-    own = ["bash_20250124", "text_editor_20250728", "computer_20250124", "custom", "function"]
-    understand(MESSAGES, body(messages=[], tools=[{"name": "f"}, *({"type": t} for t in own)]))
+@pytest.mark.parametrize(
+    "tool",
+    [
+        {"name": "f"},
+        *({"type": kind} for kind in (None, "custom", "bash_20250124", "browser_toolset_20260801")),
+        {"type": "shell", "environment": {"type": "local"}},
+        {"type": "namespace", "tools": [{"type": "function"}]},
+        {"type": "tool_search", "execution": "client"},
+    ],
+)
+def test_client_side_tools_are_served(tool) -> None:
+    for api in (MESSAGES, RESPONSES):
+        assert understand(api, body(tools=[tool])).input_tokens < 12_000
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        {"type": "document", "source": {"type": "text", "data": "Grass is green."}},
+        {"type": "tool_use", "input": {"type": "file", "file_id": "f"}},
+        {"type": "tool_use", "input": {"type": "image", "source": {"data": "x" * 50_000}}},
+    ],
+)
+def test_inline_text_is_bounded_by_its_length(block) -> None:
+    data = body(messages=message(block))
+    assert len(data) < understand(MESSAGES, data).input_tokens <= len(data) + HIDDEN_TOKENS
 
 
 @pytest.mark.parametrize(
     "path", ["/openai/v1/models/../files", "/openai/v1/models/a/b/c", "/openai/v1/files", "/", ""]
 )
 def test_other_places_are_not_reached(path: str) -> None:
-    assert find_free("GET", path) is None
-    assert find_free("DELETE", "/openai/v1/models/ft:mine") is None
-    assert find_api("GET", "/openai/v1/chat/completions") is None
+    assert not find_route("GET", path).is_free
+    assert not find_route("DELETE", "/openai/v1/models/ft:mine").is_free
+    assert find_route("GET", "/openai/v1/chat/completions").api is None
+
+
+def test_only_unconfined_programs_can_pull_models() -> None:
+    assert find_route("POST", "/ollama/api/pull", is_confined=False).is_free
+    assert not find_route("POST", "/ollama/api/pull", is_confined=True).is_free

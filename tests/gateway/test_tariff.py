@@ -6,6 +6,7 @@ people type it.
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -13,11 +14,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.apis import CHAT, MESSAGES, Api
+from maxwell.gateway.apis import CHAT, MESSAGES
 from maxwell.gateway.asked import understand
-from maxwell.gateway.bounds import answer_tokens, bound
+from maxwell.gateway.bounds import CostBound
 from maxwell.gateway.own_table import read_own_table, tariff_file
-from maxwell.gateway.tariff import Tariff, Unlisted
+from maxwell.gateway.protocols.base import Api
+from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.tariff import Tariff
 
 from .test_parsers import body
 
@@ -27,6 +30,7 @@ MODELS = [
     ("claude-sonnet-4-5", MESSAGES),
     ("claude-haiku-5-5", MESSAGES),
 ]
+NOW = datetime(2026, 12, 1, 12, tzinfo=UTC)
 TARIFF = Tariff({}, "tariff.toml")
 
 
@@ -52,10 +56,13 @@ def test_the_reserve_covers_every_usage(
     more |= {"service_tier": tier} if tier else {}
     more |= {"n": choices} if api is CHAT else {"cache_control": {"ttl": "1h"}}
     asked = understand(api, body(**more, model=name, max_tokens=limit))
-    terms = TARIFF.terms(name, api.provider, "https://api.openai.com/v1")
-    wanted = bound(asked, terms, (10**13, 10**9))
-    tokens = answer_tokens(asked, terms, wanted.most) if wanted.sets_limit else limit
-    assert tokens is not None
+    terms = TARIFF.terms(name, "openai", "https://api.openai.com/v1")
+    bound = CostBound(
+        asked, lambda _: terms, asked.input_tokens, [asked.context], NOW, has_limit=True
+    )
+    tokens = (bound.shortest + bound.longest) // 2
+    reserved = bound.amount(tokens)
+    assert bound.affordable(reserved) == tokens
     read, cached, kept, written = percents
     # What does not fit in the context window is refused by the provider.
     inputs = min(asked.input_tokens, terms.context_window or 10**9) * read // 100
@@ -65,19 +72,32 @@ def test_the_reserve_covers_every_usage(
         "cache_write_tokens": inputs * kept // 200,
         "output_tokens": tokens * asked.choices * written // 100,
     }
-    used = terms.amount(counts, asked.context, asked.choices)
-    assert used.cost_microusd <= wanted.most.cost_microusd
-    assert used.energy_uj <= wanted.most.energy_uj
-    assert wanted.least.cost_microusd <= wanted.most.cost_microusd
+    assert terms.prices.cost_microusd(counts, asked.context, NOW) <= reserved.cost_microusd
+    assert terms.energy_uj(inputs, counts["output_tokens"], asked.choices) <= reserved.energy_uj
 
 
-def test_a_call_without_a_maximum_takes_a_tenth_of_its_purse() -> None:
-    asked = understand(CHAT, body(messages=[], max_tokens=None))
-    terms = TARIFF.terms("gpt-4o-mini", "openai", "")
-    wanted = bound(asked, terms, (None, 500_000))
-    read = terms.most(asked.load(0)).cost_microusd
-    assert 49_990 <= wanted.most.cost_microusd - read <= 50_000
-    assert bound(asked, terms, (None, None)).sets_limit is False
+@pytest.mark.parametrize(
+    ("model", "provider", "usd_per_million", "has_energy"),
+    [
+        ("claude-sonnet-4-5", "openai", 15, True),
+        ("anthropic/claude-sonnet-4.5", "openrouter", 15, True),
+        ("openai/gpt-4o", "openai", 10, True),
+        ("gpt-4o", "anthropic", 10, True),
+        ("models/gemini-2.5-flash", "openai", 2.5, True),
+        ("o3", "azure", 8, False),
+        ("deepseek-r1:8b", "ollama", 0, False),
+    ],
+)
+def test_models_are_found_by_name(model, provider, usd_per_million, has_energy) -> None:
+    terms = TARIFF.terms(model, provider, "http://127.0.0.1:1")
+    counts = {"input_tokens": 0, "output_tokens": 1}
+    assert terms.prices.cost_microusd(counts, {}, NOW) == usd_per_million
+    assert bool(terms.energy_source) == has_energy
+
+
+def test_ollama_cloud_models_are_not_free() -> None:
+    assert TARIFF.terms("big:cloud", "ollama", "http://127.0.0.1:11434").prices is None
+    assert TARIFF.terms("big", "ollama", "https://ollama.com").prices is None
 
 
 def test_a_table_of_ones_own(tmp_path: Path) -> None:
@@ -90,11 +110,11 @@ def test_a_table_of_ones_own(tmp_path: Path) -> None:
     tariff = Tariff(read_own_table(file, wanted=True), str(file))
     counts = {"input_tokens": 1_000, "output_tokens": 100}
     own = tariff.terms("llama3.2:3B", "openai", "http://localhost:11434/v1")
-    assert own.amount(counts, {}).energy_uj == 50_000_000
-    assert own.amount(counts, {}).cost_microusd == 0
+    assert own.energy_uj(1_000, 100, 1) == 50_000_000
+    assert own.prices.cost_microusd(counts, {}, NOW) == 0
     mixed = tariff.terms("gpt-4o-mini", "openai", "https://api.openai.com/v1")
-    assert mixed.amount(counts, {}).energy_uj == 28_000_000
-    assert mixed.amount(counts, {}).cost_microusd == 210
+    assert mixed.energy_uj(1_000, 100, 1) == 28_000_000
+    assert mixed.prices.cost_microusd(counts, {}, NOW) == 210
     assert (mixed.energy_source, mixed.cost_source[:12]) == ("own table", "genai-prices")
 
 
@@ -160,8 +180,9 @@ def test_where_the_table_is(tmp_path: Path) -> None:
 
 def test_what_has_no_ceiling_needs_no_figure() -> None:
     embeddings = "text-embedding-3-small"
-    with pytest.raises(Unlisted, match=r'joules of .* = \{ input_energy = "… J" \}'):
-        TARIFF.terms(embeddings, "openai", "", writes=False)
-    terms = Tariff({}, "tariff.toml", (False, True)).terms(embeddings, "openai", "", writes=False)
+    terms = TARIFF.terms(embeddings, "openai", "")
+    with pytest.raises(Refusal, match=r'no energy figure .* = \{ input_energy = "… J" \}'):
+        TARIFF.check(terms, embeddings, "openai", (True, True), writes=False)
+    TARIFF.check(terms, embeddings, "openai", (False, True), writes=False)
     assert terms.energy_source == ""
-    assert terms.amount({"input_tokens": 1_000_000}, {}).cost_microusd == 20_000
+    assert terms.prices.cost_microusd({"input_tokens": 1_000_000}, {}, NOW) == 20_000

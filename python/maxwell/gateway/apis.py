@@ -1,135 +1,123 @@
-"""The interfaces that the gateway serves, as their providers publish them."""
+"""Maps request paths to providers and protocol adapters."""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
+from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.protocols import anthropic, gemini, ollama, openai
+from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI, PROVIDERS
 
-from maxwell.gateway.environment import ANTHROPIC, OPENAI
+if TYPE_CHECKING:
+    from maxwell.gateway.protocols.base import Api
+
+CHAT: Final = openai.Chat()
+RESPONSES: Final = openai.Responses()
+EMBEDDINGS: Final = openai.Embeddings()
+MESSAGES: Final = anthropic.Messages()
+SERVED: Final = (
+    "it serves text generation, embeddings and free endpoints (`maxwell docs model-gateway`)"
+)
+
+_ID: Final = r"[\w.:@-]+"
+_MODEL: Final = r"/(?:models|tunedModels)/(?P<model>[\w.@-]+)"
+_PREFIXES: Final = {
+    OPENAI: rf"(?:/openai)?(?:/v1)?(?:/deployments/(?P<model>{_ID}))?",
+    ANTHROPIC: "/v1",
+    GEMINI: r"(?:/v1(?:alpha|beta)?)?",
+    OLLAMA: "/api",
+}
+_ENDPOINTS: Final[dict[str, list[tuple[str, str, Api | None]]]] = {
+    # Methods, path after the prefix, and adapter; free endpoints have no adapter.
+    OPENAI: [
+        ("POST", "/chat/completions", CHAT),
+        ("POST", "/responses", RESPONSES),
+        ("POST", "/responses/compact", openai.Compaction()),
+        ("POST", "/embeddings", EMBEDDINGS),
+        ("POST", "/responses/input_tokens|/moderations|/conversations|/files", None),
+        ("GET", rf"/models(?:/{_ID}){{0,2}}|/responses/{_ID}/input_items", None),
+        ("GET|DELETE", rf"/responses/{_ID}", None),
+        ("GET|POST|DELETE", rf"/conversations/{_ID}(?:/items(?:/{_ID})?)?", None),
+    ],
+    ANTHROPIC: [
+        ("POST", "/messages", MESSAGES),
+        ("POST", "/messages/count_tokens|/files", None),
+        ("GET", rf"/models(?:/{_ID})?", None),
+    ],
+    GEMINI: [
+        ("POST", f"{_MODEL}:(?:generateContent|streamGenerateContent)", gemini.Generate()),
+        ("POST", f"{_MODEL}:(?:embedContent|batchEmbedContents)", gemini.Embed()),
+        ("POST", f"{_MODEL}:countTokens|/upload/v1beta/files", None),
+        ("GET", r"/models|/(?:models|files)/[\w.-]+", None),
+    ],
+    OLLAMA: [
+        ("POST", "/chat|/generate", ollama.Generate()),
+        ("POST", "/embed|/embeddings", ollama.Embed()),
+        ("POST", "/show", None),
+        ("GET", "/tags|/ps|/version", None),
+    ],
+}
+_PATTERNS: Final = {
+    protocol: [
+        (re.compile(f"(?:{methods}) (?P<prefix>{_PREFIXES[protocol]})(?:{path})", re.ASCII), api)
+        for methods, path, api in endpoints
+    ]
+    for protocol, endpoints in _ENDPOINTS.items()
+}
+_UNCONFINED_ONLY: Final = {
+    OPENAI: rf"(?:GET|DELETE) (?:/openai)?(?:/v1)?/files(?:/{_ID}(?:/content)?)?",
+    ANTHROPIC: rf"(?:GET|DELETE) /v1/files(?:/{_ID}(?:/content)?)?",
+    GEMINI: r"(?:GET|DELETE) /v1beta/files(?:/[\w-]+)?",
+    OLLAMA: r"(?:GET|HEAD) /|POST /api/(?:pull|create|copy)|DELETE /api/delete",
+}
+"""Free endpoints that expose the account's other data or reach other hosts."""
 
 
-class Api(msgspec.Struct, frozen=True, kw_only=True):
-    """One kind of call that costs.
+class Route(NamedTuple):
+    """Where a request goes.
 
     Attributes:
-        provider: whose interface it belongs to.
-        path: below the provider's address.
-        flavor: what `genai_prices` calls the form of its usage.
-        limits: keys that bound the tokens that it writes; the first is the one to set.
-        content: keys whose value the model reads.
+        provider: a key of `PROVIDERS`; empty if the path names none.
+        protocol: determines the error format.
+        key: the gateway key, if the path includes it.
+        path: relative to the provider's address.
+        prefix: the part of `path` before the endpoint's name.
+        model: the model or deployment, if the path names it.
+        api: the adapter of a paid endpoint.
+        is_free: whether the request is forwarded without a reservation.
     """
 
     provider: str
+    protocol: str
+    key: str
     path: str
-    flavor: str
-    limits: tuple[str, ...]
-    content: tuple[str, ...]
+    prefix: str = ""
+    model: str | None = None
+    api: Api | None = None
+    is_free: bool = False
 
 
-CHAT: Final = Api(
-    provider=OPENAI,
-    path="/chat/completions",
-    flavor="chat",
-    limits=("max_completion_tokens", "max_tokens"),
-    content=("messages",),
-)
-RESPONSES: Final = Api(
-    provider=OPENAI,
-    path="/responses",
-    flavor="responses",
-    limits=("max_output_tokens",),
-    content=("input",),
-)
-EMBEDDINGS: Final = Api(
-    provider=OPENAI, path="/embeddings", flavor="embeddings", limits=(), content=("input",)
-)
-MESSAGES: Final = Api(
-    provider=ANTHROPIC,
-    path="/v1/messages",
-    flavor="default",
-    limits=("max_tokens",),
-    content=("messages", "system"),
-)
-_COSTING: Final = {
-    f"/{api.provider}{'/v1' if api.provider == OPENAI else ''}{api.path}": api
-    for api in (CHAT, RESPONSES, EMBEDDINGS, MESSAGES)
-}
-_FREE: Final = re.compile(
-    r"GET /openai/v1(?P<openai>/models(?:/[\w.:@-]+(?:/[\w.:@-]+)?)?)"
-    r"|GET /anthropic(?P<anthropic>/v1/models(?:/[\w.:@-]+)?)"
-    r"|POST /anthropic(?P<count>/v1/messages/count_tokens)",
-    re.ASCII,
-)
-SERVED: Final = "chat completions, responses, embeddings, messages and lists of models"
-
-
-def find_api(method: str, path: str) -> Api | None:
-    """Returns the kind of a call that costs, or None."""
-    return _COSTING.get(path) if method == "POST" else None
-
-
-def find_free(method: str, path: str) -> tuple[str, str] | None:
-    """Returns provider and path of a call that costs nothing, or None."""
-    match = _FREE.fullmatch(f"{method} {path}")
-    if match is None or ".." in path:
-        return None
-    return (OPENAI, match["openai"]) if match["openai"] else (
-        ANTHROPIC, match["anthropic"] or match["count"]
-    )  # fmt: skip
-
-
-def provider_of(path: str) -> str:
-    """Returns in whose format an answer to this path is written."""
-    return ANTHROPIC if path.startswith(f"/{ANTHROPIC}/") else OPENAI
-
-
-class Refusal(Exception):
-    """A call that is answered here, with one of the errors that providers publish.
-
-    Args:
-        kind: a key of the table below.
-        message: what failed, with the value and what to do.
-    """
-
-    def __init__(self, kind: str, message: str) -> None:
-        super().__init__(message)
-        self.kind = kind
-        self.message = message
-
-    @property
-    def status(self) -> int:
-        """The status of HTTP."""
-        return _KINDS[self.kind][0]
-
-    @property
-    def may_retry(self) -> bool:
-        """Whether asking again could help; official clients heed it."""
-        return self.kind in {"unreachable", "silent"}
-
-    def body(self, provider: str) -> bytes:
-        """Returns the error as the provider would write it."""
-        _, openai_type, openai_code, anthropic_type = _KINDS[self.kind]
-        if provider == ANTHROPIC:
-            error = {"type": anthropic_type, "message": self.message}
-            return msgspec.json.encode({"type": "error", "error": error, "request_id": None})
-        error = {
-            "message": self.message,
-            "type": openai_type,
-            "param": None,
-            "code": openai_code,
-        }
-        return msgspec.json.encode({"error": error})
-
-
-_KINDS: Final[dict[str, tuple[int, str, str | None, str]]] = {
-    # kind: status, OpenAI's type and code, Anthropic's type
-    "purse": (402, "insufficient_quota", "insufficient_quota", "billing_error"),
-    "request": (400, "invalid_request_error", None, "invalid_request_error"),
-    "key": (401, "invalid_request_error", "invalid_api_key", "authentication_error"),
-    "unknown": (404, "invalid_request_error", "unknown_url", "not_found_error"),
-    "size": (413, "invalid_request_error", "request_too_large", "request_too_large"),
-    "unreachable": (502, "server_error", None, "api_error"),
-    "silent": (504, "server_error", "timeout", "timeout_error"),
-}
+def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
+    """Resolves `[/KEY]/PROVIDER/ENDPOINT`; an unknown endpoint is neither paid nor free."""
+    segments = [segment for segment in path.split("/") if segment]
+    key = segments.pop(0) if segments and segments[0].startswith(KEY_PREFIX) else ""
+    name = segments.pop(0) if segments and segments[0] in PROVIDERS else ""
+    path = "/" + "/".join(segments)
+    if not name or ".." in segments or "." in segments:
+        return Route("", OPENAI, key, path)
+    spec = PROVIDERS[name]
+    path = path.removeprefix(spec.mount)
+    for suffix in spec.addresses.values():
+        # Clients disagree on whether a base URL includes the version, so it may appear twice.
+        if path.startswith(f"{suffix * 2}/"):
+            path = path.removeprefix(suffix)
+    line = f"{method} {path}"
+    for protocol in spec.protocols:
+        for pattern, api in _PATTERNS[protocol]:
+            if match := pattern.fullmatch(line):
+                model = match.groupdict().get("model")
+                return Route(name, protocol, key, path, match["prefix"], model, api, api is None)
+        if not is_confined and re.fullmatch(_UNCONFINED_ONLY[protocol], line, re.ASCII):
+            return Route(name, protocol, key, path, is_free=True)
+    return Route(name, spec.protocols[0], key, path)

@@ -1,222 +1,120 @@
-"""What a call asks for, and the most that it can cost, before anything leaves.
+"""A parsed model request, independent of its wire protocol.
 
-A token is at least one byte of text, so that a request's length bounds what the model reads; what
-is not text in it (images, files, what the provider has kept) has bounds of its own. No tokenizer.
+A token is at least one byte of text, so the length of a request bounds its input tokens. Images,
+files and input stored at the provider are bounded separately.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.gateway.apis import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, Api, Refusal
-from maxwell.gateway.tariff import Load
+from maxwell.gateway.json_values import Json
+from maxwell.gateway.published import NAME_LENGTH_MAX
+from maxwell.gateway.refusal import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-Json: TypeAlias = dict[str, Any]
+    from maxwell.gateway.protocols.base import Api
 
 HIDDEN_TOKENS: Final = 1_000
-"""What providers add of their own: a template, instructions for tools and formats. Anthropic's
-longest is 700, published with the tools."""
-CHOICES_MAX: Final = 128
-IMAGE_TOKENS: Final = {"openai": 12_000, "anthropic": 5_000}
-"""The most for one image as providers publish it, whatever its size."""
-SMALL_MODEL_IMAGE_TOKENS: Final = 50_000
-"""`gpt-4o-mini` counts 2,833 and 5,667 for each of up to 8 tiles, so that an image costs as much
-as with the large one."""
-UNBOUNDED_TOKENS: Final = 1_000_000
-"""For files and kept conversations, where no context window is published."""
-_IMAGES: Final = frozenset({"image", "image_url", "input_image", "computer_screenshot"})
-_FILES: Final = frozenset(
-    {"document", "file", "input_file", "input_audio", "audio_url", "video_url", "container_upload"}
-)
-_KEPT: Final = ("previous_response_id", "conversation", "prompt")
-_DEPTH_MAX: Final = 40
-_OWN_TOOLS: Final = (
-    "function",
-    "custom",
-    "bash_",
-    "text_editor_",
-    "computer",
-    "memory_",
-    "local_shell",
-    "apply_patch",
-)
-"""Tools that the program runs itself; others run at the provider, at a price without a bound."""
-_TIERS: Final = ("service_tier", "speed")
+"""Allowance for what providers add: a chat template, and instructions for tools and formats."""
+UNBOUNDED_TOKENS: Final = 2_000_000
+"""Stands for input of unknown size; the model's context window caps it."""
+_ATTEMPTS_MAX: Final = 16
+
+
+class Attempt(NamedTuple):
+    """A further pass over the input that the provider may bill: a fallback or a compaction.
+
+    Attributes:
+        model: None if the provider chooses it.
+        output_tokens: its own output maximum, if it has one.
+        output_floor: tokens that it may write regardless of the request's maximum.
+        speed: its speed mode, if it overrides the request's.
+    """
+
+    model: str | None
+    output_tokens: int | None = None
+    output_floor: int = 0
+    speed: str = ""
 
 
 class Asked(msgspec.Struct, kw_only=True):
-    """A call as it is understood.
+    """A request for a paid endpoint. The protocol's adapter fills in the fields.
 
     Attributes:
-        api: its kind.
-        body: what will be sent; the gateway adds to it.
-        model: the name of the model.
-        stream: whether the answer comes in events.
-        hides_usage: whether usage is asked for by the gateway and not by the client.
-        choices: answers wanted at once.
-        output_tokens: the most that each of them may have, if the client says it.
-        input_tokens: the most that the model can read.
-        context: what changes the price, by the names of `genai_prices`.
-        kept_as: how the provider may charge for keeping the input, by the names of its prices.
+        body: the JSON that is forwarded.
+        model: the requested model or deployment.
+        input_tokens: an upper bound on the input, excluding `references`.
+        references: IDs of stored input, each with the tokens to assume if its size is unknown.
+        conversation: the ID of a stored conversation that this call extends.
+        is_batch: whether the context window applies to each input rather than to their total.
+        output_tokens: the client's output maximum.
+        output_floor: tokens that the model may write regardless of any maximum.
+        thinking_tokens: the client's thinking budget, which is part of the output.
+        choices: the number of answers.
+        attempts: further passes that may be billed.
+        context: settings that change the price, such as `service_tier`.
+        open_setting: a key of `context` that the request leaves to the account's default.
+        input_kinds: `genai-prices` rates that may apply to the input.
+        output_kinds: the same for the output.
+        hides_usage: whether the gateway, not the client, asked for usage in the stream.
+        added: optional keys that the gateway added to `body`.
     """
 
-    api: Api
     body: Json
     model: str
-    stream: bool
-    hides_usage: bool
-    choices: int
-    output_tokens: int | None
     input_tokens: int
-    context: dict[str, str]
-    kept_as: tuple[str, ...]
+    references: list[tuple[str, int]] = []
+    conversation: str = ""
+    is_batch: bool = False
+    output_tokens: int | None = None
+    output_floor: int = 0
+    thinking_tokens: int = 0
+    choices: int = 1
+    attempts: list[Attempt] = []
+    context: dict[str, str] = {}
+    open_setting: str = ""
+    input_kinds: tuple[str, ...] = ("input_mtok",)
+    output_kinds: tuple[str, ...] = ("output_mtok", "output_reasoning_mtok")
+    hides_usage: bool = False
+    added: list[str] = []
 
-    def load(self, output_tokens: int) -> Load:
-        """Returns the most that this call can be when each answer has up to so many tokens."""
-        sound = "audio" in self.model
-        return Load(
-            input_tokens=self.input_tokens,
-            output_tokens=output_tokens * self.choices,
-            calls=self.choices,
-            input_kinds=("input_mtok", *self.kept_as, *["input_audio_mtok"] * sound),
-            output_kinds=("output_mtok", *["output_audio_mtok"] * sound),
-            context=self.context,
-        )
+    @property
+    def models(self) -> list[str]:
+        """Every model that the request names."""
+        return [self.model, *(a.model for a in self.attempts if a.model is not None)]
 
-    def limit(self, tokens: int) -> None:
-        """Sets the most that an answer may have, where the client has not."""
-        if self.api.limits:
-            self.body[self.api.limits[0]] = tokens
+    @property
+    def has_fallbacks(self) -> bool:
+        """Whether a different model may answer."""
+        return any(attempt.model != self.model for attempt in self.attempts)
 
 
-def understand(api: Api, data: bytes) -> Asked:
-    """Reads a call.
+def understand(api: Api, data: bytes, model: str | None = None) -> Asked:
+    """Parses a request body; `model` is the name in the URL, if there is one.
 
     Raises:
-        Refusal: it is no call of this kind, or what it can cost has no bound.
+        Refusal: the request is invalid, or its cost has no upper bound.
     """
     try:
-        body = msgspec.json.decode(data, type=dict[str, Any])
+        body = msgspec.json.decode(data, type=Json)
+        text = msgspec.json.encode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Refusal("request", f"the request is not a JSON object: {error}") from error
-    model = body.get("model")
-    if not isinstance(model, str) or not model or not model.isprintable():
+    name = model or body.get("model")
+    if not isinstance(name, str) or not name or not name.isprintable():
         raise Refusal("request", "the request names no model")
-    _refuse_unbounded(api, body)
-    stream = body.get("stream") is True
-    hides_usage = api is CHAT and stream and _ask_for_usage(body)
-    stated = [_whole(body, key, 1 << 40) for key in api.limits]
-    text = msgspec.json.encode(body)
-    return Asked(
-        api=api,
-        body=body,
-        model=model,
-        stream=stream,
-        hides_usage=hides_usage,
-        choices=(_whole(body, "n", CHOICES_MAX) or 1) if api is CHAT else 1,
-        output_tokens=max((limit for limit in stated if limit is not None), default=None),
-        input_tokens=_most_read(api, body, model, len(text)),
-        context={key: value for key in _TIERS if isinstance(value := body.get(key), str)},
-        kept_as=_kept_as(api, text),
-    )
-
-
-def _refuse_unbounded(api: Api, body: Json) -> None:
-    """Refuses what a provider does on its own account: searches, programs, answers for later."""
-    if body.get("background") is True:
-        raise Refusal("request", "background responses are not served: nobody would pay for them")
-    for key in ("web_search_options", "mcp_servers"):
-        if body.get(key):
-            raise Refusal("request", f"{key} is not served: what it reads and costs has no bound")
-    tools = body.get("tools")
-    for tool in cast("list[object]", tools) if isinstance(tools, list) else []:
-        kind = cast(Json, tool).get("type", "custom") if isinstance(tool, dict) else "custom"
-        if not isinstance(kind, str) or not kind.startswith(_OWN_TOOLS):
-            raise Refusal(
-                "request",
-                f"the tool {str(kind)[:80]!r} is not served: it runs at the provider, and what it "
-                "reads and costs has no bound; give the program a tool of its own",
-            )
-    if api is EMBEDDINGS and body.get("stream"):
-        raise Refusal("request", "embeddings do not come in a stream")
-
-
-def _ask_for_usage(body: Json) -> bool:
-    """Asks for usage at the end of a stream; returns whether the client had not."""
-    options = body.get("stream_options")
-    known = cast(Json, options) if isinstance(options, dict) else {}
-    if known.get("include_usage") is True:
-        return False
-    body["stream_options"] = {**known, "include_usage": True}
-    return True
-
-
-def _whole(body: Json, key: str, most: int) -> int | None:
-    """Returns a whole number above zero, or None when the key is not given."""
-    value = body.get(key)
-    if value is None:
-        return None
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= most:
-        raise Refusal("request", f"{key}: expected a whole number above 0, got {str(value)[:40]!r}")
-    return value
-
-
-def _kept_as(api: Api, text: bytes) -> tuple[str, ...]:
-    """Returns the prices at which the provider may keep the input for later calls."""
-    if api is MESSAGES:
-        asked = b'"cache_control"' in text
-        hour = ("cache_write_1h_mtok",) if b'"1h"' in text else ()
-        return ("cache_write_mtok", "cache_write_5m_mtok", *hour) if asked else ()
-    return () if api is EMBEDDINGS else ("cache_write_mtok",)
-
-
-def _most_read(api: Api, body: Json, model: str, length: int) -> int:
-    """Returns the most tokens that the model can read for a body of `length` bytes."""
-    tokens = length + HIDDEN_TOKENS
-    if api is RESPONSES and any(body.get(key) for key in _KEPT):
-        tokens += UNBOUNDED_TOKENS
-    one = IMAGE_TOKENS[api.provider]
-    if "4o-mini" in model:
-        one = SMALL_MODEL_IMAGE_TOKENS
-    for key in api.content:
-        for block in _blocks(body.get(key), 0):
-            kind = block.get("type")
-            if kind in _IMAGES:
-                # Its own bytes are no text.
-                tokens += one - _inline_bytes(block, 0)
-            elif kind in _FILES or "file_id" in block:
-                tokens += UNBOUNDED_TOKENS
-    return max(tokens, HIDDEN_TOKENS)
-
-
-def _blocks(value: object, depth: int) -> Iterator[Json]:
-    """Yields every typed object inside a value."""
-    if depth > _DEPTH_MAX:
-        raise Refusal("request", f"the request is nested more than {_DEPTH_MAX} deep")
-    if isinstance(value, dict):
-        block = cast(Json, value)
-        if isinstance(block.get("type"), str):
-            yield block
-            if block["type"] in _IMAGES:
-                return
-        for inner in block.values():
-            if isinstance(inner, (dict, list)):
-                yield from _blocks(cast(object, inner), depth + 1)
-    elif isinstance(value, list):
-        for item in cast("list[object]", value):
-            if isinstance(item, (dict, list)):
-                yield from _blocks(cast(object, item), depth + 1)
-
-
-def _inline_bytes(value: object, depth: int) -> int:
-    """Returns the length of the pictures written into a block: data URLs and base64."""
-    if isinstance(value, str):
-        return len(value) if len(value) > 1_000 else 0
-    if isinstance(value, dict) and depth < 4:
-        return sum(_inline_bytes(inner, depth + 1) for inner in cast(Json, value).values())
-    return 0
+    asked = Asked(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
+        asked.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
+        for ttl in ("1h", "12h"):
+            if f'"ttl":"{ttl}"'.encode() in text:
+                asked.input_kinds += (f"cache_write_{ttl}_mtok",)
+    api.inspect(asked)
+    if len(asked.attempts) > _ATTEMPTS_MAX:
+        raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
+    if any(len(name) > NAME_LENGTH_MAX for name in asked.models):
+        raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
+    return asked

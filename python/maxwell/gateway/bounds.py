@@ -1,81 +1,99 @@
-"""The most that a call can cost, and the answer's length that this pays for."""
+"""The most that a call can cost, as a function of its output maximum."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from bisect import bisect_right
+from decimal import Decimal
+from math import ceil
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
+from maxwell.gateway.asked import Asked, Attempt
 from maxwell.gateway.purse import Amount
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import Asked
+    from collections.abc import Callable, Sequence
+    from datetime import datetime
+
     from maxwell.gateway.tariff import Terms
 
-SHARE_DIVISOR: Final = 10
-"""A call that names no maximum gets an answer worth up to a tenth of its purse."""
-SHORTER_DIVISOR: Final = 4
-"""And where the purse is nearly empty, a quarter of that at least."""
-SHORTEST_TOKENS: Final = 1_000
-"""A shorter answer would be a torso: rather none, and a word on what to do."""
-_MANY: Final = 1_000_000
+SHORTEST_TOKENS: Final = 256
+"""A call is refused rather than limited to fewer tokens than this, beyond its thinking budget."""
+DEFAULT_OUTPUT_MAX: Final = 128_000
+"""For a request without a maximum, if the model's own maximum is unknown."""
 
 
-class Bound(msgspec.Struct, frozen=True):
-    """What to reserve.
-
-    Attributes:
-        most: what the call may cost.
-        least: with less than this it does not leave.
-        sets_limit: whether the answer's length follows from what is reserved.
-    """
-
-    most: Amount
-    least: Amount
-    sets_limit: bool
+class _Pass(NamedTuple):
+    terms: Terms
+    input_tokens: int
+    output_floor: int
+    output_max: int
+    input_microusd: Decimal
+    token_microusd: Decimal
 
 
-def bound(asked: Asked, terms: Terms, granted: tuple[int | None, int | None]) -> Bound:
-    """Returns what to reserve for a call.
+class CostBound:
+    """An upper bound on the cost of a request, including every pass that may be billed.
 
     Args:
-        asked: the call.
-        terms: what its model costs.
-        granted: the ceilings of its purse: energy and money.
+        asked: the request.
+        terms_of: looks up a model; None stands for one that the provider chooses.
+        input_tokens: an upper bound on the input.
+        contexts: the price settings that may apply; the most expensive one counts.
+        at: the time of the request.
+        has_limit: whether the endpoint takes an output maximum.
+
+    Attributes:
+        longest: the output maximum that cuts nothing short.
+        shortest: the lowest output maximum with which the call is served.
     """
-    if asked.output_tokens is not None or not asked.api.limits:
-        most = terms.most(asked.load(asked.output_tokens or 0))
-        return Bound(most, most, sets_limit=False)
-    read = terms.most(asked.load(0))
-    shares = [None if ceiling is None else ceiling // SHARE_DIVISOR for ceiling in granted]
-    tokens = _affordable(asked, terms, read, shares)
-    if tokens is None:
-        return Bound(read, read, sets_limit=False)
-    least = max(SHORTEST_TOKENS, tokens // SHORTER_DIVISOR)
-    return Bound(
-        terms.most(asked.load(max(least, tokens))),
-        terms.most(asked.load(least)),
-        sets_limit=True,
-    )
 
+    def __init__(
+        self,
+        asked: Asked,
+        terms_of: Callable[[str | None], Terms],
+        input_tokens: int,
+        contexts: Sequence[dict[str, str]],
+        at: datetime,
+        *,
+        has_limit: bool,
+    ) -> None:
+        self._choices = asked.choices
+        self._passes: list[_Pass] = []
+        stated = asked.output_tokens if has_limit else 0
+        if stated is None:
+            stated = terms_of(asked.model).output_max or DEFAULT_OUTPUT_MAX
+        kinds = asked.input_kinds, asked.output_kinds
+        for attempt in (Attempt(asked.model, output_floor=asked.output_floor), *asked.attempts):
+            terms = terms_of(attempt.model)
+            # Providers reject input beyond the context window free of charge.
+            window = None if asked.is_batch else terms.context_window
+            read = min(input_tokens, window or input_tokens)
+            rates = [(Decimal(0), Decimal(0))]
+            if terms.prices is not None:
+                speed = {"speed": attempt.speed} if attempt.speed else {}
+                rates = [terms.prices.rates_microusd(kinds, read, c | speed, at) for c in contexts]
+            output = attempt.output_floor, attempt.output_tokens or stated
+            highest = max(rate[0] for rate in rates), max(rate[1] for rate in rates)
+            self._passes.append(_Pass(terms, read, *output, *highest))
+        self.longest = max(entry.output_max for entry in self._passes)
+        self.shortest = min(self.longest, asked.thinking_tokens + SHORTEST_TOKENS)
 
-def answer_tokens(asked: Asked, terms: Terms, reserved: Amount) -> int | None:
-    """Returns how long each answer may be for what is reserved; None: as long as it likes."""
-    read = terms.most(asked.load(0))
-    rest = [reserved.energy_uj - read.energy_uj, reserved.cost_microusd - read.cost_microusd]
-    return _affordable(asked, terms, read, rest)
+    def amount(self, output_tokens: int) -> Amount:
+        """Returns the most that the call costs with this output maximum."""
+        energy_uj, cost = 0, Decimal(0)
+        for entry in self._passes:
+            written = max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
+            energy_uj += entry.terms.energy_uj(entry.input_tokens, written, self._choices)
+            cost += entry.input_microusd + written * entry.token_microusd
+        return Amount(energy_uj, ceil(cost))
 
+    def affordable(self, funds: Amount) -> int:
+        """Returns the highest output maximum that `funds` cover, but at least `shortest`."""
 
-def _affordable(
-    asked: Asked, terms: Terms, read: Amount, funds: list[int | None] | list[int]
-) -> int | None:
-    """Returns the tokens of each answer that the funds pay for, beyond what reading costs."""
-    many = terms.most(asked.load(_MANY))
-    slopes = (many.energy_uj - read.energy_uj, many.cost_microusd - read.cost_microusd)
-    counts = [
-        # Each sum is rounded up, so that one unit may be lost.
-        max(0, fund - 1) * _MANY // slope
-        for fund, slope in zip(funds, slopes, strict=True)
-        if fund is not None and slope > 0
-    ]
-    return max(1, min(counts)) if counts else None
+        def exceeds(tokens: int) -> bool:
+            needed = self.amount(tokens)
+            return needed.energy_uj > funds.energy_uj or needed.cost_microusd > funds.cost_microusd
+
+        if not exceeds(self.longest):
+            return self.longest
+        return max(self.shortest, bisect_right(range(self.longest), False, key=exceeds) - 1)

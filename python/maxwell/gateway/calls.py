@@ -1,225 +1,205 @@
-"""One call that costs: understood, reserved, passed on, settled."""
+"""The life cycle of one paid call: reserve, forward, settle."""
 
 from __future__ import annotations
 
 import asyncio
-import re
-from typing import TYPE_CHECKING, Any, Final, cast
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 import aiohttp
-import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
-from maxwell.gateway.apis import Refusal
-from maxwell.gateway.asked import Asked, Json
 from maxwell.gateway.bill import CallRecord
-from maxwell.gateway.bounds import answer_tokens, bound
-from maxwell.gateway.passing import read_answer, to_client, to_provider
-from maxwell.gateway.published import read_usage
-from maxwell.gateway.purse import NOTHING, Amount
+from maxwell.gateway.json_values import as_object, as_objects, decode
+from maxwell.gateway.passing import read_answer, to_client
+from maxwell.gateway.protocols.base import StreamState
+from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.reservation import Reserved, Reserver
+from maxwell.gateway.retries import OutgoingBody
+from maxwell.gateway.settlement import price_usage, remember
 from maxwell.gateway.streams import Events, TooLong, UsageWatch
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
+    from maxwell.gateway.apis import Route
+    from maxwell.gateway.asked import Asked
     from maxwell.gateway.tariff import Terms
     from maxwell.gateway.till import Till
-    from maxwell.gateway.wire import Provider
+    from maxwell.gateway.upstream import Upstream
 
 GONE_S_MAX: Final = 60.0
 """So long an answer is still read for its usage when its client has gone."""
 STILL_S_MAX: Final = 60.0
 """A client that takes nothing for so long counts as gone: its reserve must not be held for ever."""
-_TRIES_MAX: Final = 6
-_MODELS_MAX: Final = 1_000
-_LONGEST: Final = re.compile(rb"(?:at most|<=|maximum of|up to) (\d{1,9})\b")
-"""How providers name the longest answer of a model when a longer one is asked for."""
+_SSE: Final = "text/event-stream"
+_NDJSON: Final = "application/x-ndjson"
 
 
 class Call:
-    """A call on its way. `run` answers it and settles it, however it ends.
+    """A paid call. `run` settles it exactly once, however it ends.
 
     Args:
-        asked: what it asks for.
-        terms: what its model costs.
-        provider: where it goes.
-        purse: the number and the ceilings of the purse that pays.
-        till: asks for funds and pays.
-        session: connections to providers.
-        longest: the longest answers that models have been found to allow.
+        request: the client's request.
+        route: where it goes.
+        asked: its parsed body.
+        upstream: the provider.
+        till: the connection to the purse's owner.
+        probe_terms: for a call that the gateway makes itself, the terms to reserve by.
     """
+
+    _reserved: Reserved
+    _body: OutgoingBody
 
     def __init__(
         self,
+        request: web.BaseRequest,
+        route: Route,
         asked: Asked,
-        terms: Terms,
-        provider: Provider,
-        purse: tuple[int, tuple[int | None, int | None]],
+        upstream: Upstream,
         till: Till,
-        session: aiohttp.ClientSession,
-        longest: dict[str, int],
+        *,
+        probe_terms: Terms | None = None,
     ) -> None:
+        assert route.api is not None
+        self._request = request
+        self._api = route.api
+        self._path = route.path
         self._asked = asked
-        self._terms = terms
-        self._provider = provider
-        self._purse = purse
+        self._upstream = upstream
         self._till = till
-        self._session = session
-        self._longest = longest
-        self._reserved: Amount = NOTHING
-        self._number: int | None = None
+        self._is_probe = probe_terms is not None
+        self._is_settled = False
+
+        def terms_of(model: str | None) -> Terms:
+            return probe_terms or upstream.terms(model)
+
+        self._reserver = Reserver(request, route, asked, upstream, terms_of)
+        terms = terms_of(asked.model)
         self._record = CallRecord(
-            provider=asked.api.provider,
-            model=asked.model[:200],
+            provider=upstream.name,
+            model=asked.model,
             energy_source=terms.energy_source,
             cost_source=terms.cost_source,
         )
 
-    async def run(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answers a client.
+    async def run(self, purse: int) -> web.StreamResponse:
+        """Returns the response for the client.
 
         Raises:
-            Refusal: the purse is empty, or the provider does not answer.
+            Refusal: the purse cannot cover the call, or the provider does not answer.
         """
-        limit = await self._reserve()
+        self._reserved = await self._reserver.reserve(self._till, purse, self._record)
+        self._body = OutgoingBody(self._api, self._asked, self._upstream, self._reserved)
+        address = self._upstream.address
         try:
-            if _has_gone(request):
-                self._settle(NOTHING, failed=True)
+            if _has_gone(self._request):
+                self._settle_unbilled()
                 return web.Response()
-            return await self._pass(request, limit)
-        except (aiohttp.ConnectionTimeoutError, aiohttp.ClientConnectorError) as error:
-            # Nothing has left this machine.
-            self._settle(NOTHING, failed=True)
-            raise Refusal("unreachable", f"{self._provider.address}: {error}") from error
+            return await self._forward()
+        except (
+            aiohttp.ConnectionTimeoutError,
+            aiohttp.ClientConnectorError,
+            aiohttp.ClientHttpProxyError,
+            aiohttp.InvalidURL,
+        ) as error:
+            # The request never reached the provider.
+            self._settle_unbilled()
+            raise Refusal("unreachable", f"{address}: {error}") from error
         except TimeoutError as error:
-            raise Refusal("silent", f"{self._provider.address} has sent nothing") from error
+            raise Refusal("silent", f"{address} has sent nothing") from error
         except aiohttp.ClientError as error:
-            text = f"{self._provider.address} broke off: {error or type(error).__name__}"
+            text = f"{address} broke off: {str(error) or type(error).__name__}"
             raise Refusal("unreachable", text) from error
         finally:
-            # Whatever is not settled by now may have been done and charged.
-            self._settle(None, failed=True)
+            if not self._is_settled:
+                self._settle_unknown(failed=True)
 
-    # Its money.
-
-    async def _reserve(self) -> int | None:
-        """Sets the most aside that the call can cost; returns the limit to set for its answers."""
-        number, granted = self._purse
-        wanted = bound(self._asked, self._terms, granted)
-        answer = await self._till.reserve(number, wanted.most, wanted.least, self._record)
-        if answer.amount is None:
-            raise Refusal("purse", answer.reason)
-        self._number, self._reserved = answer.id, answer.amount
-        if not wanted.sets_limit:
-            return None
-        return answer_tokens(self._asked, self._terms, self._reserved)
-
-    def _settle(self, used: Amount | None, *, failed: bool = False, **tokens: int) -> None:
-        """Pays, once; None: all that was reserved."""
-        if self._number is None:
-            return
-        call = msgspec.structs.replace(
-            self._record,
-            used=self._reserved if used is None else used,
-            counted=used is not None,
-            failed=failed,
-            **tokens,
-        )
-        self._till.settle(self._number, call)
-        self._number = None
-
-    def _settle_by(self, answer: Json | None) -> None:
-        """Pays by the usage in an answer, once; all that was reserved when there is none."""
-        if self._number is None:
-            return
-        api = self._asked.api
-        counts = None if answer is None else read_usage(api.provider, api.flavor, answer)
-        if answer is None or counts is None:
-            self._settle(None)
-            return
-        usage = cast(Json, answer["usage"])
-        told = {"service_tier": answer.get("service_tier"), "speed": usage.get("speed")}
-        context = self._asked.context | {k: v for k, v in told.items() if isinstance(v, str)}
-        try:
-            used = self._terms.amount(counts, context, self._asked.choices)
-        except ValueError:
-            self._settle(None)
-            return
-        self._settle(
-            used,
-            input_tokens=counts["input_tokens"],
-            cached_tokens=counts.get("cache_read_tokens", 0),
-            output_tokens=counts.get("output_tokens", 0),
-        )
-
-    # Its way.
-
-    async def _pass(self, request: web.BaseRequest, limit: int | None) -> web.StreamResponse:
-        asked = self._asked
-        url = self._provider.address + asked.api.path
-        if request.query_string:
-            url += f"?{request.query_string}"
-        if limit is not None:
-            limit = min(limit, self._longest.get(asked.model, limit))
-        for _ in range(_TRIES_MAX):
-            if limit is not None:
-                asked.limit(limit)
-            async with self._session.post(
-                url,
-                data=msgspec.json.encode(asked.body),
-                headers=to_provider(request.headers, self._provider.headers),
-                proxy=self._provider.proxy,
-                allow_redirects=False,
+    async def _forward(self) -> web.StreamResponse:
+        while True:
+            async with await self._upstream.send(
+                self._request, self._path, self._body.encode(), is_extra=self._is_probe
             ) as answer:
-                if answer.status == 200 and answer.content_type == "text/event-stream":
-                    return await self._stream(request, answer)
+                if answer.status == 200:
+                    self._body.accept()
+                    if answer.content_type in {_SSE, _NDJSON}:
+                        return await self._stream(answer)
                 body = await read_answer(answer)
-                shorter = _shorter(answer.status, body, limit)
-                if shorter is None:
-                    return self._whole(answer, body)
-                limit = shorter
-                if len(self._longest) < _MODELS_MAX:
-                    self._longest[asked.model] = shorter
-        raise Refusal("request", f"{asked.model}: the provider takes no limit for its answers")
+                if not self._body.adjust(answer.status, body):
+                    return self._respond(answer, body)
 
-    def _whole(self, answer: aiohttp.ClientResponse, body: bytes) -> web.Response:
-        if answer.status >= 400:
-            # Errors are not charged by providers.
-            self._settle(NOTHING, failed=True)
-        elif answer.status >= 300:
-            self._settle(NOTHING, failed=True)
-            where = answer.headers.get("location", "nowhere")
-            text = f"{self._provider.address} says that it is now at {where[:200]}"
-            raise Refusal("unreachable", text)
+    def _respond(self, answer: aiohttp.ClientResponse, body: bytes) -> web.Response:
+        if answer.status < 300:
+            value = decode(body)
+            whole = as_object(value)
+            state = StreamState(whole, finished=True, failed=bool(whole.get("error")))
+            if not whole:
+                # Without `alt=sse`, Gemini streams one JSON array.
+                for event in as_objects(value):
+                    self._api.read_event(state, event)
+            self._settle_reported(state, len(body))
         else:
-            self._settle_by(_read_object(body))
+            self._settle_unbilled()
+            if answer.status < 400:
+                where = answer.headers.get("location", "nowhere")[:200]
+                raise Refusal("unreachable", f"{self._upstream.address} redirects to {where}")
         return web.Response(status=answer.status, body=body, headers=to_client(answer))
 
-    async def _stream(
-        self, request: web.BaseRequest, answer: aiohttp.ClientResponse
-    ) -> web.StreamResponse:
-        """Passes events on as they come; the bill is right before the client sees the last one."""
+    async def _stream(self, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+        """Forwards events as they arrive, and settles before the client sees the stream end."""
         response = web.StreamResponse(status=answer.status, headers=to_client(answer))
-        events = Events()
-        watch = UsageWatch(self._asked.api, hides=self._asked.hides_usage)
-        client = _Client(request, response)
+        events = Events(is_ndjson=answer.content_type == _NDJSON)
+        watch = UsageWatch(self._api, hides=self._asked.hides_usage)
+        client = _Client(self._request, response)
         try:
             await client.open()
             async for chunk in answer.content.iter_any():
                 passed = b"".join([watch.take(event) for event in events.feed(chunk)])
-                if watch.complete:
-                    self._settle_by(watch.answer)
+                if watch.state.complete:
+                    self._settle_reported(watch.state, answer.content.total_bytes)
                 await client.write(passed)
                 if client.gone_s > GONE_S_MAX:
                     break
-            await client.write(events.rest())
+            else:
+                await client.write(watch.take(events.rest()))
         except (aiohttp.ClientError, TimeoutError, TooLong):
-            self._settle_by(watch.answer)
             client.cut()
-            return response
-        self._settle_by(watch.answer)
+        finally:
+            self._settle_reported(watch.state, answer.content.total_bytes)
         await client.close()
         return response
+
+    def _settle_reported(self, state: StreamState, received_bytes: int) -> None:
+        """Settles by the reported usage if it is final, and otherwise by the upper bound."""
+        if self._is_settled:
+            return
+        usage = self._api.read_usage(self._asked, state.answer)
+        if usage is not None and (state.finished or state.failed):
+            remember(self._upstream, self._asked, usage, self._reserver.digest)
+            with suppress(ValueError):
+                record = price_usage(self._upstream, self._asked, usage, self._reserver.at)
+                truncated = usage.hit_limit and self._body.is_lowered
+                # A probe of a model without a price must not appear to be free.
+                if record.cost_source or not self._is_probe:
+                    self._settle(replace(record, failed=state.failed, truncated=truncated))
+                    return
+        # After an error event the provider writes no more than it has sent.
+        self._settle_unknown(failed=state.failed, written=received_bytes if state.failed else None)
+
+    def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
+        """Charges the most that the request, as it was sent, can have cost."""
+        self._upstream.history.forget(self._asked.conversation)
+        bounds = (self._body.limit or self._asked.output_tokens, written)
+        used = self._reserved.bound.amount(min((n for n in bounds if n is not None), default=0))
+        self._settle(replace(self._record, used=used, counted=False, failed=failed))
+
+    def _settle_unbilled(self) -> None:
+        self._settle(replace(self._record, failed=True))
+
+    def _settle(self, record: CallRecord) -> None:
+        self._is_settled = True
+        self._till.settle(self._reserved.number, record)
 
 
 class _Client:
@@ -264,21 +244,3 @@ class _Client:
 
 def _has_gone(request: web.BaseRequest) -> bool:
     return request.transport is None or request.transport.is_closing()
-
-
-def _read_object(body: bytes) -> Json | None:
-    try:
-        value: Any = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-    return cast(Json, value) if isinstance(value, dict) else None
-
-
-def _shorter(status: int, body: bytes, limit: int | None) -> int | None:
-    """Returns the limit to try next when the provider finds the gateway's own too long."""
-    if limit is None or status != 400 or b"max_" not in body or limit <= 1:
-        return None
-    named = _LONGEST.search(body)
-    if named is not None and 0 < int(named[1]) < limit:
-        return int(named[1])
-    return limit // 4

@@ -24,9 +24,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import astuple
 
 from maxwell.gateway.bill import Bill, CallRecord, CallStep
-from maxwell.gateway.environment import new_key, providers, variables
+from maxwell.gateway.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.own_table import read_own_table, tariff_file
 from maxwell.gateway.owner import PurseOwner
 from maxwell.gateway.purse import NOTHING, Amount, Purse, Reservation
@@ -69,7 +70,7 @@ class Gateway:
         tariff: a table of one's own; None: the one that `tariff_file` finds.
         silence_s_max: how long a provider may send nothing.
         on_step: called with whatever is booked of a call, from the thread that calls `poll`.
-        has_socket: whether there is a Unix socket too.
+        has_socket: whether the program is confined: it gets a Unix socket and never a real key.
         owner: hooks for a purse that is shared or persisted.
 
     Attributes:
@@ -130,15 +131,6 @@ class Gateway:
         known = providers(environ)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
         requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
-        self._setup = Setup(
-            key=self.key,
-            granted=(granted.energy.ceiling, granted.cost.ceiling),
-            requires=(requires_energy, limits_cost),
-            providers=known,
-            own=own,
-            tariff_file=str(path),
-            silence_s_max=self._silence_s_max,
-        )
         tcp = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self._listeners.append(tcp)
         tcp.bind(("127.0.0.1", 0))
@@ -153,7 +145,20 @@ class Gateway:
             listener.listen(_BACKLOG)
         self._await_first()
         self.providers = tuple(name for name, provider in known.items() if provider.ready)
-        return variables(self.port, self.key, environ, self.providers)
+        found = variables(self.port, self.key, environ, self.providers)
+        if self._has_socket:
+            found |= key_variables(self.key, environ, self.providers)
+        self._setup = Setup(
+            key=self.key,
+            variables={name: value for name, value in found.items() if self.key in value},
+            is_confined=self._has_socket,
+            requires=(requires_energy, limits_cost),
+            providers=known,
+            own=own,
+            tariff_file=str(path),
+            silence_s_max=self._silence_s_max,
+        )
+        return found
 
     def launch(self) -> None:
         """Starts the process that serves, so that the first call does not wait for it."""
@@ -359,22 +364,26 @@ class Gateway:
             return
         blocked: set[int] = set()
         for asked in list(self._waiting.values()):
-            if asked.purse in blocked:
-                continue
             purse = self._purses.get(asked.purse)
-            funds = None if purse is None else purse.reserve(asked.most)
-            if purse is not None and funds is None:
-                if self._will_fit(purse, asked.least):
-                    # Whoever asks for little does not overtake whoever asks for much for ever.
-                    blocked.add(asked.purse)
-                    continue
-                funds = purse.reserve(asked.most, least=asked.least)
+            # Small requests do not overtake a waiting one, which could otherwise starve.
+            must_wait, funds = asked.purse in blocked, None
+            if purse is not None and not must_wait:
+                funds = purse.reserve(asked.most)
+                # Output is only lowered when no other call holds funds that may come back.
+                must_wait = funds is None and self._will_fit(purse, asked.least)
+                if funds is None and not must_wait:
+                    funds = purse.reserve(_scaled_down(asked, purse), least=asked.least)
+            if must_wait and asked.mode != "immediate":
+                blocked.add(asked.purse)
+                continue
             del self._waiting[asked.id]
             left = _left(purse)
             if purse is not None and funds is not None:
                 self._held[asked.id] = _Held(asked.purse, purse, funds, asked.call)
                 self._book(CallStep("reserved", asked.id, asked.purse, asked.call, funds.amount))
                 self._uncommitted[asked.id] = Granted(asked.id, funds.amount, left)
+            elif asked.mode != "final":
+                self._send(Granted(asked.id, None, left))
             else:
                 call = msgspec.structs.replace(asked.call, refused=True)
                 step = CallStep("refused", asked.id, asked.purse, call, asked.least, left)
@@ -426,6 +435,20 @@ class _Held(NamedTuple):
     purse: Purse
     funds: Reservation
     call: CallRecord
+
+
+def _scaled_down(asked: Reserve, purse: Purse) -> Amount:
+    """Shrinks energy and money together, so that a shortened call holds no more than it can use."""
+    least, spans = astuple(asked.least), astuple(asked.most - asked.least)
+    energy_uj, cost_microusd = _left(purse)
+    # The program needs some CPU time to handle an answer that used the whole reservation.
+    rooms = energy_uj and energy_uj * 99 // 100, cost_microusd
+    fits, whole = 1, 1
+    for room, floor, span in zip(rooms, least, spans, strict=True):
+        if room is not None and span and (room - floor) * whole < fits * span:
+            fits, whole = max(0, room - floor), span
+    # The extra units make up for rounding in both bounds.
+    return asked.least + Amount(*(min(span, span * fits // whole + 2) for span in spans))
 
 
 def _left(purse: Purse | None) -> tuple[int | None, int | None]:

@@ -1,4 +1,7 @@
-"""The caller's variables: what the gateway takes from them, and what a program sees instead."""
+"""Reads provider settings from the caller's environment and builds their replacements.
+
+Every command imports this module at start-up, so it must not import the server.
+"""
 
 from __future__ import annotations
 
@@ -7,149 +10,224 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.providers import AZURE, GEMINI, OLLAMA_PORT, PROVIDERS, ProviderSpec
 from maxwell.gateway.wire import Provider
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
-OPENAI: Final = "openai"
-ANTHROPIC: Final = "anthropic"
 GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 """The address of a program's gateway."""
-_ADDRESSES: Final = {
-    OPENAI: "https://api.openai.com/v1",
-    ANTHROPIC: "https://api.anthropic.com",
-}
-_WITHHELD: Final = re.compile(
-    r"(?:OPENAI|ANTHROPIC)_(?:\w+_)?"
+SKIP_VARIABLE: Final = "MAXWELL_GATEWAY_SKIP"
+"""Comma-separated providers whose variables are left unchanged."""
+KEY_PREFIX: Final = "sk-maxwell-"
+_SDK_SETTING: Final = re.compile(
+    r"(OPENAI|ANTHROPIC)_(?:\w+_)?"
     r"(?:KEY|TOKEN|SECRET|URL|BASE|ENDPOINT|HEADERS|PROFILE|FILE|DIR)"
 )
-"""Keys, and what would lead a client past the gateway; `OPENAI_LOG` and its like stay."""
+"""Further credentials, and settings that bypass the gateway; `OPENAI_LOG` and the like stay."""
+_TABLE_VARIABLES: Final = frozenset(
+    variable for spec in PROVIDERS.values() for variable in (*spec.credentials, *spec.addresses)
+)
+_VERTEX_SWITCHES: Final = ("GOOGLE_GENAI_USE_VERTEXAI", "GOOGLE_GENAI_USE_ENTERPRISE")
 _PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy")
-_HEADER: Final = re.compile(r"([A-Za-z0-9!#$%&'*+.^_`|~-]+)[ \t]*:[ \t]*([\t\x20-\x7e\x80-\xff]*)")
+_HEADER: Final = r"([A-Za-z0-9!#$%&'*+.^_`|~-]+)[ \t]*:[ \t]*([\t\x20-\x7e\x80-\xff]*)"
 
 
 def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
-    """Returns where calls go, from the caller's `OPENAI_*` and `ANTHROPIC_*` variables.
+    """Returns the address and credentials of each provider.
 
     Raises:
-        ConfigError: MX1050 when an address is not a URL, or a key is not one that HTTP can carry.
+        ConfigError: MX1050 for an invalid URL, key or provider name.
     """
-    openai = _headers(
-        environ,
-        {
-            "Authorization": ("OPENAI_API_KEY", "Bearer "),
-            "OpenAI-Organization": ("OPENAI_ORG_ID", ""),
-            "OpenAI-Project": ("OPENAI_PROJECT_ID", ""),
-        },
-        more="OPENAI_CUSTOM_HEADERS",
-    )
-    # As the official client does it: the key goes before the token.
-    secret = (
-        {"X-Api-Key": ("ANTHROPIC_API_KEY", "")}
-        if environ.get("ANTHROPIC_API_KEY")
-        else {"Authorization": ("ANTHROPIC_AUTH_TOKEN", "Bearer ")}
-    )
-    anthropic = _headers(environ, secret, more="ANTHROPIC_CUSTOM_HEADERS")
-    base = environ.get("OPENAI_BASE_URL") or environ.get("OPENAI_API_BASE")
+    if unknown := _skipped(environ) - PROVIDERS.keys():
+        raise ConfigError(
+            f"{SKIP_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
+            code="MX1050",
+            hint=f"the providers are {', '.join(PROVIDERS)}",
+        )
+    routed = _routed(environ)
     return {
-        OPENAI: _provider(OPENAI, base, openai, "Authorization"),
-        ANTHROPIC: _provider(
-            ANTHROPIC, environ.get("ANTHROPIC_BASE_URL"), anthropic, "X-Api-Key", "Authorization"
-        ),
+        name: _provider(name, environ) if name in routed else Provider(spec.address, {}, False)
+        for name, spec in PROVIDERS.items()
     }
 
 
 def is_set_up(environ: Mapping[str, str]) -> bool:
-    """Returns whether the caller has a provider's key, or an address of its own."""
-    keys = ("OPENAI_API_KEY", "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN")
-    addresses = (("OPENAI", "BASE_URL"), ("OPENAI", "API_BASE"), ("ANTHROPIC", "BASE_URL"))
-    return any(environ.get(key, "").strip() for key in keys) or any(
-        environ.get(f"{name}_{kind}", "").strip().rstrip("/") not in ("", _ADDRESSES[name.lower()])
-        for name, kind in addresses
-    )
+    """Returns whether the caller has configured a provider that the gateway routes."""
+    return bool(_routed(environ))
 
 
 def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables that a program may keep: no provider's key, and no way past."""
-    return {name: value for name, value in environ.items() if not _WITHHELD.fullmatch(name)}
+    """Removes the keys and addresses that the gateway replaces."""
+    removed = {
+        variable
+        for spec in _routed(environ).values()
+        if not _keeps_key(spec, environ)
+        for variable in (*spec.credentials, *spec.addresses)
+    }
+    skipped = _skipped(environ)
+    settings = filter(None, map(_SDK_SETTING.fullmatch, environ))
+    removed.update(match[0] for match in settings if match[1].lower() not in skipped)
+    return {name: value for name, value in environ.items() if name not in removed}
 
 
 def with_providers(environ: Mapping[str, str], of: Mapping[str, str]) -> dict[str, str]:
-    """Returns variables with the providers of other ones in place of their own."""
-    theirs = {name: value for name, value in of.items() if _WITHHELD.fullmatch(name)}
-    return {**without_keys(environ), **theirs}
+    """Replaces the provider settings in `environ` by those in `of`.
+
+    A key that `environ` did not already hold is always one that `without_keys` removes.
+    """
+    result = without_keys(environ)
+    visible = without_keys(of)
+    for spec in _routed(of).values():
+        for variable in (*spec.credentials, *spec.addresses):
+            result.pop(variable, None)
+        keys = {name: of[name] for name in _set(spec.credentials, of)}
+        result |= keys
+        if _keeps_key(spec, of) and any(environ.get(name) != keys[name] for name in keys):
+            variable, suffix = next(iter(spec.addresses.items()))
+            result[variable] = spec.address + suffix
+    for switch in (SKIP_VARIABLE, *_VERTEX_SWITCHES):
+        result.pop(switch, None)
+        visible.pop(switch, None)
+    return result | {name: value for name, value in of.items() if name not in visible}
 
 
 def new_key() -> str:
-    """Returns a key in the form that official clients know."""
-    return f"sk-maxwell-{secrets.token_hex(24)}"
+    """Returns a gateway key in a format that official clients accept."""
+    return KEY_PREFIX + secrets.token_hex(24)
 
 
-def key_variables(key: str, names: Iterable[str]) -> dict[str, str]:
-    """Returns the variables in which official clients look for a key."""
-    return {f"{name.upper()}_API_KEY": key for name in names}
+def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
+    """Returns `key` as the replacement for every credential of the named providers."""
+    found: dict[str, str] = {}
+    for spec in (PROVIDERS[name] for name in names):
+        found |= dict.fromkeys(_set(spec.credentials, environ), key)
+        if not spec.key_optional and not _set(spec.keys, environ):
+            found[spec.keys[0]] = key
+    return found
 
 
 def variables(
     port: int,
     key: str,
     environ: Mapping[str, str],
-    names: Collection[str] = (OPENAI, ANTHROPIC),
+    names: Collection[str] = tuple(PROVIDERS),
 ) -> dict[str, str]:
-    """Returns the variables that lead official clients to the gateway.
+    """Returns the variables that point clients at the gateway.
 
     Args:
-        port: of the gateway.
-        key: what programs show.
+        port: the gateway's port.
+        key: the gateway key.
         environ: the caller's variables.
-        names: providers that the caller can use. Programs choose one by the key that is there.
+        names: the configured providers. Programs often choose a provider by which key is set.
     """
     address = f"http://127.0.0.1:{port}"
-    found = {GATEWAY_VARIABLE: address, **key_variables(key, names)}
-    for name, path in ((OPENAI, "/v1"), (ANTHROPIC, "")):
-        if name in names:
-            found[f"{name.upper()}_BASE_URL"] = f"{address}/{name}{path}"
+    found = {GATEWAY_VARIABLE: address}
+    for name in names:
+        spec = PROVIDERS[name]
+        keeps_key = _keeps_key(spec, environ)
+        if not keeps_key:
+            found |= key_variables(key, environ, [name])
+        # Clients that will not send the gateway key in a header get it as part of the URL.
+        base = f"{address}/{key}" if keeps_key or spec.key_optional else address
+        for variable, suffix in spec.addresses.items():
+            path = _azure_path(environ.get(variable, "")) if name == AZURE else suffix
+            found[variable] = f"{base}/{name}{spec.mount}{path}"
     if any(environ.get(name) or environ.get(name.upper()) for name in _PROXIES):
-        # Clients would ask the proxy for this machine's own address.
+        # Clients would otherwise send loopback requests to the proxy.
         known = environ.get("no_proxy") or environ.get("NO_PROXY") or ""
         hosts = [host for host in known.split(",") if host.strip()]
         found["NO_PROXY"] = found["no_proxy"] = ",".join([*hosts, "127.0.0.1"])
     return found
 
 
-def _headers(
-    environ: Mapping[str, str], known: dict[str, tuple[str, str]], *, more: str
-) -> dict[str, str]:
-    headers: dict[str, str] = {}
-    for line in environ.get(more, "").splitlines():
-        match = _HEADER.fullmatch(line.strip())
-        if match is not None:
-            headers[match[1]] = match[2]
-    for name, (variable, prefix) in known.items():
-        value = environ.get(variable, "").strip()
-        if value and not (value.isascii() and value.isprintable()):
+def _set(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
+    """Selects the variables that have a value."""
+    return [name for name in names if environ.get(name, "").strip()]
+
+
+def _skipped(environ: Mapping[str, str]) -> set[str]:
+    skipped = set(environ.get(SKIP_VARIABLE, "").lower().replace(",", " ").split())
+    if any(environ.get(name, "").lower() in {"1", "true"} for name in _VERTEX_SWITCHES):
+        skipped.add(GEMINI)  # google-genai sends the key to Vertex AI, which is not routed
+    return skipped
+
+
+def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
+    """Returns the providers that have a custom address, or a key for their default address."""
+    if _TABLE_VARIABLES.isdisjoint(environ):
+        return {}
+    skipped = _skipped(environ)
+    return {
+        name: spec
+        for name, spec in PROVIDERS.items()
+        if name not in skipped
+        if (spec.address and _set(spec.credentials, environ))
+        or any(
+            environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
+            for variable in _set(spec.addresses, environ)
+        )
+    }
+
+
+def _keeps_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
+    """Returns whether the program needs the real key because its base URL may be hard-coded."""
+    return spec.url_in_code and not _set(spec.addresses, environ)
+
+
+def _provider(name: str, environ: Mapping[str, str]) -> Provider:
+    spec = PROVIDERS[name]
+    headers = _headers(name, environ)
+    given = _set(spec.addresses, environ)
+    if not given:
+        return Provider(spec.address, headers, ready=True)
+    variable = given[0]
+    url, suffix = environ[variable].strip().rstrip("/"), spec.addresses[variable]
+    if name == AZURE:
+        url = url.removesuffix(_azure_path(url))
+    if variable == "OLLAMA_HOST" and "://" not in url:
+        url = _ollama_url(url)
+    match = re.fullmatch(r"https?://[^\s/?#@]+(/[^\s?#]*)?", url)
+    if match is None:
+        raise ConfigError(
+            f"{variable} is not an address: {url[:80]!r}",
+            code="MX1050",
+            hint=f"such as {spec.address or 'https://example.com'}{suffix}",
+        )
+    replaced = suffix if match[1] and not url.endswith(suffix) else ""
+    return Provider(url.removesuffix(suffix), headers, ready=True, replaced_prefix=replaced)
+
+
+def _azure_path(url: str) -> str:
+    """Returns the API path included in an Azure endpoint; clients choose their mode by it."""
+    match = re.search(r"(?<!/)/(?:openai(?:[/?].*)?|v1)$", url.strip().rstrip("/"))
+    return match[0] if match else ""
+
+
+def _ollama_url(value: str) -> str:
+    """Expands `[HOST][:PORT][/PATH]` as Ollama's clients do."""
+    host, slash, path = value.partition("/")
+    if host.count(":") > 1 and not host.startswith("["):
+        host = f"[{host}]"
+    port = "" if re.search(r":\d+$", host) else f":{OLLAMA_PORT}"
+    return f"http://{'127.0.0.1' * host.startswith(':')}{host}{port}{slash}{path}"
+
+
+def _headers(name: str, environ: Mapping[str, str]) -> dict[str, str]:
+    spec = PROVIDERS[name]
+    lines = environ.get(f"{name.upper()}_CUSTOM_HEADERS", "").splitlines()
+    headers = {m[1]: m[2] for line in lines if (m := re.fullmatch(_HEADER, line.strip()))}
+    sources = dict(spec.headers)
+    for variable in _set(spec.credentials, environ)[:1]:
+        sources[variable] = spec.key_header if variable in spec.keys else "Authorization"
+    for variable in _set(sources, environ):
+        header, value = sources[variable], environ[variable].strip()
+        if not (value.isascii() and value.isprintable()):
             raise ConfigError(
                 f"{variable} is not a key: it has characters that HTTP cannot carry",
                 code="MX1050",
                 hint="copy it again, without quotes and line breaks",
             )
-        if value:
-            headers[name] = prefix + value
+        headers[header] = f"Bearer {value}" if header == "Authorization" else value
     return headers
-
-
-def _provider(name: str, address: str | None, headers: dict[str, str], *keys: str) -> Provider:
-    given = (address or "").strip().rstrip("/")
-    if given and re.fullmatch(r"https?://[^\s/?#@]+(?:/[^\s?#]*)?", given) is None:
-        raise ConfigError(
-            f"{name.upper()}_BASE_URL is not an address: {given[:80]!r}",
-            code="MX1050",
-            hint=f"such as {_ADDRESSES[name]}",
-        )
-    own = given and given != _ADDRESSES[name]
-    return Provider(
-        address=given or _ADDRESSES[name],
-        headers=headers,
-        ready=bool(own) or any(key in headers for key in keys),
-    )

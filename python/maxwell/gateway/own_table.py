@@ -22,10 +22,11 @@ from maxwell.units import parse_cost_microusd
 
 VARIABLE: Final = "MAXWELL_TARIFF"
 MODELS_MAX: Final = 4_096
+_PRICE_KEYS: Final = ("input", "cached_input", "cache_write", "cache_write_long", "output")
 _KEYS: Final = (
-    "input",
-    "cached_input",
-    "output",
+    *_PRICE_KEYS,
+    "model",
+    "output_tokens_max",
     "input_energy",
     "output_energy",
     "call_energy",
@@ -99,7 +100,7 @@ def _read_model(
                 return parse_cost_microusd(cast(str, table.raw(key)), what=table.what(key))
         return None
 
-    prices = {key: money(key) for key in ("input", "cached_input", "output")}
+    prices = {key: money(key) for key in _PRICE_KEYS}
     energies = {
         key: table.energy_uj(key, default=None)
         for key in ("input_energy", "output_energy", "call_energy")
@@ -116,6 +117,10 @@ def _read_model(
     return OwnModel(
         input_microusd=prices["input"],
         cached_microusd=prices["cached_input"],
+        cache_write_microusd=prices["cache_write"],
+        cache_write_long_microusd=prices["cache_write_long"],
+        model=table.text("model", default=""),
+        output_tokens_max=table.integer("output_tokens_max", default=0, least=0, most=10**9),
         output_microusd=prices["output"] or 0,
         input_uj=(energies["input_energy"] or 0) if has_energy else None,
         output_uj=energies["output_energy"] or 0,

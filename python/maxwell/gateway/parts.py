@@ -8,21 +8,27 @@ back what is left; otherwise the end of the run does.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.apis import Refusal
-from maxwell.gateway.environment import ANTHROPIC, OPENAI, key_variables, new_key
+from maxwell.gateway.environment import new_key
+from maxwell.gateway.refusal import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
     from maxwell.gateway.till import Till
+    from maxwell.gateway.wire import Setup
 
 PATH: Final = "/parts"
-Account: TypeAlias = "tuple[int, tuple[int | None, int | None]]"
-"""The number of a purse, and its ceilings: energy and money."""
+
+
+class Account(NamedTuple):
+    """A purse's number, and whether its limits require an energy figure and a price."""
+
+    purse: int
+    requires: tuple[bool, bool]
 
 
 class Wish(msgspec.Struct, forbid_unknown_fields=True):
@@ -33,26 +39,13 @@ class Wish(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Parts:
-    """The purses of a run by their keys.
+    """Maps gateway keys to purses."""
 
-    Args:
-        key: the whole purse's.
-        granted: its ceilings.
-        till: asks its owner.
-        names: providers that the run can use.
-    """
-
-    def __init__(
-        self,
-        key: str,
-        granted: tuple[int | None, int | None],
-        till: Till,
-        names: tuple[str, ...] = (OPENAI, ANTHROPIC),
-    ) -> None:
+    def __init__(self, setup: Setup, till: Till) -> None:
         self._till = till
-        self._names = names
-        self._whole = key
-        self._accounts: dict[str, Account] = {key: (0, granted)}
+        self._variables = setup.variables
+        self._whole = setup.key
+        self._accounts = {setup.key: Account(0, setup.requires)}
 
     def find(self, key: str) -> Account | None:
         """Returns the purse that a key is good for."""
@@ -73,7 +66,7 @@ class Parts:
             raise Refusal("request", f"a part is asked for as {form}: {error}") from error
         except ConfigError as error:
             raise Refusal("request", f"{error.message}; {error.hint}") from error
-        number, whole = self._accounts[key]
+        number, (needs_energy, needs_price) = self._accounts[key]
         ceilings = (energy or None, cost or None)
         answer = await self._till.split(number, *ceilings)
         if answer.amount is None:
@@ -81,9 +74,10 @@ class Parts:
             texts = [write(units) for write, units in left if units is not None]
             raise Refusal("purse", f"a part of that size is not there: {', '.join(texts)} are left")
         part = new_key()
-        granted = (ceilings[0] or whole[0], ceilings[1] or whole[1])
-        self._accounts[part] = (answer.purse, granted)
-        return key_variables(part, self._names)
+        needs_price |= bool(cost)
+        needs_energy |= bool(energy) and not needs_price
+        self._accounts[part] = Account(answer.purse, (needs_energy, needs_price))
+        return {name: text.replace(self._whole, part) for name, text in self._variables.items()}
 
     def join(self, key: str) -> None:
         """Gives a part back; its key is good for nothing from now on.
@@ -93,4 +87,4 @@ class Parts:
         """
         if key == self._whole:
             raise Refusal("request", "this is the key of the whole run, not of a part")
-        self._till.join(self._accounts.pop(key)[0])
+        self._till.join(self._accounts.pop(key).purse)

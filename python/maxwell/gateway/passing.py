@@ -9,7 +9,8 @@ from urllib.request import getproxies, proxy_bypass
 from aiohttp import web
 from multidict import CIMultiDict
 
-from maxwell.gateway.apis import Refusal
+from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.refusal import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -35,7 +36,8 @@ _HOP: Final = frozenset(
     }
 )
 """For one connection only, or written anew."""
-_OURS: Final = frozenset({"accept-encoding", "authorization", "cookie", "expect", "x-api-key"})
+KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
+_OURS: Final = frozenset({"accept-encoding", "cookie", "expect"})
 _THEIRS: Final = frozenset({"alt-svc", "date", "server", "set-cookie", "strict-transport-security"})
 
 
@@ -48,11 +50,20 @@ def find_proxy(address: str) -> str | None:
     return proxies.get(parts.scheme) or proxies.get("all")
 
 
-def to_provider(headers: Mapping[str, str], own: Mapping[str, str]) -> CIMultiDict[str]:
-    """Returns a client's headers with the provider's key in place of the purse's."""
+def to_provider(
+    headers: Mapping[str, str], own: Mapping[str, str], *, forwards_credentials: bool
+) -> CIMultiDict[str]:
+    """Returns a client's headers with the provider's key in place of the gateway's.
+
+    With `forwards_credentials`, a credential that the client obtained itself is forwarded.
+    """
     left_out = _HOP | _OURS | {name.lower() for name in own}
+    if not forwards_credentials:
+        left_out |= set(KEY_HEADERS)
     kept = CIMultiDict(
-        (name, value) for name, value in headers.items() if name.lower() not in left_out
+        (name, value)
+        for name, value in headers.items()
+        if name.lower() not in left_out and KEY_PREFIX not in value
     )
     kept.update(own)
     # What is compressed would have to be unpacked before its usage can be read.
@@ -98,11 +109,11 @@ async def read_answer(answer: ClientResponse) -> bytes:
     return bytes(body)
 
 
-def refusal_response(refusal: Refusal, provider: str) -> web.Response:
+def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
     """Returns a refusal as official clients understand it; they repeat none that cannot help."""
     return web.Response(
         status=refusal.status,
-        body=refusal.body(provider),
+        body=refusal.body(protocol),
         content_type="application/json",
         headers=None if refusal.may_retry else {"x-should-retry": "false"},
     )

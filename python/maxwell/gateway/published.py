@@ -7,122 +7,98 @@ known but those of a table of one's own.
 from __future__ import annotations
 
 import logging
+import re
+from contextlib import suppress
 from datetime import UTC, datetime
-from decimal import Decimal
+from functools import cache
 from importlib.metadata import version
 from importlib.util import find_spec
+from itertools import product
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
+from genai_prices.data_snapshot import get_snapshot
 
 from maxwell.errors import near_miss
+from maxwell.gateway.json_values import TOKENS_MAX
+from maxwell.gateway.prices import Prices
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from genai_prices.types import ModelInfo, Provider
-
 _JOULES_PER_KWH: Final = 3_600_000
-_USUAL: Final = dict.fromkeys(
-    ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
-)
-"""What is not counted is none. The package finds that out too, but slowly."""
 _TOKENS: Final = 1_000
 """The estimate is a line in the number of tokens; two points give it."""
 NAME_LENGTH_MAX: Final = 200
-TOKENS_MAX: Final = 10**12
-"""A count beyond is no count of tokens."""
-
-
-class Prices:
-    """Dollars of a model as its provider publishes them."""
-
-    def __init__(self, provider: Provider, model: ModelInfo) -> None:
-        self._provider = provider
-        self._model = model
-        self.source = f"genai-prices {version('genai-prices')}"
-        self.context_window = model.context_window
-
-    def cost_microusd(self, counts: Mapping[str, int], context: Mapping[str, str]) -> int:
-        """Returns what so many tokens cost, rounded up.
-
-        Args:
-            counts: by the names of `genai_prices.Usage`.
-            context: what changes the price, such as `service_tier`.
-
-        Raises:
-            ValueError: the counts contradict each other.
-        """
-        from genai_prices import Usage
-
-        found = self._model.calc_price(
-            Usage(**(_USUAL | dict(counts))), self._provider, price_context=context or None
-        )
-        return ceil(found.total_price * 1_000_000)
-
-    def dearest_microusd(
-        self, kinds: tuple[str, ...], input_tokens: int, context: Mapping[str, str]
-    ) -> int:
-        """Returns the highest price of a million tokens, rounded up.
-
-        Args:
-            kinds: what they may be counted as, by the names of `genai_prices.types.ModelPrice`.
-            input_tokens: on whose number prices may depend.
-            context: what changes the price, such as `service_tier`.
-        """
-        from genai_prices.types import TieredPrices
-
-        listed = self._model.get_prices(datetime.now(UTC), context or None)
-        found = [Decimal(0)]
-        for kind in kinds:
-            price = cast("Decimal | TieredPrices | None", getattr(listed, kind))
-            if isinstance(price, TieredPrices):
-                tiers = [tier.price for tier in price.tiers if input_tokens > tier.start]
-                price = max([price.base, *tiers])
-            if price is not None:
-                found.append(price)
-        return ceil(max(found) * 1_000_000)
+_ENERGY_PROVIDERS: Final = (
+    "openai", "anthropic", "google_genai", "mistralai", "cohere", "huggingface_hub"
+)  # fmt: skip
+_OUTPUT_MAX: Final = (
+    (r"gpt-3\.5|gpt-4(?:-|$)|gpt-4o-2024-05-13", 4_096),
+    (r"gpt-4o|gpt-audio|gpt-5.*-chat", 16_384),
+    (r"gpt-4\.1", 32_768),
+    (r"o[134](?:-|$)", 100_000),
+    (r"claude-\w+-4[-.]5", 64_000),
+    (r"gemini-(?:2\.5|3)", 65_536),
+    (r"deepseek-chat$", 8_192),
+)
+"""Model families whose longest answer is below the default; neither package lists this."""
 
 
 class Joules(msgspec.Struct, frozen=True):
-    """Joules of a model as researchers estimate them: a share for the call and one a token."""
+    """A model's energy per call, per output token and per input token."""
 
     call_uj: int
     token_uj: int
     source: str
+    input_uj: int = 0
 
 
 def load() -> None:
-    """Loads what the first call would wait for: a third of a second."""
+    """Preloads the data, so that the first call does not wait for it."""
     find_prices("", "", "openai")
-    find_joules("", "openai")
+    find_joules("")
 
 
 def find_prices(model: str, address: str, provider: str) -> Prices | None:
-    """Returns the prices of a model, or None when nobody has published any.
-
-    Args:
-        model: its name.
-        address: whose prices; an address that is nobody's has those of `provider`.
-        provider: whose interface it speaks.
-    """
-    from genai_prices.data_snapshot import get_snapshot
-
-    snapshot = get_snapshot()
+    """Finds a model's prices by the provider's address, then its name, then the model's name."""
     if len(model) > NAME_LENGTH_MAX:
         return None
-    for place in ({"provider_api_url": address}, {"provider_id": provider}):
-        where = {"provider_api_url": None, "provider_id": None, **place}
-        try:
-            found = snapshot.find_provider_model(model, None, **where)
-        except LookupError:
-            continue
-        return Prices(*found)
+    vendor, _, name = model.partition("/")
+    places = [(model, None, address), (model, provider, None)]
+    if name:
+        places += [(name, vendor, None), (model.rpartition("/")[2], None, None)]
+    for reference, provider_id, url in (*places, (model, None, None)):
+        with suppress(LookupError):
+            _, found = get_snapshot().find_provider_model(reference, None, provider_id, url)
+            return Prices(found, _price_source())
     return None
 
 
-def find_joules(model: str, provider: str) -> Joules | None:
+@cache
+def _price_source() -> str:
+    return f"genai-prices {version('genai-prices')}"
+
+
+@cache
+def dearest_model(provider: str) -> str:
+    """Returns the provider's most expensive model that has an energy estimate, if any has."""
+    kinds, now = (["input_mtok"], ["output_mtok"]), datetime.now(UTC)
+    return max(
+        (find_joules(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)
+        for m in get_snapshot().find_provider(None, provider, None).models
+        if not m.deprecated
+    )[2]
+
+
+def find_output_max(model: str) -> int | None:
+    """Returns the most tokens that a model can write, if that is known."""
+    name = model.rpartition("/")[2]
+    return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
+
+
+def find_joules(model: str) -> Joules | None:
     """Returns the estimate for a model, or None when there is none or `ecologits` is missing."""
     try:
         from ecologits.model_repository import models
@@ -131,11 +107,12 @@ def find_joules(model: str, provider: str) -> Joules | None:
         return None
     # It would write its doubts to the program's terminal; they are in the spread below.
     logging.getLogger("ecologits").disabled = True
-    owner, _, rest = model.partition("/")
-    for who, name in ((provider, model), (owner, rest), ("huggingface_hub", model)):
-        if models.find_model(provider=who, model_name=name) is None:
+    bare = model.rpartition("/")[2]
+    # OpenRouter writes "claude-sonnet-4.5" for "claude-sonnet-4-5".
+    for name, provider in product((model, bare, bare.replace(".", "-")), _ENERGY_PROVIDERS):
+        if models.find_model(provider=provider, model_name=name) is None:
             continue
-        low, high = (_kwh(llm_impacts(who, name, n, 1e9)) for n in (_TOKENS, 2 * _TOKENS))
+        low, high = (_kwh(llm_impacts(provider, name, n, 1e9)) for n in (_TOKENS, 2 * _TOKENS))
         token_uj = (sum(high) - sum(low)) / 2 * _JOULES_PER_KWH * 1_000_000 / _TOKENS
         call_uj = sum(low) / 2 * _JOULES_PER_KWH * 1_000_000 - token_uj * _TOKENS
         spread = (low[1] - low[0]) / sum(low)
@@ -147,14 +124,14 @@ def find_joules(model: str, provider: str) -> Joules | None:
     return None
 
 
-def nearest_joules(model: str, provider: str) -> tuple[str, Joules] | None:
+def nearest_joules(model: str) -> tuple[str, Joules] | None:
     """Returns the listed model whose name is most like this one's, for advice only."""
     if not has_joules():
         return None
     from ecologits.model_repository import models
 
-    name = near_miss(model, (m.name for m in models.list_models() if m.provider.value == provider))
-    found = None if name is None else find_joules(name, provider)
+    name = near_miss(model, (m.name for m in models.list_models()))
+    found = None if name is None else find_joules(name)
     return None if name is None or found is None else (name, found)
 
 
@@ -180,8 +157,6 @@ def read_usage(provider: str, flavor: str, answer: Mapping[str, object]) -> dict
     Returns:
         The counts, or None when there are none that make sense.
     """
-    from genai_prices.data_snapshot import get_snapshot
-
     try:
         found = get_snapshot().find_provider(None, provider, None)
         _, usage = found.extract_usage(answer, api_flavor=flavor)

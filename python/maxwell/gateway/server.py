@@ -1,38 +1,37 @@
-"""The server: who calls, what is served, and the end."""
+"""The gateway's HTTP server: authenticates requests and dispatches them."""
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import aiohttp
-import msgspec
 from aiohttp import web
 
-from maxwell.gateway.apis import SERVED, Refusal, find_api, find_free, provider_of
+from maxwell.gateway.apis import SERVED, Route, find_route
 from maxwell.gateway.asked import understand
 from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.calls import Call
-from maxwell.gateway.environment import ANTHROPIC
-from maxwell.gateway.parts import PATH, Parts
-from maxwell.gateway.passing import (
-    find_proxy,
-    read_answer,
-    read_request,
-    refusal_response,
-    to_client,
-    to_provider,
-)
-from maxwell.gateway.published import load
-from maxwell.gateway.tariff import Tariff, Unlisted
+from maxwell.gateway.deployments import identify_deployment
+from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.json_values import as_object, as_text, decode
+from maxwell.gateway.parts import PATH, Account, Parts
+from maxwell.gateway.passing import KEY_HEADERS, read_request, refusal_response
+from maxwell.gateway.providers import PROVIDERS
+from maxwell.gateway.published import NAME_LENGTH_MAX, load
+from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.tariff import Tariff
 from maxwell.gateway.till import Till
+from maxwell.gateway.upstream import Upstream
 
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.wire import Provider, Setup
+    from maxwell.gateway.wire import Setup
 
+_REASON_LENGTH_MAX: Final = 500
 _CONNECT_S_MAX: Final = 30.0
 _END_S_MAX: Final = 0.5
 
@@ -41,27 +40,27 @@ class Server:
     """Answers clients of one run."""
 
     def __init__(self, setup: Setup, till: Till, session: aiohttp.ClientSession) -> None:
-        self._providers = {
-            name: msgspec.structs.replace(provider, proxy=find_proxy(provider.address))
-            for name, provider in setup.providers.items()
-        }
         self._till = till
-        self._session = session
-        ready = tuple(name for name, provider in setup.providers.items() if provider.ready)
-        self._parts = Parts(setup.key, setup.granted, till, ready)
-        self._tariff = Tariff(setup.own, setup.tariff_file, setup.requires)
-        self._longest: dict[str, int] = {}
+        self._is_confined = setup.is_confined
+        self._parts = Parts(setup, till)
+        self._tariff = Tariff(setup.own, setup.tariff_file)
+        self._upstreams = {
+            name: Upstream(name, provider, session, self._tariff)
+            for name, provider in setup.providers.items()
+            if provider.ready
+        }
         self._tasks: set[asyncio.Task[object]] = set()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answers a request."""
         task = asyncio.current_task()
         assert task is not None
+        route = find_route(request.method, request.path, is_confined=self._is_confined)
         self._tasks.add(task)
         try:
-            return await self._answer(request)
+            return await self._answer(request, route)
         except Refusal as refusal:
-            return refusal_response(refusal, provider_of(request.path))
+            return refusal_response(refusal, route.protocol)
         finally:
             self._tasks.discard(task)
 
@@ -71,77 +70,84 @@ class Server:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
-        key = _key(request)
-        purse = self._parts.find(key)
-        if purse is None:
+    async def _answer(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
+        key = _key(request) or route.key
+        account = self._parts.find(key)
+        if account is None:
             raise Refusal(
                 "key",
                 "this is the gateway of a Maxwell run, and the key is not the run's; use the "
-                "OPENAI_API_KEY or ANTHROPIC_API_KEY that the program was started with",
+                "key in the program's environment, such as OPENAI_API_KEY",
             )
         if request.path == PATH and request.method == "POST":
             return web.json_response(await self._parts.split(key, await read_request(request)))
         if request.path == PATH and request.method == "DELETE":
             self._parts.join(key)
             return web.Response(status=204)
-        free = find_free(request.method, request.path)
-        if free is not None:
-            return await self._pass_free(request, *free)
-        api = find_api(request.method, request.path)
-        if api is None:
-            path = request.path[:200]
-            raise Refusal(
-                "unknown", f"{request.method} {path} is not served by Maxwell's gateway: {SERVED}"
-            )
-        asked = understand(api, await read_request(request))
-        provider = self._provider(api.provider)
+        if route.is_free:
+            return await forward_free(request, route, self._upstream(route))
+        data = b""
         try:
-            terms = self._tariff.terms(
-                asked.model, api.provider, provider.address, writes=bool(api.limits)
-            )
-        except Unlisted as unlisted:
-            call = CallRecord(provider=api.provider, model=asked.model[:200], refused=True)
-            self._till.refused(call)
-            raise Refusal("request", str(unlisted)) from unlisted
-        call = Call(asked, terms, provider, purse, self._till, self._session, self._longest)
-        return await call.run(request)
+            data = await read_request(request)
+            return await self._call(request, route, data, account)
+        except Refusal as refusal:
+            # The owner books refusals for lack of funds, and provider failures are settled.
+            if refusal.kind != "purse" and not refusal.may_retry:
+                self._report(route, data, refusal)
+            raise
 
-    def _provider(self, name: str) -> Provider:
-        provider = self._providers[name]
-        if not provider.ready:
-            variable = f"{name.upper()}_API_KEY"
+    async def _call(
+        self, request: web.BaseRequest, route: Route, data: bytes, account: Account
+    ) -> web.StreamResponse:
+        if route.api is None:
+            endpoint = f"{request.method} {route.path[:200]}"
+            raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
+        upstream = self._upstream(route)
+        asked = understand(route.api, data, route.model)
+        if upstream.has_deployments and any(account.requires):
+            error = await identify_deployment(
+                request, route, asked.model, upstream, self._till, account.purse
+            )
+            if error is not None:
+                return error
+        for model in asked.models:
+            terms, writes = upstream.terms(model), not asked.is_batch
+            self._tariff.check(terms, model, upstream.name, account.requires, writes=writes)
+        # A stored conversation must not grow between a call's reservation and its answer.
+        async with upstream.lock(asked.conversation) if asked.conversation else nullcontext():
+            return await Call(request, route, asked, upstream, self._till).run(account.purse)
+
+    def _upstream(self, route: Route) -> Upstream:
+        if route.provider not in self._upstreams:
+            spec = PROVIDERS[route.provider]
+            variable = spec.keys[0] if spec.address else next(iter(spec.addresses))
             raise Refusal(
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
             )
-        return provider
+        return self._upstreams[route.provider]
 
-    async def _pass_free(self, request: web.BaseRequest, name: str, path: str) -> web.Response:
-        provider = self._provider(name)
-        query = f"?{request.query_string}" if request.query_string else ""
-        try:
-            async with self._session.request(
-                request.method,
-                provider.address + path + query,
-                data=await read_request(request) or None,
-                headers=to_provider(request.headers, provider.headers),
-                proxy=provider.proxy,
-                allow_redirects=False,
-            ) as answer:
-                body = await read_answer(answer)
-                return web.Response(status=answer.status, body=body, headers=to_client(answer))
-        except (aiohttp.ClientError, TimeoutError) as error:
-            text = f"{provider.address}: {error or type(error).__name__}"
-            raise Refusal("unreachable", text) from error
+    def _report(self, route: Route, data: bytes, refusal: Refusal) -> None:
+        """Puts a request that was refused before any reservation on the bill."""
+        model = route.model or as_text(as_object(decode(data)).get("model")) or route.path
+        self._till.refused(
+            CallRecord(
+                provider=route.provider or "unknown",
+                model=_printable(model[:NAME_LENGTH_MAX]),
+                refused=True,
+                reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
+            )
+        )
+
+
+def _printable(text: str) -> str:
+    return "".join(char if char.isprintable() else "?" for char in text)
 
 
 def _key(request: web.BaseRequest) -> str:
-    """Returns the key that a client shows, as either provider wants it."""
-    bearer = request.headers.get("Authorization", "")
-    own = request.headers.get("X-Api-Key", "")
-    if own and request.path.startswith(f"/{ANTHROPIC}/"):
-        return own
-    return bearer[7:].strip() if bearer[:7].lower() == "bearer " else own
+    """Returns the gateway key from wherever the client's protocol puts a key."""
+    values = [request.headers.get(name, "") for name in KEY_HEADERS]
+    words = " ".join([*values, request.query.get("key", "")]).split()
+    return next((word for word in words if word.startswith(KEY_PREFIX)), "")
 
 
 def run(control: socket.socket, listeners: list[socket.socket]) -> None:

@@ -1,24 +1,26 @@
-"""Streams of events as providers send them (server-sent events), and the usage in them.
+"""Splits server-sent events and newline-delimited JSON into events, and reads their usage.
 
-Each event is passed on as soon as it is whole, byte for byte, but for the usage that the gateway
-has asked for and the client has not.
+Events are forwarded unchanged, except for usage that only the gateway asked for.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.apis import CHAT, MESSAGES, Api
-from maxwell.gateway.asked import Json
+from maxwell.gateway.json_values import Json, as_object, decode
+from maxwell.gateway.protocols.base import StreamState
+
+if TYPE_CHECKING:
+    from maxwell.gateway.protocols.base import Api
 
 EVENT_BYTES_MAX: Final = 32 << 20
 """A whole response comes in the last event of `responses`; requests are bounded alike."""
 _END: Final = re.compile(rb"\n(?:\r\n?|\n)|\r\r\n?")
 """The end of a line and an empty one; lines end in LF, CR LF or CR."""
-_LINE: Final = re.compile(rb"\r\n|\n|\r")
+_NEWLINE: Final = re.compile(rb"\n")
 
 
 class TooLong(Exception):
@@ -26,9 +28,10 @@ class TooLong(Exception):
 
 
 class Events:
-    """Cuts a stream into events, each with the empty line that ends it."""
+    """Splits a stream into events, each with its terminator."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_ndjson: bool = False) -> None:
+        self._end = _NEWLINE if is_ndjson else _END
         self._buffer = bytearray()
         self._searched = 0
 
@@ -42,7 +45,7 @@ class Events:
         events: list[bytes] = []
         begin = 0
         # An end may lie across two reads; it has at most four bytes.
-        for match in _END.finditer(self._buffer, max(0, self._searched - 3)):
+        for match in self._end.finditer(self._buffer, max(0, self._searched - 3)):
             events.append(bytes(self._buffer[begin : match.end()]))
             begin = match.end()
         if begin:
@@ -58,75 +61,37 @@ class Events:
 
 
 class UsageWatch:
-    """Reads the usage out of a stream's events.
+    """Collects the usage in a stream's events.
 
     Args:
-        api: whose stream it is.
-        hides: whether the client must not see the usage.
-
-    Attributes:
-        answer: an answer with all usage that was reported, as a plain call would return it, once
-            the provider has counted everything; None before.
-        complete: whether nothing that costs can follow.
+        api: the adapter that interprets them.
+        hides: whether to remove the usage from what the client receives.
     """
 
     def __init__(self, api: Api, *, hides: bool) -> None:
         self._api = api
         self._hides = hides
-        self._usage: Json = {}
-        self.answer: Json | None = None
-        self.complete = False
+        self.state = StreamState()
 
     def take(self, event: bytes) -> bytes:
-        """Looks at an event and returns what the client gets of it, perhaps nothing."""
-        if b'"usage"' not in event:
-            self.complete = self.complete or b"[DONE]" in event[:16] or b'"message_stop"' in event
-            return event
+        """Reads an event and returns what to forward, which may be nothing."""
         data = event_data(event)
-        if data is None:
+        if not data:
+            if b"[DONE]" in event[:16]:
+                self.state.finished = self.state.complete = True
             return event
-        if self._api is MESSAGES:
-            self._take_message(data)
-        elif self._api is CHAT:
-            return self._take_chat(event, data)
-        else:
-            response = data.get("response")
-            if isinstance(response, dict) and isinstance(cast(Json, response).get("usage"), dict):
-                self.answer = cast(Json, response)
-                self.complete = True
-        return event
-
-    def _take_message(self, data: Json) -> None:
-        message = data.get("message")
-        holder = cast(Json, message) if isinstance(message, dict) else data
-        usage = holder.get("usage")
-        if isinstance(usage, dict):
-            # Later figures stand for the whole message; what they leave out has not changed.
-            known = {key: value for key, value in cast(Json, usage).items() if value is not None}
-            self._usage |= known
-        if data.get("type") == "message_delta":
-            self.answer = {"usage": self._usage}
-
-    def _take_chat(self, event: bytes, data: Json) -> bytes:
-        usage = data.pop("usage", None)
-        if isinstance(usage, dict):
-            self.answer = {"usage": usage, "service_tier": data.get("service_tier")}
-            if not data.get("choices"):
-                self.complete = True
-                if self._hides:
-                    return b""
-        if not self._hides:
+        is_error = bool(data.get("error")) or data.get("type") == "error"
+        self.state.failed |= is_error
+        self._api.read_event(self.state, data)
+        if not self._hides or is_error or "usage" not in data:
             return event
+        if data.pop("usage") and not data.get("choices"):
+            return b""
         return b"data: " + msgspec.json.encode(data) + b"\n\n"
 
 
-def event_data(event: bytes) -> Json | None:
-    """Returns the JSON object that an event carries, or None."""
-    lines = [
-        line[5:].removeprefix(b" ") for line in _LINE.split(event) if line.startswith(b"data:")
-    ]
-    try:
-        value: Any = msgspec.json.decode(b"\n".join(lines))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-    return cast(Json, value) if isinstance(value, dict) else None
+def event_data(event: bytes) -> Json:
+    """Returns the JSON object in an event; it is empty if there is none."""
+    if not event.startswith(b"{"):
+        event = b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:"))
+    return as_object(decode(event))

@@ -1,194 +1,154 @@
-"""What a model costs: a table of one's own first, then published figures, and never a guess."""
+"""Looks up a model's price and energy: in the user's tariff file first, then in published data."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
-
-import msgspec
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import urlsplit
 
 from maxwell.extras import extra_command
 from maxwell.gateway.own_table import ENERGY_EXAMPLE, MONEY_EXAMPLE
+from maxwell.gateway.prices import Prices, own_prices
+from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS
 from maxwell.gateway.published import (
     NAME_LENGTH_MAX,
     Joules,
-    Prices,
     find_joules,
+    find_output_max,
     find_prices,
     has_joules,
     nearest_joules,
 )
-from maxwell.gateway.purse import Amount
+from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.wire import OwnModel
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.gateway.wire import OwnModel
-
-KNOWN_MAX: Final = 1_000
-"""Names are the program's choice; a model's terms are a few hundred bytes."""
-_MTOK: Final = 1_000_000
+_CACHED_MODELS: Final = 1_000
+_TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
+_LOCAL: Final = own_prices("local", OwnModel(input_microusd=0, source="local model"), {})
 
 
-class Unlisted(Exception):
-    """Nobody has a figure that the purse needs for a model; the text says what to add."""
-
-
-class Load(msgspec.Struct, frozen=True, kw_only=True):
-    """The most that a call can be.
+class Terms(NamedTuple):
+    """What is known about one model; None stands for unknown.
 
     Attributes:
-        input_tokens: what the model may read.
-        output_tokens: what it may write, all answers together.
-        calls: how many answers are wanted at once.
-        input_kinds: what the input may be charged as, by `genai_prices`' names of prices.
-        output_kinds: the same for the output.
-        context: what changes the price, such as `service_tier`.
+        prices: its price list.
+        joules: its energy.
+        context_window: the most input tokens that it accepts.
+        output_max: the most tokens that it can write.
+        is_user_priced: whether the tariff file decides its price.
     """
 
-    input_tokens: int
-    output_tokens: int
-    calls: int
-    input_kinds: tuple[str, ...]
-    output_kinds: tuple[str, ...]
-    context: dict[str, str]
+    prices: Prices | None
+    joules: Joules | None
+    context_window: int | None = None
+    output_max: int | None = None
+    is_user_priced: bool = False
 
+    @property
+    def cost_source(self) -> str:
+        """Where the price comes from; empty if it is unknown."""
+        return "" if self.prices is None else self.prices.source
 
-class Terms:
-    """What one model costs.
+    @property
+    def energy_source(self) -> str:
+        """Where the energy figure comes from; empty if it is unknown."""
+        return "" if self.joules is None else self.joules.source
 
-    Attributes:
-        cost_source: where its dollars come from; empty when they are not known.
-        energy_source: where its joules come from; empty when they are not known.
-        context_window: the most input tokens that it takes, where that is published.
-    """
-
-    def __init__(self, own: OwnModel | None, prices: Prices | None, joules: Joules | None) -> None:
-        self._own_cost = own if own is not None and own.input_microusd is not None else None
-        self._own_energy = own if own is not None and own.input_uj is not None else None
-        self._prices = prices
-        self._joules = joules
-        found = self._own_cost or prices
-        self.cost_source = "" if found is None else found.source
-        known = self._own_energy or joules
-        self.energy_source = "" if known is None else known.source
-        self.context_window = None if prices is None else prices.context_window
-
-    def amount(
-        self, counts: Mapping[str, int], context: Mapping[str, str], calls: int = 1
-    ) -> Amount:
-        """Returns what so many tokens cost, rounded up; 0 for what is not known.
-
-        Args:
-            counts: tokens by the names of `genai_prices.Usage`.
-            context: what changes the price, such as `service_tier`.
-            calls: how many answers were asked for at once.
-
-        Raises:
-            ValueError: the counts contradict each other.
-        """
-        return Amount(self._energy_uj(counts, calls), self._cost_microusd(counts, context))
-
-    def most(self, load: Load) -> Amount:
-        """Returns the most that a call can cost, rounded up; 0 for what is not known."""
-        read = load.input_tokens
-        if self.context_window is not None:
-            # What does not fit is refused by the provider, at no cost.
-            read = min(read, self.context_window)
-        if self._own_cost is not None:
-            own = self._own_cost
-            prices = max(own.input_microusd or 0, own.cached_microusd or 0), own.output_microusd
-        elif self._prices is not None:
-            prices = (
-                self._prices.dearest_microusd(load.input_kinds, read, load.context),
-                self._prices.dearest_microusd(load.output_kinds, read, load.context),
-            )
-        else:
-            prices = 0, 0
-        cost = -(-(read * prices[0] + load.output_tokens * prices[1]) // _MTOK)
-        tokens = {"input_tokens": read, "output_tokens": load.output_tokens}
-        return Amount(self._energy_uj(tokens, load.calls), cost)
-
-    def _cost_microusd(self, counts: Mapping[str, int], context: Mapping[str, str]) -> int:
-        own = self._own_cost
-        if own is None:
-            return 0 if self._prices is None else self._prices.cost_microusd(counts, context)
-        read, cached = counts.get("input_tokens", 0), counts.get("cache_read_tokens", 0)
-        if cached > read:
-            raise ValueError(f"{cached} cached tokens of {read}")
-        price = own.input_microusd or 0
-        discounted = price if own.cached_microusd is None else own.cached_microusd
-        total = (read - cached) * price + cached * discounted
-        return -(-(total + counts.get("output_tokens", 0) * own.output_microusd) // _MTOK)
-
-    def _energy_uj(self, counts: Mapping[str, int], calls: int) -> int:
-        read, written = counts.get("input_tokens", 0), counts.get("output_tokens", 0)
-        if self._own_energy is not None:
-            own = self._own_energy
-            return calls * own.call_uj + read * (own.input_uj or 0) + written * own.output_uj
-        if self._joules is not None:
-            return calls * self._joules.call_uj + written * self._joules.token_uj
-        return 0
+    def energy_uj(self, input_tokens: int, output_tokens: int, answers: int) -> int:
+        """Returns the energy of a call, or 0 if it is unknown."""
+        if (joules := self.joules) is None:
+            return 0
+        tokens_uj = input_tokens * joules.input_uj + output_tokens * joules.token_uj
+        return answers * joules.call_uj + tokens_uj
 
 
 class Tariff:
     """The terms of all models.
 
     Args:
-        own: the table of one's own, by names in lower case.
-        file: where it is, for messages.
-        needs: whether the purse has a ceiling of energy, and one of money.
+        own: the user's tariff file, by lower-case model name.
+        file: its path, for messages.
+
+    Attributes:
+        terms: returns a model's terms, given its name, its provider and the provider's address.
     """
 
-    def __init__(
-        self, own: Mapping[str, OwnModel], file: str, needs: tuple[bool, bool] = (True, True)
-    ) -> None:
+    def __init__(self, own: Mapping[str, OwnModel], file: str) -> None:
         self._own = own
         self._file = file
-        self._needs = needs
-        self._known: dict[tuple[str, str], Terms] = {}
+        self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
-    def terms(self, model: str, provider: str, address: str, *, writes: bool = True) -> Terms:
-        """Returns what a model costs.
-
-        Args:
-            model: the name that the call gives.
-            provider: whose interface is spoken.
-            address: where the call goes.
-            writes: whether it writes tokens, as all but embedding models do.
+    def check(
+        self, terms: Terms, model: str, provider: str, requires: tuple[bool, bool], *, writes: bool
+    ) -> None:
+        """Checks for an energy figure and for a price, each if `requires` says so.
 
         Raises:
-            Unlisted: a figure is missing that a ceiling needs, or there is none at all.
+            Refusal: one is missing; the message has the line to add to the tariff file.
         """
-        known = self._known.get((provider, model))
-        if known is not None:
-            return known
-        terms = Terms(
-            self._own.get(model.lower()),
-            find_prices(model, address, provider),
-            find_joules(model, provider),
-        )
-        no_energy, no_cost = not terms.energy_source, not terms.cost_source
-        if (no_energy and (self._needs[0] or no_cost)) or (no_cost and self._needs[1]):
-            raise Unlisted(self._advice(model, provider, no_energy, no_cost, writes))
-        if len(self._known) < KNOWN_MAX:
-            self._known[provider, model] = terms
-        return terms
-
-    def _advice(
-        self, model: str, provider: str, no_energy: bool, no_cost: bool, writes: bool
-    ) -> str:
+        no_energy = requires[0] and terms.joules is None
+        no_cost = requires[1] and terms.prices is None
+        if not (no_energy or no_cost):
+            return
         shown = model[:NAME_LENGTH_MAX].replace("\\", "\\\\").replace('"', '\\"')
         joules = ENERGY_EXAMPLE if writes else ENERGY_EXAMPLE.replace("output", "input")
-        lacking = " and ".join(["joules"] * no_energy + ["dollars"] * no_cost)
-        wanted = ", ".join([MONEY_EXAMPLE] * no_cost + [joules] * no_energy)
+        missing = " or ".join(["price"] * no_cost + ["energy figure"] * no_energy)
+        keys = [MONEY_EXAMPLE] * (terms.prices is None) + [joules] * (terms.joules is None)
         more = ""
-        if no_energy and not has_joules():
+        if provider == AZURE and terms.prices is None:
+            keys, more = ['model = "…"'], ", naming the deployment's model"
+        elif no_energy and not has_joules():
             more = f"; published estimates come with: {extra_command('models')}"
-        elif no_energy and writes and (near := nearest_joules(model, provider)) is not None:
-            energy = format_energy(near[1].token_uj)
-            more = f'; "{near[0]}" is estimated at {energy} a token'
-        return (
-            f'nobody has published the {lacking} of "{shown}", and Maxwell invents none. '
-            f'Add this line to {self._file}: "{shown}" = {{ {wanted} }}{more}'
+        elif no_energy and writes and (near := nearest_joules(shown)) is not None:
+            more = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
+        raise Refusal(
+            "request",
+            f'no {missing} is known for "{shown}", so the limit cannot be enforced. '
+            f'Add this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{more}',
         )
+
+    def _look_up(self, model: str, provider: str, address: str) -> Terms:
+        names = [model.lower(), model.lower().removesuffix(":latest")]
+        alias = next((self._own[name].model for name in names if name in self._own), "")
+        model = alias or model
+        if _is_local(model, provider, address):
+            prices, listed_as = _LOCAL, model
+        else:
+            prices = find_prices(model, address, PROVIDERS[provider].price_id or provider)
+            listed_as = model if prices is None else prices.model_id
+        terms = Terms(
+            prices,
+            find_joules(model) or find_joules(listed_as),
+            None if prices is None else prices.context_window,
+            find_output_max(listed_as),
+            is_user_priced=bool(alias),
+        )
+        # More specific entries override less specific ones.
+        for name in reversed([*names, model.lower(), listed_as.lower()]):
+            if name in self._own:
+                terms = self._apply(name, terms)
+        return terms
+
+    def _apply(self, name: str, terms: Terms) -> Terms:
+        entry = self._own[name]
+        if entry.input_microusd is not None:
+            found = {tier: self._own.get(f"{name}@{tier}") for tier in _TIERS}
+            # OpenAI has two names for this tier.
+            found["fast"] = found["priority"] = found["fast"] or found["priority"]
+            tiers = {k: v for k, v in found.items() if v and v.input_microusd is not None}
+            terms = terms._replace(prices=own_prices(name, entry, tiers), is_user_priced=True)
+        if entry.input_uj is not None:
+            joules = Joules(entry.call_uj, entry.output_uj, entry.source, entry.input_uj)
+            terms = terms._replace(joules=joules)
+        return terms._replace(output_max=entry.output_tokens_max or terms.output_max)
+
+
+def _is_local(model: str, provider: str, address: str) -> bool:
+    """Returns whether the model runs on the user's own Ollama server."""
+    host = urlsplit(address).netloc
+    is_cloud = host.split(":")[0].endswith("ollama.com") or model.endswith((":cloud", "-cloud"))
+    return (provider == OLLAMA or host.endswith(f":{OLLAMA_PORT}")) and not is_cloud

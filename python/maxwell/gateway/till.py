@@ -12,6 +12,7 @@ from maxwell.gateway.wire import (
     Join,
     Refused,
     Reserve,
+    ReserveMode,
     Settle,
     Setup,
     Split,
@@ -53,10 +54,12 @@ class Till:
             if not asked.done():
                 asked.set_result(granted)
 
-    async def reserve(self, purse: int, most: Amount, least: Amount, call: CallRecord) -> Granted:
+    async def reserve(
+        self, purse: int, most: Amount, least: Amount, call: CallRecord, mode: ReserveMode
+    ) -> Granted:
         """Asks for the most that a call can cost; waits while calls in flight may leave enough."""
         number = next(self._numbers)
-        return await self._ask(Reserve(number, purse, most, least, call), number)
+        return await self._ask(Reserve(number, purse, most, least, call, mode), number)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
         """Asks for a part of a purse."""

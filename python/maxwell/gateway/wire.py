@@ -6,7 +6,7 @@ costs one round trip before it leaves and none afterwards.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -26,28 +26,33 @@ class OwnModel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     input_microusd: int | None = None
     """None: the table has no money for this model."""
     cached_microusd: int | None = None
+    cache_write_microusd: int | None = None
+    cache_write_long_microusd: int | None = None
     output_microusd: int = 0
     input_uj: int | None = None
     """None: the table has no energy for this model."""
     output_uj: int = 0
     call_uj: int = 0
+    model: str = ""
+    """The model that this name stands for, such as an Azure deployment's."""
+    output_tokens_max: int = 0
     source: str = "own table"
 
 
 class Provider(msgspec.Struct, frozen=True):
-    """Where calls go and with which key; a text of these is never shown.
+    """A provider's address and credentials. Its `repr` omits the credentials.
 
     Attributes:
-        address: what the caller's `OPENAI_BASE_URL` or `ANTHROPIC_BASE_URL` says.
-        headers: the key among them.
-        ready: False when there is no key and the address is the provider's own.
-        proxy: what stands between, by the caller's `https_proxy` and its like.
+        address: the base URL.
+        headers: added to every request; they include the key.
+        ready: whether the caller has configured the provider.
+        replaced_prefix: the start of request paths for which `address` has a path of its own.
     """
 
     address: str
     headers: dict[str, str]
     ready: bool
-    proxy: str | None = None
+    replaced_prefix: str = ""
 
     def __repr__(self) -> str:
         return f"Provider({self.address!r})"
@@ -61,7 +66,9 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
 
     key: str
     """Good for the whole purse."""
-    granted: tuple[int | None, int | None]
+    variables: dict[str, str]
+    """The environment variables that contain the key."""
+    is_confined: bool
     requires: tuple[bool, bool]
     """Whether a model needs an energy figure to be served, and whether it needs a price."""
     providers: dict[str, Provider]
@@ -86,6 +93,9 @@ class Granted(msgspec.Struct, tag="granted"):
 
 # From the gateway.
 
+ReserveMode: TypeAlias = Literal["immediate", "tentative", "final"]
+"""Only a `final` request is booked when it is refused; an `immediate` one also never waits."""
+
 
 class Reserve(msgspec.Struct, tag="reserve"):
     """Asks for funds before a call leaves. The owner waits for calls in flight when that helps."""
@@ -96,6 +106,7 @@ class Reserve(msgspec.Struct, tag="reserve"):
     least: Amount
     call: CallRecord
     """What is known of it so far, for a gateway that dies before it settles."""
+    mode: ReserveMode = "final"
 
 
 class Settle(msgspec.Struct, tag="settle"):

@@ -1,0 +1,57 @@
+"""Forwards requests to endpoints that providers do not bill."""
+
+from __future__ import annotations
+
+import re
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Final
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from maxwell.gateway.apis import RESPONSES, Route
+from maxwell.gateway.asked import understand
+from maxwell.gateway.json_values import as_object, as_text, decode
+from maxwell.gateway.passing import read_answer, read_request, to_client
+from maxwell.gateway.refusal import Refusal
+
+if TYPE_CHECKING:
+    from maxwell.gateway.upstream import Upstream
+
+_ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)?")
+
+
+async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstream) -> web.Response:
+    """Forwards a request, and tracks the size of a conversation that it creates or extends.
+
+    Raises:
+        Refusal: the provider does not answer, or the request would store a hosted tool.
+    """
+    data = await read_request(request)
+    match = _ADDS_ITEMS.fullmatch(f"{request.method} {route.path}")
+    if match is None:
+        return (await _send(request, route, upstream, data))[0]
+    items = msgspec.json.encode({"input": as_object(decode(data)).get("items")})
+    # Any model may read the items later; this one has the highest token count per image.
+    added = understand(RESPONSES, items, "gpt-4o-mini")
+    name = match["id"]
+    async with upstream.lock(name) if name else nullcontext():
+        size = upstream.history.forget(name) if name else 0
+        response, body = await _send(request, route, upstream, data)
+        if size is not None and not added.references:
+            name = name or as_text(as_object(decode(body)).get("id"))
+            upstream.history.add(name, size + added.input_tokens)
+        return response
+
+
+async def _send(
+    request: web.BaseRequest, route: Route, upstream: Upstream, data: bytes
+) -> tuple[web.Response, bytes]:
+    try:
+        async with await upstream.send(request, route.path, data or None) as answer:
+            body = await read_answer(answer)
+            return web.Response(status=answer.status, body=body, headers=to_client(answer)), body
+    except (aiohttp.ClientError, TimeoutError) as error:
+        text = f"{upstream.address}: {str(error) or type(error).__name__}"
+        raise Refusal("unreachable", text) from error

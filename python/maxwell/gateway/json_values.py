@@ -1,0 +1,51 @@
+"""Accessors for untrusted JSON: a value of the wrong type reads as empty."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias, cast
+
+import msgspec
+
+Json: TypeAlias = dict[str, Any]
+
+TOKENS_MAX: Final = 10**12
+
+
+def decode(data: bytes) -> object:
+    """Parses JSON; returns None if it is invalid."""
+    try:
+        return msgspec.json.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+def as_object(value: object) -> Json:
+    """Returns a JSON object."""
+    return cast(Json, value) if isinstance(value, dict) else {}
+
+
+def as_list(value: object) -> list[object]:
+    """Returns the items of an array; a single value counts as one item."""
+    if value is None:
+        return []
+    return cast("list[object]", value) if isinstance(value, list) else [value]
+
+
+def as_objects(value: object) -> list[Json]:
+    """Returns the objects among `as_list(value)`."""
+    return [cast(Json, item) for item in as_list(value) if isinstance(item, dict)]
+
+
+def as_text(value: object) -> str:
+    """Returns a string."""
+    return value if isinstance(value, str) else ""
+
+
+def as_count(value: object) -> int:
+    """Returns a plausible token count, or 0."""
+    return value if type(value) is int and 0 <= value <= TOKENS_MAX else 0
+
+
+def texts_of(source: Json, *keys: str) -> dict[str, str]:
+    """Selects the keys that have a non-empty string value."""
+    return {key: source[key] for key in keys if as_text(source.get(key))}

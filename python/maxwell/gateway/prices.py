@@ -1,0 +1,133 @@
+"""Computes dollar costs from a model's price list, published or from the user's tariff file."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final, cast
+
+from genai_prices import Usage
+from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice, PriceVariant, TieredPrices
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from datetime import datetime
+
+    from maxwell.gateway.wire import OwnModel
+
+_MILLION: Final = 1_000_000
+_CACHE_WRITE_FACTOR: Final = Decimal("1.25")
+_LONG_CACHE_WRITE_FACTOR: Final = 2
+"""Of the input price, for Anthropic's 1-hour and OpenAI's 12-hour retention."""
+_US_INFERENCE_FACTOR: Final = Decimal("1.1")
+_ZERO_COUNTS: Final = dict.fromkeys(
+    ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
+)
+"""`genai-prices` would infer these, but slowly."""
+
+
+class Prices:
+    """The price list of one model. Results are exact; the caller rounds once per call.
+
+    Args:
+        model: the list.
+        source: where it comes from, for the bill.
+        caches_implicitly: whether a request may incur cache writes without asking for them.
+    """
+
+    def __init__(self, model: ModelInfo, source: str, *, caches_implicitly: bool = True) -> None:
+        self._model = model
+        self._caches_implicitly = caches_implicitly
+        self.source = source
+        self.model_id = model.id
+        self.context_window = model.context_window
+
+    def cost_microusd(
+        self, counts: Mapping[str, int], context: Mapping[str, str], at: datetime
+    ) -> Decimal:
+        """Prices token counts, named as in `genai_prices.Usage`, or `cache_write_12h_tokens`.
+
+        Raises:
+            ValueError: the counts contradict each other.
+        """
+        listed = self._model.get_prices(at, context)
+        counts = _ZERO_COUNTS | dict(counts)
+        long_writes = counts.pop("cache_write_12h_tokens", 0)
+        if long_writes > counts["cache_write_tokens"]:
+            raise ValueError("more 12-hour cache writes than cache writes")
+        cost = listed.calc_price(Usage(**counts))["total_price"] * _MILLION
+        if long_writes:
+            long, short = (
+                self._rate(listed, kind, counts["input_tokens"])
+                for kind in ("cache_write_12h_mtok", "cache_write_mtok")
+            )
+            cost += long_writes * (long - short)
+        return cost * _geo_factor(context)
+
+    def rates_microusd(
+        self,
+        kinds: tuple[Iterable[str], Iterable[str]],
+        input_tokens: int,
+        context: Mapping[str, str],
+        at: datetime,
+    ) -> tuple[Decimal, Decimal]:
+        """Returns the highest cost of a request before any output, and of one output token.
+
+        Args:
+            kinds: the rates that may apply to the input and to the output.
+            input_tokens: an upper bound on the input.
+            context: settings that change the price.
+            at: the time of the request.
+        """
+        listed = self._model.get_prices(at, context)
+        read, written = (
+            max(self._rate(listed, kind, input_tokens) for kind in names)
+            for names in ((*kinds[0], "cache_read_mtok"), kinds[1])
+        )
+        fee = self._rate(listed, "requests_kcount", input_tokens) * 1_000
+        factor = _geo_factor(context)
+        return (read * input_tokens + fee) * factor, written * factor
+
+    def _rate(self, listed: ModelPrice, kind: str, input_tokens: int) -> Decimal:
+        """Returns USD per million tokens, which equals micro-dollars per token."""
+        rates = cast("dict[str, Decimal | TieredPrices | None]", vars(listed))
+        if kind == "implicit_cache_write_mtok" and self._caches_implicitly:
+            kind = "cache_write_mtok"
+        elif kind == "cache_write_12h_mtok":
+            # `genai-prices` has no such rate; a tariff file's long-retention rate covers both.
+            kind = "cache_write_1h_mtok"
+            if rates.get(kind) is None and rates.get("cache_write_mtok") is not None:
+                return self._rate(listed, "input_mtok", input_tokens) * _LONG_CACHE_WRITE_FACTOR
+        rate = rates.get(kind)
+        if isinstance(rate, TieredPrices):
+            return max([rate.base, *(t.price for t in rate.tiers if input_tokens > t.start)])
+        return rate or Decimal(0)
+
+
+def own_prices(name: str, entry: OwnModel, tiers: Mapping[str, OwnModel]) -> Prices:
+    """Builds a price list from a tariff file's entry and its entries for service tiers."""
+    variants = [
+        PriceVariant({setting: tier}, _model_price(prices))
+        for tier, prices in tiers.items()
+        for setting in ("service_tier", "speed")
+    ]
+    model = ModelInfo(name, ClauseEquals(name), prices=_model_price(entry), price_variants=variants)
+    is_implicit = entry.cache_write_microusd is not None or "gpt-" in name
+    return Prices(model, entry.source, caches_implicitly=is_implicit)
+
+
+def _model_price(entry: OwnModel) -> ModelPrice:
+    def usd(microusd: int | None, default: Decimal = Decimal(0)) -> Decimal:
+        return default if microusd is None else Decimal(microusd) / _MILLION
+
+    base = usd(entry.input_microusd)
+    return ModelPrice(
+        input_mtok=base,
+        output_mtok=usd(entry.output_microusd),
+        cache_read_mtok=usd(entry.cached_microusd, base),
+        cache_write_mtok=usd(entry.cache_write_microusd, base * _CACHE_WRITE_FACTOR),
+        cache_write_1h_mtok=usd(entry.cache_write_long_microusd, base * _LONG_CACHE_WRITE_FACTOR),
+    )
+
+
+def _geo_factor(context: Mapping[str, str]) -> Decimal | int:
+    return _US_INFERENCE_FACTOR if context.get("inference_geo", "").lower() == "us" else 1

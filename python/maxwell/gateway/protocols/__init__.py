@@ -1,0 +1,1 @@
+"""One adapter per wire protocol: input bounds, output limits and usage extraction."""

@@ -1,0 +1,148 @@
+"""Anthropic's Messages API."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.asked import UNBOUNDED_TOKENS, Asked, Attempt
+from maxwell.gateway.json_values import as_count, as_object, as_objects, as_text, texts_of
+from maxwell.gateway.protocols.base import (
+    Api,
+    StreamState,
+    Usage,
+    add_compaction,
+    hosted,
+    inspect_content,
+    inspect_tools,
+    read_whole,
+)
+from maxwell.gateway.published import read_usage
+
+if TYPE_CHECKING:
+    from maxwell.gateway.json_values import Json
+
+_COUNT_KEYS: Final = (
+    "messages", "model", "output_config", "output_format", "system", "thinking", "tool_choice",
+    "tools",
+)  # fmt: skip
+_SETTINGS: Final = ("speed", "inference_geo")
+_COMPACTION_TRIGGER_TOKENS: Final = 150_000
+_FREE_REFUSALS: Final = (None, "cyber", "cryptanalysis", "general_harms")
+"""Categories in which Anthropic does not bill an attempt that was declined before any output."""
+
+
+class Messages(Api):
+    """`POST /v1/messages`."""
+
+    has_limit = True
+    history_key = "messages"
+    counts_references = False
+
+    def inspect(self, asked: Asked) -> None:
+        """Also accounts for threads, compaction and fallback models."""
+        body = asked.body
+        if body.get("mcp_servers"):
+            raise hosted("mcp_servers")
+        inspect_tools(asked, body.get("tools"))
+        inspect_content(asked, body.get("messages"))
+        inspect_content(asked, body.get("system"))
+        # A maximum of 0 only warms the prompt cache.
+        asked.output_tokens = read_whole(body, "max_tokens", least=0)
+        asked.context = texts_of(body, *_SETTINGS)
+        if "inference_geo" not in asked.context:
+            asked.open_setting = "inference_geo"
+        thread = as_object(body.get("thread"))
+        if thread and thread.get("type") != "create":
+            asked.references.append((as_text(thread.get("previous_message_id")), UNBOUNDED_TOKENS))
+        for edit in as_objects(as_object(body.get("context_management")).get("edits")):
+            if as_text(edit.get("type")).startswith("compact"):
+                trigger = as_count(as_object(edit.get("trigger")).get("value"))
+                add_compaction(asked, trigger or _COMPACTION_TRIGGER_TOKENS)
+        fallbacks = as_objects(body.get("fallbacks"))
+        for fallback in fallbacks:
+            model, speed = as_text(fallback.get("model")), as_text(fallback.get("speed"))
+            asked.attempts.append(Attempt(model, read_whole(fallback, "max_tokens"), speed=speed))
+        if body.get("fallbacks") == "default":
+            asked.attempts.append(Attempt(None))
+        asked.thinking_tokens = max(
+            as_count(as_object(attempt.get("thinking")).get("budget_tokens"))
+            for attempt in (body, *fallbacks)
+        )
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Lowers `max_tokens` of the request and of each fallback."""
+        stated = asked.output_tokens
+        body = asked.body | {"max_tokens": tokens if stated is None else min(stated, tokens)}
+        if fallbacks := as_objects(body.get("fallbacks")):
+            body["fallbacks"] = [
+                entry | {"max_tokens": tokens} if (entry.get("max_tokens") or 0) > tokens else entry
+                for entry in fallbacks
+            ]
+        return body
+
+    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+        """Counts the new turn only: the count endpoint does not accept threads."""
+        return "/messages/count_tokens", {k: asked.body[k] for k in _COUNT_KEYS if k in asked.body}
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """Usage is cumulative, and a later event omits the fields that have not changed."""
+        answer = state.answer
+        match event.get("type"):
+            case "message_start":
+                answer |= as_object(event.get("message")) | {"content": []}
+            case "content_block_start":
+                block = as_object(event.get("content_block"))
+                if block.get("type") == "fallback":
+                    answer["content"] = [*as_objects(answer.get("content")), block]
+                    answer |= texts_of(as_object(block.get("to")), "model")
+            case "message_delta":
+                usage = {k: v for k, v in as_object(event.get("usage")).items() if v is not None}
+                answer |= as_object(event.get("delta"))
+                answer["usage"] = as_object(answer.get("usage")) | usage
+                state.finished |= bool(usage)
+            case "message_stop" | "error":
+                state.complete = True
+            case _:
+                pass
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Top-level counts omit compaction and declined attempts; `iterations` lists them."""
+        top = _counts(asked, as_object(answer.get("usage")))
+        if top is None:
+            return None
+        reported = answer["usage"]
+        usage = Usage([], as_text(answer.get("model")), texts_of(reported, *_SETTINGS))
+        usage.hit_limit = answer.get("stop_reason") == "max_tokens"
+        if asked.body.get("thread"):
+            size = top["input_tokens"] + top.get("output_tokens", 0)
+            usage.stored[as_text(answer.get("id"))] = size
+        iterations = as_objects(reported.get("iterations"))
+        if not any(entry.get("type") in ("message", "fallback_message") for entry in iterations):
+            iterations.append(reported)
+        refusals = {
+            as_text(as_object(block.get("from")).get("model")): block.get("trigger")
+            for block in as_objects(answer.get("content"))
+            if block.get("type") == "fallback"
+        }
+        for entry in iterations:
+            counts = top if entry is reported else _counts(asked, entry)
+            if counts is None:
+                return None
+            is_last = entry is iterations[-1]
+            model = as_text(entry.get("model")) or ("" if is_last else asked.model)
+            if entry.get("type") == "fallback_message":
+                usage.model = model or usage.model
+            refusal = refusals.get(model)
+            if is_last and answer.get("stop_reason") == "refusal":
+                refusal = answer.get("stop_details")
+            is_free = as_object(refusal).get("category", "unreported") in _FREE_REFUSALS
+            if counts.get("output_tokens") or not is_free:
+                usage.passes.append((model, counts))
+        return usage
+
+
+def _counts(asked: Asked, reported: Json) -> dict[str, int] | None:
+    counts = read_usage("anthropic", "default", {"usage": reported})
+    if counts and "cache_write_1h_mtok" in asked.input_kinds and not reported.get("cache_creation"):
+        counts["cache_write_1h_tokens"] = counts.get("cache_write_tokens", 0)
+    return counts

@@ -1,0 +1,211 @@
+"""The interface of protocol adapters, and the request checks that they share."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, ClassVar, Final
+
+import msgspec
+
+from maxwell.gateway.asked import UNBOUNDED_TOKENS, Attempt
+from maxwell.gateway.json_values import TOKENS_MAX, Json, as_object, as_objects, as_text
+from maxwell.gateway.refusal import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.gateway.asked import Asked
+
+CHOICES_MAX: Final = 128
+IMAGE_TOKENS: Final = 12_000
+"""The most that one image counts for, except with the models below."""
+_IMAGE_TOKENS_BY_MODEL: Final = {"4o-mini": 50_000, "claude": 5_000}
+_SUMMARY_TOKENS: Final = 4_096
+"""Allowance for a compaction summary when the request's own maximum is smaller."""
+_DEPTH_MAX: Final = 40
+_IMAGES: Final = frozenset({"image", "image_url", "input_image", "computer_screenshot"})
+_AUDIO: Final = frozenset({"input_audio", "audio_url"})
+_FILES: Final = _AUDIO | {
+    "container_upload", "document", "document_url", "file", "input_file", "input_video",
+    "video_url",
+}  # fmt: skip
+_CLIENT_TOOLS: Final = {
+    # Type prefix: allowance for the definition that the provider adds to the prompt.
+    "function": 0,
+    "custom": 0,
+    "namespace": 0,
+    "browser_toolset": 10_000,
+    "computer_toolset": 10_000,
+    "computer": 2_000,
+    "memory_": 2_000,
+    "text_editor_": 1_000,
+    "apply_patch": 1_000,
+    "bash_": 500,
+    "local_shell": 500,
+    "wait_": 500,
+}
+
+
+class Usage(msgspec.Struct):
+    """What a provider reports about a call.
+
+    Attributes:
+        passes: the billed passes, each with its model (empty: the one that answered) and its
+            token counts under the names of `genai_prices.Usage`.
+        model: the model that answered.
+        context: reported settings that change the price.
+        hit_limit: whether the answer stopped at the output maximum.
+        stored: the size in tokens of what later requests can refer to, by ID.
+        cost_usd: the provider's own figure for the charge.
+    """
+
+    passes: list[tuple[str, dict[str, int]]]
+    model: str = ""
+    context: dict[str, str] = {}
+    hit_limit: bool = False
+    stored: dict[str, int] = {}
+    cost_usd: float | None = None
+
+    def total(self, key: str) -> int:
+        """Sums a token count over all passes."""
+        return sum(counts.get(key, 0) for _, counts in self.passes)
+
+
+class StreamState(msgspec.Struct):
+    """What the events of a stream have reported so far.
+
+    Attributes:
+        answer: the fields that `Api.read_usage` needs, shaped like a non-streaming response.
+        finished: whether the model has stopped writing, so that reported usage is final.
+        complete: whether no further usage can follow.
+        failed: whether the provider sent an error event.
+    """
+
+    answer: Json = {}
+    finished: bool = False
+    complete: bool = False
+    failed: bool = False
+
+
+class Api(ABC):
+    """Adapts one paid endpoint.
+
+    Attributes:
+        has_limit: whether requests take an output maximum.
+        history_key: the body key of the message list that grows from turn to turn.
+        counts_references: whether the result of `count_request` includes stored input.
+    """
+
+    has_limit: ClassVar[bool] = False
+    history_key: ClassVar[str] = ""
+    counts_references: ClassVar[bool] = True
+
+    @abstractmethod
+    def inspect(self, asked: Asked) -> None:
+        """Fills in the bounds of a request.
+
+        Raises:
+            Refusal: the request is invalid, or its cost has no upper bound.
+        """
+
+    @abstractmethod
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Extracts the usage from a response; returns None if it has none that is valid."""
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Returns the body with an output maximum; `chat_keys` name it in chat completions."""
+        return asked.body
+
+    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+        """Returns the endpoint and body of a free request that counts the input tokens."""
+        return None
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """Updates `state` with one event of a stream."""
+        state.answer |= event
+
+
+def read_whole(source: Json, key: str, *, least: int = 1, most: int = TOKENS_MAX) -> int | None:
+    """Returns an optional integer parameter.
+
+    Raises:
+        Refusal: it is not an integer within the bounds.
+    """
+    value = source.get(key)
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    if value is None or (type(value) is int and least <= value <= most):
+        return value
+    raise Refusal(
+        "request", f"{key}: expected a whole number above {least - 1}, got {str(value)[:40]!r}"
+    )
+
+
+def hosted(feature: str) -> Refusal:
+    """Returns the refusal of a feature that the provider executes."""
+    return Refusal(
+        "request",
+        f"{feature} is not served: it runs at the provider and its cost has no upper bound; "
+        "use a tool that the program runs itself",
+    )
+
+
+def inspect_tools(asked: Asked, tools: object) -> None:
+    """Adds the hidden prompts of client-side tools to the input bound.
+
+    Raises:
+        Refusal: a tool runs at the provider.
+    """
+    pending = as_objects(tools)
+    while pending:
+        tool = pending.pop()
+        kind = str(tool.get("type") or "custom")
+        environment = as_object(tool.get("environment")).get("type", "local")
+        if tool.get("execution") == "client" or (kind == "shell" and environment == "local"):
+            kind = "local_shell"
+        prefix = next(filter(kind.startswith, _CLIENT_TOOLS), None)
+        if prefix is None:
+            raise hosted(f"the tool {kind[:80]!r}")
+        asked.input_tokens += _CLIENT_TOOLS[prefix]
+        pending += as_objects(tool.get("tools"))
+
+
+def inspect_content(asked: Asked, content: object) -> None:
+    """Adjusts the input bound for the images and files in OpenAI or Anthropic content."""
+    for block in _blocks(content, 0):
+        kind, source = as_text(block.get("type")), as_object(block.get("source"))
+        is_file = kind in _FILES and source.get("type") not in ("text", "content")
+        is_stored_audio = "id" in as_object(block.get("audio"))
+        if kind in _IMAGES:
+            url = block.get("image_url")
+            add_image(asked, source.get("data") or as_object(url).get("url", url))
+        elif is_file or is_stored_audio:
+            asked.input_tokens += UNBOUNDED_TOKENS
+        elif kind in {"additional_tools", "tool_search_output"}:
+            inspect_tools(asked, block.get("tools"))
+        if kind in _AUDIO and "input_audio_mtok" not in asked.input_kinds:
+            asked.input_kinds += ("input_audio_mtok",)
+
+
+def add_image(asked: Asked, encoded: object) -> None:
+    """Counts an image as the model's maximum per image instead of its encoded length."""
+    sizes = (tokens for name, tokens in _IMAGE_TOKENS_BY_MODEL.items() if name in asked.model)
+    asked.input_tokens += next(sizes, IMAGE_TOKENS) - len(as_text(encoded))
+
+
+def add_compaction(asked: Asked, trigger_tokens: int) -> None:
+    """Reserves a pass in which the provider summarizes the input."""
+    may_trigger = asked.references or asked.input_tokens >= trigger_tokens
+    asked.attempts.append(Attempt(asked.model, output_floor=_SUMMARY_TOKENS if may_trigger else 0))
+
+
+def _blocks(value: object, depth: int) -> Iterator[Json]:
+    """Yields messages and their content blocks, but not tool arguments, which are plain text."""
+    if depth > _DEPTH_MAX:
+        raise Refusal("request", f"the request is nested more than {_DEPTH_MAX} deep")
+    for block in as_objects(value):
+        yield block
+        source = as_object(block.get("source"))
+        for inner in (block.get("content"), block.get("output"), source.get("content")):
+            if inner and not isinstance(inner, str):
+                yield from _blocks(inner, depth + 1)

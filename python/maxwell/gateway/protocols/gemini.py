@@ -1,0 +1,133 @@
+"""The Gemini API. It accepts field names in both camelCase and snake_case."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Asked
+from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text
+from maxwell.gateway.protocols.base import (
+    CHOICES_MAX,
+    Api,
+    StreamState,
+    Usage,
+    add_image,
+    hosted,
+    read_whole,
+)
+from maxwell.gateway.published import read_usage
+
+if TYPE_CHECKING:
+    from maxwell.gateway.json_values import Json
+
+_CLIENT_TOOLS: Final = {"functionDeclarations": 0, "computerUse": 10_000}
+"""Each with an allowance for the definition that the provider adds to the prompt."""
+_MEDIA_KINDS: Final = ("input_audio_mtok", "input_image_mtok", "input_video_mtok")
+_EMBEDDED_FILE_TOKENS: Final = 8_192
+
+
+class Generate(Api):
+    """`generateContent` and `streamGenerateContent`."""
+
+    has_limit = True
+    history_key = "contents"
+
+    def inspect(self, asked: Asked) -> None:
+        """`maxOutputTokens` includes thinking tokens."""
+        body = asked.body = _camel(asked.body)
+        for tool in map(_camel, as_objects(body.get("tools"))):
+            for name in tool:
+                if name not in _CLIENT_TOOLS:
+                    raise hosted(f"the tool {name[:80]!r}")
+                asked.input_tokens += _CLIENT_TOOLS[name]
+        for key in ("contents", "systemInstruction"):
+            _inspect_contents(asked, body.get(key), UNBOUNDED_TOKENS)
+        if cache := as_text(body.get("cachedContent")):
+            asked.references.append((cache, UNBOUNDED_TOKENS))
+        config = _camel(body.get("generationConfig"))
+        asked.output_tokens = read_whole(config, "maxOutputTokens")
+        asked.choices = read_whole(config, "candidateCount", most=CHOICES_MAX) or 1
+        asked.thinking_tokens = as_count(_camel(config.get("thinkingConfig")).get("thinkingBudget"))
+        asked.context = _tier(body)
+        modalities = [as_text(name).lower() for name in as_list(config.get("responseModalities"))]
+        for medium in ("audio", "image", "video"):
+            if medium in modalities or medium in asked.model:
+                asked.output_kinds += (f"output_{medium}_mtok",)
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Sets `generationConfig.maxOutputTokens`."""
+        config = _camel(asked.body.get("generationConfig")) | {"maxOutputTokens": tokens}
+        return asked.body | {"generationConfig": config}
+
+    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+        """Wraps the whole request, so that tools and cached content are counted too."""
+        model = f"models/{asked.model}"
+        return f"/{model}:countTokens", {"generateContentRequest": asked.body | {"model": model}}
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """Every chunk may carry cumulative usage; the last one counts."""
+        state.answer |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
+        state.finished |= "blockReason" in as_object(event.get("promptFeedback"))
+        for candidate in as_objects(event.get("candidates")):
+            state.finished |= bool(candidate.get("finishReason"))
+            if candidate.get("finishReason") == "MAX_TOKENS":
+                state.answer["candidates"] = [candidate]
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Thinking tokens are billed as output."""
+        return _read_usage(answer)
+
+
+class Embed(Api):
+    """`embedContent` and `batchEmbedContents`."""
+
+    def inspect(self, asked: Asked) -> None:
+        """Bounds the total of all inputs."""
+        asked.is_batch = True
+        asked.input_tokens -= HIDDEN_TOKENS
+        for request in (asked.body, *as_objects(asked.body.get("requests"))):
+            _inspect_contents(asked, request.get("content"), _EMBEDDED_FILE_TOKENS)
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Reads `usageMetadata`, which older embedding models omit."""
+        return _read_usage(answer)
+
+
+def _read_usage(answer: Json) -> Usage | None:
+    counts = read_usage("google", "default", answer)
+    if counts is None:
+        return None
+    reasons = [candidate.get("finishReason") for candidate in as_objects(answer.get("candidates"))]
+    model, tier = as_text(answer.get("modelVersion")), _tier(answer["usageMetadata"])
+    return Usage([("", counts)], model, tier, hit_limit="MAX_TOKENS" in reasons)
+
+
+def _inspect_contents(asked: Asked, contents: object, file_tokens: int) -> None:
+    pending = as_objects(contents)
+    while pending:
+        for part in map(_camel, as_objects(pending.pop().get("parts"))):
+            pending += as_objects(part.get("functionResponse"))
+            media = _camel(part.get("inlineData") or part.get("fileData"))
+            kind = as_text(media.get("mimeType"))
+            if not media or (kind.startswith("text/") and "data" in media):
+                continue
+            asked.input_kinds = tuple({*asked.input_kinds, *_MEDIA_KINDS})
+            if kind.startswith("image/"):
+                add_image(asked, media.get("data"))
+            else:
+                asked.input_tokens += file_tokens - len(as_text(media.get("data")))
+
+
+def _tier(source: Json) -> dict[str, str]:
+    tier = as_text(source.get("serviceTier")).lower()
+    return {"service_tier": tier} if tier else {}
+
+
+def _camel(value: object) -> Json:
+    """Returns an object's non-null fields under their camelCase names."""
+    return {
+        re.sub(r"(?<=.)_([a-z])", lambda match: match[1].upper(), key) if "_" in key else key: inner
+        for key, inner in as_object(value).items()
+        if inner is not None
+    }

@@ -1,0 +1,64 @@
+"""Ollama's native API, which streams newline-delimited JSON."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
+from maxwell.gateway.protocols.base import Api, StreamState, Usage, add_image, read_whole
+
+if TYPE_CHECKING:
+    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.json_values import Json
+
+
+class Generate(Api):
+    """`POST /api/chat` and `POST /api/generate`."""
+
+    has_limit = True
+    history_key = "messages"
+
+    def inspect(self, asked: Asked) -> None:
+        """A `num_predict` of 0, -1 or -2 means no limit."""
+        stated = read_whole(as_object(asked.body.get("options")), "num_predict", least=-2)
+        asked.output_tokens = as_count(stated) or None
+        for message in (asked.body, *as_objects(asked.body.get("messages"))):
+            for image in as_list(message.get("images")):
+                add_image(asked, image)
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Sets `options.num_predict`."""
+        options = as_object(asked.body.get("options")) | {"num_predict": tokens}
+        return asked.body | {"options": options}
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """The last line carries the counts."""
+        if event.get("done") is True:
+            state.answer = event
+            state.finished = state.complete = True
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Ollama omits counts that are zero, so a request that only loads a model has none."""
+        return _read_usage(answer, allow_empty=answer.get("done_reason") in ("load", "unload"))
+
+
+class Embed(Api):
+    """`POST /api/embed`, and the older `POST /api/embeddings`, which reports no usage."""
+
+    def inspect(self, asked: Asked) -> None:
+        """Bounds the total of all inputs."""
+        asked.is_batch = True
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Reads `prompt_eval_count`."""
+        return _read_usage(answer, allow_empty=False)
+
+
+def _read_usage(answer: Json, *, allow_empty: bool) -> Usage | None:
+    counts = {
+        "input_tokens": as_count(answer.get("prompt_eval_count")),
+        "output_tokens": as_count(answer.get("eval_count")),
+    }
+    if not allow_empty and not any(counts.values()):
+        return None
+    return Usage([("", counts)], hit_limit=answer.get("done_reason") == "length")

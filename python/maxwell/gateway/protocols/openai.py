@@ -1,0 +1,284 @@
+"""OpenAI's chat completions, responses and embeddings, which many other providers also serve."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Asked, Attempt
+from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text, texts_of
+from maxwell.gateway.protocols.base import (
+    CHOICES_MAX,
+    Api,
+    StreamState,
+    Usage,
+    add_compaction,
+    hosted,
+    inspect_content,
+    inspect_tools,
+    read_whole,
+)
+from maxwell.gateway.published import read_usage
+from maxwell.gateway.refusal import Refusal
+
+if TYPE_CHECKING:
+    from maxwell.gateway.json_values import Json
+
+_CHAT_LIMITS: Final = ("max_completion_tokens", "max_tokens", "n_predict")
+"""llama.cpp gives `n_predict` precedence over the other two."""
+_COUNT_PATH: Final = "/responses/input_tokens"
+_COUNT_KEYS: Final = (
+    "conversation", "input", "instructions", "model", "parallel_tool_calls", "personality",
+    "previous_response_id", "reasoning", "text", "tool_choice", "tools", "truncation",
+)  # fmt: skip
+_STORED_REASONING_TOKENS: Final = 32_768
+"""Assumed for a stored reasoning item that the gateway has not seen."""
+_COMPACTED_TOKENS_MAX: Final = 8_192
+_EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
+"""OpenAI's limit for all inputs of one request."""
+_COST_USD_MAX: Final = 1e6
+
+
+class Chat(Api):
+    """`POST /chat/completions`."""
+
+    has_limit = True
+    history_key = "messages"
+
+    def inspect(self, asked: Asked) -> None:
+        """Also asks for usage at the end of a stream."""
+        body = asked.body
+        _inspect_generation(asked, body.get("messages"))
+        # Local servers take -1 for "no limit".
+        stated = [read_whole(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
+        asked.output_tokens = max(filter(None, stated), default=None)
+        asked.choices = read_whole(body, "n", most=CHOICES_MAX) or 1
+        options = as_object(body.get("stream_options"))
+        if body.get("stream") is True and options.get("include_usage") is not True:
+            body["stream_options"] = options | {"include_usage": True}
+            asked.hides_usage = True
+            asked.added.append("stream_options")
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Leaves the choice of key to a client that sends `max_tokens`."""
+        body = dict(asked.body)
+        stated = {key: value for key in _CHAT_LIMITS if (value := body.pop(key, None))}
+        if "max_tokens" not in stated:
+            stated |= dict.fromkeys(chat_keys, stated.pop("max_completion_tokens", tokens))
+        return body | {
+            key: value if 0 < value < tokens else tokens for key, value in stated.items()
+        }
+
+    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+        """Counts the same content as Responses input; chat has no count endpoint of its own."""
+        if "input_audio_mtok" in asked.input_kinds:
+            return None
+        items: list[Json] = []
+        for message in as_objects(asked.body.get("messages")):
+            parts = [_response_part(part) for part in as_list(message.get("content"))]
+            if rest := {k: v for k, v in message.items() if k not in {"role", "content"}}:
+                parts.append(_json_part(rest))
+            if None in parts:
+                return None
+            items.append({"role": "user", "content": parts or ""})
+        schemas = [asked.body.get(key) for key in ("tools", "functions", "response_format")]
+        if any(schemas):
+            # The padding stands for the instructions that the provider adds for them.
+            items.append({"role": "user", "content": [_json_part([*schemas, "x " * 200])]})
+        return _COUNT_PATH, {"model": asked.model, "input": items}
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """Collects finish reasons and the last usage."""
+        state.answer |= texts_of(event, "model", "service_tier")
+        for choice in as_objects(event.get("choices")):
+            state.finished |= bool(choice.get("finish_reason"))
+            if choice.get("finish_reason") == "length":
+                state.answer["choices"] = [choice]
+        if usage := event.get("usage") or as_object(event.get("x_groq")).get("usage"):
+            state.answer["usage"] = usage
+            if state.finished and not event.get("choices"):
+                state.complete = True
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Also reads the fields in which compatible providers deviate from OpenAI."""
+        usage = _read_usage(asked, answer, "chat", "prompt_tokens_details")
+        if usage is None:
+            return None
+        counts, reported = usage.passes[0][1], answer["usage"]
+        counts.setdefault("cache_read_tokens", as_count(reported.get("prompt_cache_hit_tokens")))
+        if "grok" in asked.model or "gemini" in asked.model:
+            # Their reasoning tokens are in the total but not in `completion_tokens`.
+            written = as_count(reported.get("total_tokens")) - counts["input_tokens"]
+            counts["output_tokens"] = max(counts.get("output_tokens", 0), written)
+        choices = as_objects(answer.get("choices"))
+        usage.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
+        return usage
+
+
+class Responses(Api):
+    """`POST /responses`."""
+
+    has_limit = True
+    history_key = "input"
+
+    def inspect(self, asked: Asked) -> None:
+        """Also collects references to stored input."""
+        body = asked.body
+        _inspect_generation(asked, body.get("input"))
+        asked.output_tokens = read_whole(body, "max_output_tokens")
+        conversation = body.get("conversation")
+        asked.conversation = as_text(as_object(conversation).get("id", conversation))
+        stored = [asked.conversation, as_text(body.get("previous_response_id"))]
+        for item in as_objects(body.get("input")):
+            kind, item_id = item.get("type"), as_text(item.get("id"))
+            if kind == "item_reference" or (kind is None and "role" not in item):
+                stored.append(item_id)
+            elif kind == "reasoning" and not (item.get("encrypted_content") or item.get("content")):
+                asked.references.append((item_id, _STORED_REASONING_TOKENS))
+        asked.references += [(name, UNBOUNDED_TOKENS) for name in stored if name]
+        if body.get("prompt"):
+            asked.references.append(("", UNBOUNDED_TOKENS))
+        for entry in as_objects(body.get("context_management"))[:1]:
+            add_compaction(asked, as_count(entry.get("compact_threshold")))
+
+    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Sets `max_output_tokens`."""
+        return asked.body | {"max_output_tokens": tokens}
+
+    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+        """The count endpoint does not accept stored prompts."""
+        if asked.body.get("prompt"):
+            return None
+        return _COUNT_PATH, {key: asked.body[key] for key in _COUNT_KEYS if key in asked.body}
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """The terminal event carries the whole response."""
+        kind = event.get("type")
+        if kind in (
+            "response.completed",
+            "response.incomplete",
+            "response.failed",
+            "response.done",
+        ):
+            state.answer = as_object(event.get("response"))
+            state.finished = state.complete = True
+            state.failed |= kind == "response.failed"
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Also reports the sizes of the response, its items and its conversation."""
+        usage = _read_usage(asked, answer, "responses", "input_tokens_details")
+        if usage is None:
+            return None
+        reason = as_object(answer.get("incomplete_details")).get("reason", "max_output_tokens")
+        usage.hit_limit = answer.get("status") == "incomplete" and reason == "max_output_tokens"
+        written = usage.total("output_tokens")
+        usage.stored = {
+            as_text(item.get("id")): written for item in as_objects(answer.get("output"))
+        }
+        for name in (as_text(answer.get("id")), asked.conversation):
+            usage.stored[name] = usage.total("input_tokens") + written
+        return usage
+
+
+class Compaction(Responses):
+    """`POST /responses/compact`, which takes no output maximum."""
+
+    has_limit = False
+
+    def inspect(self, asked: Asked) -> None:
+        """Assumes that the summary is no longer than the input."""
+        super().inspect(asked)
+        longest = UNBOUNDED_TOKENS if asked.references else asked.input_tokens
+        asked.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
+
+
+class Embeddings(Api):
+    """`POST /embeddings`."""
+
+    def inspect(self, asked: Asked) -> None:
+        """Bounds the total of all inputs; arrays of token IDs are counted exactly."""
+        if asked.body.get("stream"):
+            raise Refusal("request", "embeddings cannot be streamed")
+        asked.is_batch = True
+        asked.input_tokens -= HIDDEN_TOKENS
+        inputs = as_list(asked.body.get("input"))
+        for tokens in (inputs, *map(as_list, inputs)):
+            if set(map(type, tokens)) == {int}:
+                asked.input_tokens -= len(msgspec.json.encode(tokens)) - len(tokens)
+        if asked.model.startswith(("text-embedding-3", "text-embedding-ada")):
+            asked.input_tokens = min(asked.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
+
+    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+        """Reads `usage.prompt_tokens`."""
+        return _read_usage(asked, answer, "embeddings", "prompt_tokens_details")
+
+
+def _inspect_generation(asked: Asked, content: object) -> None:
+    body = asked.body
+    if body.get("background") is True:
+        raise Refusal("request", "background responses are not served: their usage is not reported")
+    plugins = [p.get("id") for p in as_objects(body.get("plugins")) if p.get("enabled", True)]
+    for feature, is_used in {
+        "web_search_options": body.get("web_search_options") is not None,
+        "multi_agent": as_object(body.get("multi_agent")).get("enabled"),
+        "mcp_servers": body.get("mcp_servers"),
+        "web search": "web" in plugins or asked.model.endswith(":online"),
+    }.items():
+        if is_used:
+            raise hosted(feature)
+    inspect_tools(asked, body.get("tools"))
+    inspect_content(asked, content)
+    if as_text(body.get("service_tier")) in {"", "auto"}:
+        asked.open_setting = "service_tier"
+    else:
+        asked.context = texts_of(body, "service_tier")
+    asked.input_kinds += ("implicit_cache_write_mtok",)
+    for medium in ("audio", "image"):
+        if medium in asked.model or medium in as_list(body.get("modalities")):
+            asked.input_kinds += (f"input_{medium}_mtok",)
+            asked.output_kinds += (f"output_{medium}_mtok",)
+    # OpenRouter and LiteLLM extensions.
+    asked.thinking_tokens = max(
+        as_count(as_object(body.get("reasoning")).get("max_tokens")),
+        as_count(as_object(body.get("thinking")).get("budget_tokens")),
+    )
+    fallbacks = map(as_text, as_list(body.get("models")))
+    asked.attempts += [Attempt(model) for model in fallbacks if model != asked.model]
+
+
+def _read_usage(asked: Asked, answer: Json, flavor: str, details_key: str) -> Usage | None:
+    counts = read_usage("openai", flavor, answer)
+    if counts is None:
+        return None
+    reported = answer["usage"]
+    if by_ttl := as_object(as_object(reported.get(details_key)).get("cache_write_tokens_details")):
+        counts["cache_write_12h_tokens"] = as_count(by_ttl.get("ttl_12h_tokens"))
+    elif "cache_write_12h_mtok" in asked.input_kinds:
+        counts["cache_write_12h_tokens"] = counts.get("cache_write_tokens", 0)
+    usage = Usage([("", counts)], as_text(answer.get("model")), texts_of(answer, "service_tier"))
+    cost = reported.get("cost")
+    # With the user's own upstream key, OpenRouter's figure is only its fee.
+    if type(cost) in {int, float} and 0 <= cost <= _COST_USD_MAX and not reported.get("is_byok"):
+        usage.cost_usd = cost
+    return usage
+
+
+def _response_part(part: object) -> Json | None:
+    """Converts a chat content part to a Responses one; returns None if there is no equivalent."""
+    block = {"type": "text", "text": part} if isinstance(part, str) else as_object(part)
+    match block.get("type"):
+        case "text" | "refusal" as kind:
+            return {"type": "input_text", "text": block.get(kind)}
+        case "image_url":
+            image = as_object(block.get("image_url"))
+            detail = image.get("detail", "auto")
+            return {"type": "input_image", "image_url": image.get("url"), "detail": detail}
+        case "file":
+            return as_object(block.get("file")) | {"type": "input_file"}
+        case _:
+            return None
+
+
+def _json_part(value: object) -> Json:
+    return {"type": "input_text", "text": msgspec.json.encode(value).decode()}

@@ -1,0 +1,125 @@
+"""The providers that the gateway routes, and the environment variables their clients read."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+OPENAI: Final = "openai"
+ANTHROPIC: Final = "anthropic"
+AZURE: Final = "azure"
+GEMINI: Final = "gemini"
+OLLAMA: Final = "ollama"
+OPENROUTER: Final = "openrouter"
+OLLAMA_PORT: Final = 11434
+
+
+class ProviderSpec(NamedTuple):
+    """How to reach a provider, and how to redirect its clients to the gateway.
+
+    Attributes:
+        address: the default base URL; empty if the user has to set one.
+        keys: variables that hold an API key, in order of precedence.
+        addresses: variables that hold a base URL, in order of precedence, each with the path that
+            its clients expect it to include beyond `address`.
+        protocols: the families of endpoints that the provider serves.
+        key_header: the request header for an API key.
+        tokens: variables that hold a bearer token, used when no API key is set.
+        headers: variables that hold further request headers, as (variable, header).
+        mount: the path after the provider's name in the gateway's URL.
+        price_id: the provider's name in `genai-prices`, if it differs.
+        url_in_code: common clients hard-code the base URL, so replacing the key would break them.
+        key_optional: clients may send no key, or a credential that they obtain themselves.
+        max_tokens_only: chat completions ignore or reject `max_completion_tokens`.
+    """
+
+    address: str
+    keys: tuple[str, ...]
+    addresses: dict[str, str]
+    protocols: tuple[str, ...] = (OPENAI,)
+    key_header: str = "Authorization"
+    tokens: tuple[str, ...] = ()
+    headers: tuple[tuple[str, str], ...] = ()
+    mount: str = ""
+    price_id: str = ""
+    url_in_code: bool = False
+    key_optional: bool = False
+    max_tokens_only: bool = False
+
+    @property
+    def credentials(self) -> tuple[str, ...]:
+        """The variables that hold a secret."""
+        return self.keys + self.tokens
+
+
+def _compatible(address: str, *prefixes: str, keys: tuple[str, ...] = ()) -> ProviderSpec:
+    """Describes an OpenAI-compatible provider with conventionally named variables."""
+    return ProviderSpec(
+        address,
+        keys=(*(f"{prefix}_API_KEY" for prefix in prefixes), *keys),
+        addresses={f"{p}_{kind}": "" for p in prefixes for kind in ("API_BASE", "BASE_URL")},
+        mount="/v1",
+        url_in_code=True,
+        max_tokens_only=True,
+    )
+
+
+PROVIDERS: Final = {
+    OPENAI: ProviderSpec(
+        "https://api.openai.com/v1",
+        keys=("OPENAI_API_KEY",),
+        addresses={"OPENAI_BASE_URL": "", "OPENAI_API_BASE": ""},
+        headers=(("OPENAI_ORG_ID", "OpenAI-Organization"), ("OPENAI_PROJECT_ID", "OpenAI-Project")),
+        mount="/v1",
+    ),
+    ANTHROPIC: ProviderSpec(
+        "https://api.anthropic.com",
+        keys=("ANTHROPIC_API_KEY",),
+        tokens=("ANTHROPIC_AUTH_TOKEN",),
+        addresses={"ANTHROPIC_BASE_URL": "", "ANTHROPIC_API_BASE": "", "ANTHROPIC_API_URL": ""},
+        protocols=(ANTHROPIC,),
+        key_header="X-Api-Key",
+    ),
+    AZURE: ProviderSpec(
+        "",
+        keys=("AZURE_OPENAI_API_KEY", "AZURE_API_KEY"),
+        tokens=("AZURE_OPENAI_AD_TOKEN", "AZURE_AD_TOKEN"),
+        addresses={"AZURE_OPENAI_ENDPOINT": "", "AZURE_API_BASE": ""},
+        key_header="api-key",
+        key_optional=True,
+    ),
+    GEMINI: ProviderSpec(
+        "https://generativelanguage.googleapis.com",
+        keys=("GOOGLE_API_KEY", "GEMINI_API_KEY"),
+        addresses={"GOOGLE_GEMINI_BASE_URL": "", "GEMINI_API_BASE": "/v1beta"},
+        protocols=(GEMINI,),
+        key_header="x-goog-api-key",
+        price_id="google",
+    ),
+    OLLAMA: ProviderSpec(
+        "",
+        keys=("OLLAMA_API_KEY",),
+        addresses={"OLLAMA_HOST": "", "OLLAMA_API_BASE": "", "OLLAMA_BASE_URL": "/v1"},
+        protocols=(OLLAMA, OPENAI, ANTHROPIC),
+        key_optional=True,
+        max_tokens_only=True,
+    ),
+    "groq": ProviderSpec(
+        "https://api.groq.com",
+        keys=("GROQ_API_KEY",),
+        addresses={"GROQ_BASE_URL": "", "GROQ_API_BASE": "/openai/v1"},
+        url_in_code=True,
+    ),
+    "cerebras": ProviderSpec(
+        "https://api.cerebras.ai",
+        keys=("CEREBRAS_API_KEY",),
+        addresses={"CEREBRAS_BASE_URL": "", "CEREBRAS_API_BASE": "/v1"},
+        url_in_code=True,
+    ),
+    OPENROUTER: _compatible("https://openrouter.ai/api/v1", "OPENROUTER", keys=("OR_API_KEY",)),
+    "deepseek": _compatible("https://api.deepseek.com/v1", "DEEPSEEK"),
+    "mistral": _compatible("https://api.mistral.ai/v1", "MISTRAL"),
+    "together": _compatible(
+        "https://api.together.xyz/v1", "TOGETHER", "TOGETHER_AI", keys=("TOGETHERAI_API_KEY",)
+    ),
+    "xai": _compatible("https://api.x.ai/v1", "XAI")._replace(price_id="x-ai"),
+}

@@ -1,0 +1,62 @@
+"""Errors that the gateway returns itself, in each provider's error format."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI
+
+_INVALID: Final = "invalid_request_error"
+_QUOTA: Final = "insufficient_quota"
+_KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
+    # kind: HTTP status, OpenAI type and code, Anthropic type, Gemini status
+    "purse": (402, _QUOTA, _QUOTA, "billing_error", "FAILED_PRECONDITION"),
+    "request": (400, _INVALID, None, _INVALID, "INVALID_ARGUMENT"),
+    "key": (401, _INVALID, "invalid_api_key", "authentication_error", "UNAUTHENTICATED"),
+    "unknown": (404, _INVALID, "unknown_url", "not_found_error", "NOT_FOUND"),
+    "size": (413, _INVALID, "request_too_large", "request_too_large", "INVALID_ARGUMENT"),
+    "unreachable": (502, "server_error", None, "api_error", "UNAVAILABLE"),
+    "silent": (504, "server_error", "timeout", "timeout_error", "DEADLINE_EXCEEDED"),
+}
+
+
+class Refusal(Exception):
+    """A request that the gateway answers with an error.
+
+    Args:
+        kind: a key of `_KINDS`.
+        message: what failed, and how to fix it.
+    """
+
+    def __init__(self, kind: str, message: str) -> None:
+        super().__init__(message)
+        self.kind = kind
+        self.message = message
+
+    @property
+    def status(self) -> int:
+        """The HTTP status."""
+        return _KINDS[self.kind][0]
+
+    @property
+    def may_retry(self) -> bool:
+        """Whether a retry could succeed."""
+        return self.kind in {"unreachable", "silent"}
+
+    def body(self, protocol: str) -> bytes:
+        """Encodes the error for clients of a protocol."""
+        status, openai_type, code, anthropic_type, gemini_status = _KINDS[self.kind]
+        text = {"message": self.message}
+        bodies = {
+            OPENAI: {"error": {**text, "type": openai_type, "param": None, "code": code}},
+            ANTHROPIC: {
+                "type": "error",
+                "error": {"type": anthropic_type, **text},
+                "request_id": None,
+            },
+            GEMINI: {"error": {"code": status, **text, "status": gemini_status}},
+            OLLAMA: {"error": self.message},
+        }
+        return msgspec.json.encode(bodies[protocol])

@@ -1,0 +1,183 @@
+"""Reserves funds for a call, tightening its cost bound step by step until it fits."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.gateway.asked import HIDDEN_TOKENS, understand
+from maxwell.gateway.bounds import CostBound
+from maxwell.gateway.history import prefix_digests
+from maxwell.gateway.purse import Amount
+from maxwell.gateway.refusal import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from aiohttp import web
+
+    from maxwell.gateway.apis import Route
+    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.bill import CallRecord
+    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.till import Till
+    from maxwell.gateway.upstream import Upstream
+    from maxwell.gateway.wire import ReserveMode
+
+_PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
+"""Account defaults that raise the price of a request that does not name the setting."""
+_INPUT_SHARE_DIVISOR: Final = 5
+"""Input is counted before output is lowered if its bound takes over a fifth of the funds."""
+_COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
+_MARGIN_TOKENS: Final = 64
+_MARGIN_PERCENT: Final = 2
+"""Providers describe their counts as estimates."""
+_FALLBACK_MARGIN_PERCENT: Final = 35
+"""A fallback model may use a different tokenizer."""
+
+
+class Reserved(NamedTuple):
+    """Funds held for a call.
+
+    Attributes:
+        number: identifies the reservation to the purse's owner.
+        bound: the cost bound that the funds cover.
+        limit: the output maximum to send; None if the request needs none.
+    """
+
+    number: int
+    bound: CostBound
+    limit: int | None
+
+
+class _Offer(NamedTuple):
+    bound: CostBound
+    shortest: int
+    mode: ReserveMode
+    tier: str = ""
+    """The service tier that the request has to name for the bound to hold."""
+
+
+class Reserver:
+    """Negotiates one call's reservation with the owner of the purse.
+
+    Attributes:
+        at: the time whose prices apply to both the reservation and the bill.
+        digest: the key under which to remember the call's input size; may be empty.
+    """
+
+    def __init__(
+        self,
+        request: web.BaseRequest,
+        route: Route,
+        asked: Asked,
+        upstream: Upstream,
+        terms_of: Callable[[str | None], Terms],
+    ) -> None:
+        assert route.api is not None
+        self._request = request
+        self._api = route.api
+        self._prefix = route.prefix
+        self._asked = asked
+        self._upstream = upstream
+        self._terms_of = terms_of
+        self._stored_tokens = sum(
+            upstream.history.get(name) or assumed for name, assumed in asked.references
+        )
+        self._input_tokens = asked.input_tokens + self._stored_tokens
+        # Reported input describes the request only if the provider neither adds nor drops any.
+        is_edited = asked.body.get("context_management") or asked.body.get("truncation") == "auto"
+        self._digests: list[tuple[str, list[object]]] = []
+        if asked.input_tokens > _COUNT_FROM_TOKENS and not (asked.attempts or is_edited):
+            self._digests = prefix_digests(asked, self._api.history_key)
+        self.at = datetime.now(UTC)
+        self.digest = self._digests[0][0] if self._digests else ""
+
+    async def reserve(self, till: Till, purse: int, record: CallRecord) -> Reserved:
+        """Holds funds for the call, waiting for calls in flight if they are in the way.
+
+        Raises:
+            Refusal: the purse cannot cover even the shortest answer.
+        """
+        reason = ""
+        async for bound, shortest, mode, tier in self._offers():
+            most = bound.amount(bound.longest)
+            granted = await till.reserve(purse, most, bound.amount(shortest), record, mode)
+            if granted.amount is None:
+                reason = granted.reason
+                continue
+            if tier:
+                self._asked.body["service_tier"] = tier
+                self._asked.added.append("service_tier")
+            base, (energy_left, cost_left) = bound.amount(0), granted.left
+            needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
+                cost_left is not None and most.cost_microusd > base.cost_microusd
+            )
+            limit = bound.affordable(granted.amount) if needs_limit else None
+            return Reserved(granted.id, bound, limit)
+        raise Refusal("purse", reason)
+
+    async def _offers(self) -> AsyncIterator[_Offer]:
+        """Yields ever tighter bounds. Only the last one is booked as a refusal if it fails."""
+        bound = self._bound(None)
+        yield _Offer(bound, bound.longest, "immediate")
+        if self._input_tokens > _COUNT_FROM_TOKENS:
+            offer = self._offer("immediate")
+            base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
+            ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
+            yield offer._replace(shortest=offer.bound.affordable(ample))
+            tighter = await self._count_input() or self._recall_input()
+            self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
+        if self._asked.open_setting and self._account_default() is None:
+            # A call that finishes in the meantime may reveal the default.
+            yield self._offer("tentative")
+        yield self._offer("final")
+
+    def _account_default(self) -> str | None:
+        return self._upstream.facts(self._asked.model).defaults.get(self._asked.open_setting)
+
+    def _offer(self, mode: ReserveMode) -> _Offer:
+        value = self._account_default()
+        is_tier = self._asked.open_setting == "service_tier"
+        if value is None and is_tier and mode == "final":
+            value = "default"  # the standard tier is better than a refusal
+        bound = self._bound(value)
+        is_discounted = is_tier and bound.amount(1) != self._bound(None).amount(1)
+        return _Offer(bound, bound.shortest, mode, value if value and is_discounted else "")
+
+    def _bound(self, value: str | None) -> CostBound:
+        """Bounds the cost for one value of the open setting, or for any value if None."""
+        asked, setting = self._asked, self._asked.open_setting
+        values = [value or self._account_default() or ""]
+        if value is None:
+            values += _PREMIUM_DEFAULTS.get(setting, ())
+        contexts = [asked.context | {setting: name} for name in values]
+        has_limit = self._api.has_limit
+        return CostBound(
+            asked, self._terms_of, self._input_tokens, contexts, self.at, has_limit=has_limit
+        )
+
+    async def _count_input(self) -> int | None:
+        """Bounds the input with the provider's token-count endpoint."""
+        count = self._api.count_request(self._asked)
+        if count is None:
+            return None
+        tokens = await self._upstream.count_tokens(self._request, self._prefix + count[0], count[1])
+        if tokens is None:
+            return None
+        percent = _FALLBACK_MARGIN_PERCENT if self._asked.has_fallbacks else _MARGIN_PERCENT
+        tokens += tokens * percent // 100 + _MARGIN_TOKENS
+        return tokens if self._api.counts_references else tokens + self._stored_tokens
+
+    def _recall_input(self) -> int | None:
+        """Bounds the input by the reported size of an earlier turn plus the new messages."""
+        for digest, added in self._digests:
+            if known := self._upstream.history.get(digest):
+                with suppress(Refusal):
+                    data = msgspec.json.encode({self._api.history_key: added})
+                    new = understand(self._api, data, self._asked.model).input_tokens
+                    return known + new - HIDDEN_TOKENS + _MARGIN_TOKENS + self._stored_tokens
+        return None

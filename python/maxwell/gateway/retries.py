@@ -1,0 +1,96 @@
+"""Adjusts the parameters that the gateway added to a request when a provider rejects them."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+if TYPE_CHECKING:
+    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.protocols.base import Api
+    from maxwell.gateway.reservation import Reserved
+    from maxwell.gateway.upstream import Upstream
+
+_REJECTED: Final = frozenset({400, 402, 413, 422})
+_ERROR_BYTES_MAX: Final = 4_096
+_LOWERINGS_MAX: Final = 10
+_LIMIT_KEY: Final = re.compile(r"max_?(?:completion|output|new)?_?tokens")
+_BAD_KEY: Final = re.compile(
+    r"unsupported|not support|unrecognized|unknown|unexpected|extra|same time|both|only one"
+)
+_CONTEXT: Final = re.compile(r"context (?:length|window|limit)|tokens per minute")
+_HIGHEST: Final = re.compile(r"(?:at most |<= |maximum of |up to |equal to `?|\[1, )(\d{1,9})\b")
+
+
+class OutgoingBody:
+    """The request body to forward. Providers do not bill rejected requests, so retries are free.
+
+    Attributes:
+        limit: the output maximum in the body; None if the gateway leaves it unchanged.
+        is_lowered: whether `limit` is below what the client and the model allow.
+    """
+
+    def __init__(self, api: Api, asked: Asked, upstream: Upstream, reserved: Reserved) -> None:
+        self._api = api
+        self._asked = asked
+        self._facts = upstream.facts(asked.model)
+        self._keys = upstream.chat_keys(asked.model)
+        self._changed_keys = False
+        self._shortest = reserved.bound.shortest
+        self._output_max: int | None = None
+        self._lowerings = 0
+        self.limit = reserved.limit
+        is_guess = asked.output_tokens is None and upstream.terms(asked.model).output_max is None
+        self.is_lowered = self.limit is not None and (
+            is_guess or self.limit < reserved.bound.longest
+        )
+
+    def encode(self) -> bytes:
+        """Returns the body with the current parameters."""
+        if self.limit is None:
+            return msgspec.json.encode(self._asked.body)
+        return msgspec.json.encode(self._api.with_limit(self._asked, self.limit, self._keys[0]))
+
+    def accept(self) -> None:
+        """Remembers the adjustments with which the provider accepted the request."""
+        if self._changed_keys:
+            self._facts.chat_keys = self._keys[0]
+        self._facts.output_max = self._output_max or self._facts.output_max
+
+    def adjust(self, status: int, error: bytes) -> bool:
+        """Changes the parameter that an error complains about; returns whether to retry."""
+        if status not in _REJECTED:
+            return False
+        text = error[:_ERROR_BYTES_MAX].decode(errors="replace").lower()
+        for key in self._asked.added:
+            if key in text:
+                self._asked.added.remove(key)
+                del self._asked.body[key]
+                return True
+        if self.limit is None:
+            return False
+        names_limit, names_context = _LIMIT_KEY.search(text), _CONTEXT.search(text)
+        named = _HIGHEST.search(text)
+        if names_limit and not named and _BAD_KEY.search(text):
+            return self._try_next_key()
+        if self._asked.output_tokens is not None or not (names_limit or names_context):
+            return False
+        self._lowerings += 1
+        if named and self._shortest <= int(named[1]) < self.limit:
+            self.limit = int(named[1])
+            # A maximum that depends on the input or the account's balance is not the model's.
+            if status == 400 and not names_context:
+                self._output_max, self.is_lowered = self.limit, False
+        else:
+            self.limit, self.is_lowered = self.limit // 2, True
+        return self.limit >= self._shortest and self._lowerings <= _LOWERINGS_MAX
+
+    def _try_next_key(self) -> bool:
+        if len(self._keys) == 1:
+            return False
+        rejected = self.encode()
+        del self._keys[0]
+        self._changed_keys = True
+        return self.encode() != rejected

@@ -1,0 +1,88 @@
+"""Prices the usage that a provider reports for a call."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from math import ceil
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.bill import CallRecord
+from maxwell.gateway.published import NAME_LENGTH_MAX
+from maxwell.gateway.purse import Amount
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.protocols.base import Usage
+    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.upstream import Upstream
+
+
+def remember(upstream: Upstream, asked: Asked, usage: Usage, digest: str) -> None:
+    """Records what a response reveals about stored input, account defaults and deployments."""
+    upstream.history.forget(asked.conversation)
+    for name, tokens in usage.stored.items():
+        upstream.history.add(name, tokens)
+    upstream.history.add(digest, usage.total("input_tokens"))
+    facts, setting = upstream.facts(asked.model), asked.open_setting
+    reported = usage.context.get(setting, "")
+    # A response that merely confirms the gateway's own choice says nothing about the account.
+    if setting and not (setting in asked.added and asked.body[setting] == reported):
+        facts.defaults[setting] = reported
+    if upstream.has_deployments and not upstream.listed(asked.model).is_user_priced:
+        is_model = usage.model != asked.model and _is_name(usage.model)
+        if is_model and upstream.listed(usage.model).prices is not None:
+            facts.deployed = usage.model
+
+
+def price_usage(upstream: Upstream, asked: Asked, usage: Usage, at: datetime) -> CallRecord:
+    """Returns the record of a call, with its cost rounded up once.
+
+    Raises:
+        ValueError: the counts contradict each other, or a fallback model has no price.
+    """
+    model, terms = _resolve(upstream, asked, usage.model)
+    energy_uj, cost = 0, Decimal(0)
+    speeds = {entry.model: {"speed": entry.speed} for entry in asked.attempts if entry.speed}
+    for name, counts in usage.passes:
+        pass_model, rates = _resolve(upstream, asked, name) if name else (model, terms)
+        context = asked.context | speeds.get(pass_model, {})
+        # The reported speed is that of the attempt that answered.
+        context |= {k: v for k, v in usage.context.items() if k != "speed" or pass_model == model}
+        tokens = counts["input_tokens"], counts.get("output_tokens", 0)
+        energy_uj += rates.energy_uj(*tokens, asked.choices)
+        if rates.prices is not None:
+            cost += rates.prices.cost_microusd(counts, context, at)
+    cost_source = terms.cost_source
+    if upstream.reports_cost and usage.cost_usd is not None and not terms.is_user_priced:
+        # Rounding removes binary floating-point noise, which would add a micro-dollar.
+        cost, cost_source = round(Decimal(usage.cost_usd) * 1_000_000, 6), "reported by provider"
+    elif terms.prices is None and upstream.terms(asked.model).prices is not None:
+        raise ValueError(f"no price for {model}")
+    return CallRecord(
+        provider=upstream.name,
+        model=model,
+        used=Amount(energy_uj, ceil(cost)),
+        input_tokens=usage.total("input_tokens"),
+        cached_tokens=usage.total("cache_read_tokens"),
+        output_tokens=usage.total("output_tokens"),
+        energy_source=terms.energy_source,
+        cost_source=cost_source,
+    )
+
+
+def _resolve(upstream: Upstream, asked: Asked, reported: str) -> tuple[str, Terms]:
+    """Returns the name and terms under which to bill the model that a response names."""
+    requested = upstream.terms(asked.model)
+    if reported != asked.model and _is_name(reported):
+        answered = upstream.listed(reported)
+        ids = [terms.prices and terms.prices.model_id for terms in (requested, answered)]
+        is_unlisted = requested.prices is None and requested.joules is None
+        if ids[0] != ids[1] and (asked.has_fallbacks or is_unlisted):
+            return reported, answered
+    return asked.model, requested
+
+
+def _is_name(text: str) -> bool:
+    return 0 < len(text) <= NAME_LENGTH_MAX and text.isprintable()

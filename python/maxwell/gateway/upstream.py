@@ -1,0 +1,163 @@
+"""The connection to one provider, and what the gateway has learned about that provider."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
+
+import aiohttp
+import msgspec
+
+from maxwell.gateway.history import TokenHistory
+from maxwell.gateway.json_values import as_count, as_object, decode
+from maxwell.gateway.passing import find_proxy, read_answer, to_provider
+from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
+from maxwell.gateway.published import dearest_model
+from maxwell.gateway.refusal import Refusal
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from maxwell.gateway.json_values import Json
+    from maxwell.gateway.tariff import Tariff, Terms
+    from maxwell.gateway.wire import Provider
+
+_MODELS_MAX: Final = 1_000
+_COUNT_TIMEOUT_S: Final = 30.0
+_NEW_KEY: Final = ("max_completion_tokens",)
+_OLD_KEY: Final = ("max_tokens",)
+_REJECTS_OLD_KEY: Final = re.compile(r"(?:^|[/:])(?:o\d|gpt-(?:[5-9]|[12]\d))")
+"""OpenAI's reasoning models."""
+
+
+class ModelFacts(msgspec.Struct):
+    """What earlier responses revealed about one model name.
+
+    Attributes:
+        deployed: the model behind an Azure deployment.
+        is_probed: whether a probe has asked the deployment for its model.
+        output_max: the highest output maximum that the provider accepts.
+        chat_keys: the keys for the output maximum that the provider accepted.
+        defaults: the account's default price settings; empty if responses do not report one.
+    """
+
+    deployed: str = ""
+    is_probed: bool = False
+    output_max: int | None = None
+    chat_keys: tuple[str, ...] = ()
+    defaults: dict[str, str] = {}
+
+
+class Upstream:
+    """Sends requests to one provider.
+
+    Attributes:
+        name: a key of `PROVIDERS`.
+        address: the base URL.
+        history: sizes of earlier requests and of stored input.
+        has_deployments: whether requests name deployments instead of models.
+        reports_cost: whether `usage.cost` in a response is the charge in USD.
+    """
+
+    def __init__(
+        self, name: str, provider: Provider, session: aiohttp.ClientSession, tariff: Tariff
+    ) -> None:
+        self._provider = provider
+        self._proxy = find_proxy(provider.address)
+        self._session = session
+        self._tariff = tariff
+        self._facts: dict[str, ModelFacts] = {}
+        self._missing_paths: set[str] = set()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._host = urlsplit(provider.address).netloc
+        self.name = name
+        self.address = provider.address
+        self.history = TokenHistory()
+        self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
+        self.reports_cost = name == OPENROUTER or self._host == "openrouter.ai"
+
+    def facts(self, model: str) -> ModelFacts:
+        """Returns the mutable record of a model name."""
+        if model not in self._facts and len(self._facts) >= _MODELS_MAX:
+            del self._facts[next(iter(self._facts))]
+        return self._facts.setdefault(model, ModelFacts())
+
+    def lock(self, name: str) -> asyncio.Lock:
+        """Returns the lock of a conversation or deployment."""
+        return self._locks.setdefault(name, asyncio.Lock())
+
+    def listed(self, model: str) -> Terms:
+        """Looks up a model by its own name."""
+        return self._tariff.terms(model, self.name, self.address)
+
+    def terms(self, model: str | None) -> Terms:
+        """Looks up the model or deployment that a request names; None: the most expensive."""
+        if model is None:
+            return self.listed(dearest_model("anthropic"))
+        facts, terms = self.facts(model), self.listed(model)
+        if facts.deployed:
+            deployed = self.listed(facts.deployed)
+            terms = deployed._replace(joules=terms.joules or deployed.joules)
+        return terms._replace(output_max=facts.output_max or terms.output_max)
+
+    def chat_keys(self, model: str) -> list[tuple[str, ...]]:
+        """Returns the ways to set a chat completion's output maximum, in the order to try them."""
+        if known := self.facts(model).chat_keys:
+            return [known]
+        if PROVIDERS[self.name].max_tokens_only:
+            return [_OLD_KEY, _NEW_KEY]
+        is_known = self.name != OPENAI or self._host.endswith((".openai.com", ".azure.com"))
+        if is_known or _REJECTS_OLD_KEY.search(model):
+            return [_NEW_KEY, _OLD_KEY]
+        # An unknown server may silently ignore either key.
+        return [_NEW_KEY + _OLD_KEY, _OLD_KEY, _NEW_KEY]
+
+    async def send(
+        self, request: web.BaseRequest, path: str, data: bytes | None, *, is_extra: bool = False
+    ) -> aiohttp.ClientResponse:
+        """Sends `data` with the client's method, headers and query, and the real credentials.
+
+        `is_extra` marks a request that the gateway makes in addition to the client's.
+        """
+        headers = to_provider(
+            request.headers,
+            self._provider.headers,
+            forwards_credentials=PROVIDERS[self.name].key_optional,
+        )
+        dropped = {"key"}
+        if is_extra:
+            headers.popall("Idempotency-Key", None)
+            dropped.add("alt")
+        return await self._session.request(
+            request.method,
+            self.address + path.removeprefix(self._provider.replaced_prefix),
+            params=[(name, value) for name, value in request.query.items() if name not in dropped],
+            data=data,
+            headers=headers,
+            proxy=self._proxy,
+            allow_redirects=False,
+        )
+
+    async def count_tokens(self, request: web.BaseRequest, path: str, body: Json) -> int | None:
+        """Calls a token-count endpoint; returns None if it is missing or fails."""
+        if path in self._missing_paths:
+            return None
+        try:
+            async with (
+                asyncio.timeout(_COUNT_TIMEOUT_S),
+                await self.send(request, path, msgspec.json.encode(body), is_extra=True) as answer,
+            ):
+                data = await read_answer(answer)
+        except (aiohttp.ClientError, TimeoutError, Refusal):
+            return None
+        # A 404 may only mean that this request names an unknown model or file.
+        is_absent = answer.status in {404, 405, 501} and not re.search(
+            rb"model|_id|\bid\b|file", data
+        )
+        if is_absent and len(self._missing_paths) < _MODELS_MAX:
+            self._missing_paths.add(path)
+        found = as_object(decode(data)) if answer.status == 200 else {}
+        return as_count(found.get("input_tokens", found.get("totalTokens"))) or None
