@@ -738,6 +738,13 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The node's books are older than its last life: somebody has put a copy in their place. "
         "Whatever was earned and spent since would be forgotten. `maxwell restore` accepts that."
     ),
+    "MX2011": (
+        "A backup does not contain the key that signs the node's grants and audit records, and "
+        "this machine does not have that key. Pass a copy of the original `node.key` with `maxwell "
+        "restore --key FILE`. A different existing key is never replaced: move it away, or set "
+        "MAXWELL_DATA_DIR. If the key is lost, `--new-key` restores the node but invalidates its "
+        "grants. Nothing was changed."
+    ),
     "MX2021": (
         "No encrypted connection to the node came about, or somebody else may be at its other end. "
         "A node that made its own certificate is known by the fingerprint in the address that "

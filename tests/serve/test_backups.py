@@ -86,7 +86,7 @@ def test_books_that_were_copied_by_hand_are_refused_and_a_backup_takes_their_pla
 def test_a_backup_of_nothing_says_so(tmp_path: Path) -> None:
     missing = call("backup", tmp_path / "copy.db", "--node", tmp_path)
     assert missing.returncode == 2
-    assert "no node has its books" in missing.stderr
+    assert "no state database" in missing.stderr
     (tmp_path / "text").write_text("not a database\n" * 100)
     wrong = call("restore", tmp_path / "text", "--node", tmp_path / "node")
     assert wrong.returncode == 1

@@ -1,4 +1,4 @@
-"""`maxwell backup` and `maxwell restore`: copies of a node's books."""
+"""`maxwell backup` and `maxwell restore`: back up and restore a node's state database."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from maxwell.cli.console import print_note
+from maxwell.cli.console import print_note, print_warning
 from maxwell.cli.remote import node_option
 from maxwell.cli.settings import Settings, common_options
 from maxwell.errors import ConfigError
@@ -36,42 +36,71 @@ def folder_of(node: str | None) -> Path:
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
-    """Copy a node's books into FILE, while it runs or not.
+    """Back up the state database of a running or stopped node to FILE.
 
-    They hold its accounts, its work and what it has paid; without FILE the copy lies in this folder
-    and has the date in its name. `maxwell restore` puts one back.
+    The backup has mode 0600. It holds accounts, grants, usage and jobs, including the environment
+    variables of unfinished jobs, such as API keys, in plain text. It does not hold the signing key,
+    which `maxwell restore` needs, nor audit records, logs, job files, the API token or TLS keys.
+
+    FILE defaults to maxwell-DATE-TIME.db in the current directory.
     """
     from maxwell.serve.backups import back_up
+    from maxwell.token.key import text_of
 
     target = file or Path(time.strftime("maxwell-%Y%m%d-%H%M%S.db"))
-    back_up(folder_of(node), target.absolute())
+    public_key = back_up(folder_of(node), target.absolute())
     if not settings.quiet:
-        print_note(f"maxwell: the node's books are copied to {target}")
+        for line in (
+            f"backed up accounts, grants, usage and jobs to {target} (mode 0600)",
+            "keep it secret: it holds unfinished jobs' environments, including API keys",
+            "not included: signing key, audit records, logs, job files, API token, TLS keys",
+            f"restoring needs the signing key {text_of(public_key)}",
+            "back up node.key separately; `maxwell key --json` shows its path",
+        ):
+            print_note(f"maxwell: {line}")
     return 0
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
+@click.option(
+    "--key",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Install this signing key, the original machine's node.key. Never replaces another key.",
+)
+@click.option(
+    "--new-key",
+    is_flag=True,
+    help="Restore without the original signing key. Existing grants become invalid.",
+)
 @node_option
 @common_options
 @click.pass_obj
-def restore(settings: Settings, *, file: Path | None, node: str | None) -> int:
-    """Put a backup in the place of a node's books, and accept what is lost by that.
+def restore(
+    settings: Settings, *, file: Path | None, key: Path | None, new_key: bool, node: str | None
+) -> int:
+    """Restore a stopped node's state database from the backup FILE.
 
-    Without FILE older books are accepted that somebody has put there already. The node must not
-    run. What was earned, spent and submitted since the backup is forgotten; the books that it
-    replaces stay in the folder as node.db.replaced.
+    Everything earned, spent and submitted since the backup is lost. The previous database is kept
+    as node.db.replaced. Without FILE, accepts an older database that was copied into place.
+
+    The node's signing key must be on this machine or be given with --key.
     """
     from maxwell.serve import backups
-    from maxwell.serve.state import StateFolder
+    from maxwell.token.key import key_path
 
-    folder = StateFolder(folder_of(node))
-    try:
-        books, until = backups.restore(folder.path, file)
-    finally:
-        folder.close()
+    if key is not None and new_key:
+        raise click.UsageError("--key and --new-key are mutually exclusive")
+    since, until, moved = backups.restore(folder_of(node), file, key_file=key, new_key=new_key)
+    if new_key:
+        print_warning(f"grants that were not signed with {key_path()} are no longer valid")
+    if moved is not None:
+        print_warning(f"moved audit records signed with another key to {moved}")
     if not settings.quiet:
-        last = f"; the node went on until {until}" if until > books else ""
-        print_note(f"maxwell: the next node goes on from the books of {books}{last}")
-        print_note("maxwell: what came later is forgotten")
+        last = f"; the node was last active at {until}" if until > since else ""
+        print_note(f"maxwell: restored the state of {since}{last}")
+        print_note("maxwell: all later activity is forgotten")
+        if key is not None:
+            print_note(f"maxwell: the signing key is installed at {key_path()}")
     return 0

@@ -8,21 +8,26 @@ node refuses them, since whatever was earned and spent since would be forgotten 
 
 from __future__ import annotations
 
+import tempfile
 import time
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from maxwell.errors import ConfigError, NodeError
 from maxwell.files import put_file
+from maxwell.records.segments import Piece
+from maxwell.serve.backup_key import check_key
 from maxwell.serve.books import Life
-from maxwell.serve.state import BOOKS_FILE, FENCE_FILE
+from maxwell.serve.state import BOOKS_FILE, FENCE_FILE, StateFolder
 from maxwell.serve.store import Store
+from maxwell.token.node_book import Place
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from collections.abc import Generator
 
 EVERY_S: Final = 60.0
 """The fence follows the books after so long."""
@@ -96,82 +101,130 @@ class Fence:
             put_file(self._path, msgspec.json.encode(self._progress), mode=0o600)
 
 
-def back_up(folder: Path, target: Path) -> None:
-    """Writes a copy of the books of a node, which may run.
-
-    Raises:
-        ConfigError: MX1000 when there is no node in the folder, or something at the target.
-        NodeError: MX2008 when they cannot be read or written.
-    """
-    if not (folder / BOOKS_FILE).is_file():
-        raise ConfigError(f"no node has its books in {folder}", hint="name its folder with --node")
-    if target.exists():
-        raise ConfigError(f"{target} exists already", hint="choose another name, or remove it")
-    draft = target.with_name(f"{target.name}.draft")
-    draft.unlink(missing_ok=True)
-    source = Store(folder / BOOKS_FILE, is_read=True)
-    try:
-        source.copy(draft)
-        copy = Store(draft)
-        try:
-            rows = copy.table(_TABLE, Progress)
-            rows[_MARK] = rows.load().get(_ROW, Progress())
-            copy.commit()
-        finally:
-            copy.close()
-        draft.replace(target)
-    except OSError as error:
-        raise NodeError(f"cannot write {target}: {error.strerror}", code="MX2008") from error
-    finally:
-        source.close()
-        for path in (draft, *(draft.with_name(f"{draft.name}-{end}") for end in ("wal", "shm"))):
-            path.unlink(missing_ok=True)
-
-
-def restore(folder: Path, source: Path | None) -> tuple[str, str]:
-    """Has the next node in a folder go on from older books.
-
-    Args:
-        folder: of a node that does not run; the caller has locked it.
-        source: a backup; None accepts what is in the folder.
+def back_up(folder: Path, target: Path) -> bytes:
+    """Copies the state database of a node, which may be running, to a new file with mode 0600.
 
     Returns:
-        Of when the books are, and until when the node went on.
+        The public half of the signing key that `restore` requires.
 
     Raises:
-        ConfigError: MX1000 when there are no books.
-        NodeError: MX2008 when they cannot be read.
+        ConfigError: MX1000 if the directory has no database or the target exists.
+        NodeError: MX2008 if the database cannot be read or the backup cannot be written.
     """
-    books = folder / BOOKS_FILE
-    origin = books if source is None else source
-    if not origin.is_file():
-        raise ConfigError(f"no books of a node: {origin}")
-    if source is not None:
-        draft = folder / f"{BOOKS_FILE}.draft"
-        draft.unlink(missing_ok=True)
-        reading = Store(source, is_read=True)
-        try:
-            reading.copy(draft)
-        finally:
-            reading.close()
-        with suppress(FileNotFoundError):
-            _fold(books)
-            books.replace(folder / KEPT_FILE)
-        draft.replace(books)
-    store = Store(books)
+    if not (folder / BOOKS_FILE).is_file():
+        raise ConfigError(f"no state database in {folder}", hint="name its directory with --node")
     try:
+        if target.exists():
+            raise ConfigError(f"{target} exists already", hint="choose another name, or remove it")
+        with _temporary_copy(folder / BOOKS_FILE, target.parent) as draft:
+            with closing(Store(draft)) as copy:
+                rows = copy.table(_TABLE, Progress)
+                rows[_MARK] = rows.load().get(_ROW, Progress())
+                copy.commit()
+            public_key = _public_key(draft)
+            draft.replace(target)
+    except OSError as error:
+        raise NodeError(f"cannot write {target}: {error.strerror}", code="MX2008") from error
+    return public_key
+
+
+class Restored(NamedTuple):
+    """The result of `restore`."""
+
+    backup_time: str
+    last_active_time: str
+    """When the node last wrote to the database that was replaced."""
+    moved_records: Path | None
+    """The new location of audit records that were signed with another key."""
+
+
+def restore(
+    folder: Path, source: Path | None, *, key_file: Path | None = None, new_key: bool = False
+) -> Restored:
+    """Restores a stopped node. The signing key is checked before anything is changed.
+
+    Args:
+        folder: the node's state directory; created if missing.
+        source: a backup; None accepts the database that is already in the directory.
+        key_file: the backup's signing key, to install on this machine.
+        new_key: whether to continue with this machine's key if it is not the backup's.
+
+    Raises:
+        ConfigError: MX1000 if there is no backup, MX2011 or MX1601 if its key is unavailable.
+        NodeError: MX2003 if the node is running, MX2008 if the backup cannot be read or copied.
+    """
+    origin = folder / BOOKS_FILE if source is None else source
+    try:
+        if not origin.is_file():
+            raise ConfigError(f"no such backup: {origin}")
+        key = check_key(_public_key(origin), key_file, new_key=new_key)
+        with closing(StateFolder(folder)) as state, _temporary_copy(origin, state.path) as draft:
+            times = _pass_fence(draft, _read(state.path / FENCE_FILE))
+            if _public_key(draft) != key.public:
+                _drop_signed_records(draft)
+            key.install()
+            moved = _move_foreign_records(state, key.public)
+            _fold(state.books)
+            if source is not None and state.books.exists():
+                state.books.replace(state.path / KEPT_FILE)
+            draft.replace(state.books)
+    except OSError as error:
+        raise NodeError(f"cannot restore {origin}: {error}", code="MX2008") from error
+    return Restored(*times, moved)
+
+
+@contextmanager
+def _temporary_copy(database: Path, parent: Path) -> Generator[Path]:
+    """Copies a database into a private directory, which also hides SQLite's journal files."""
+    with tempfile.TemporaryDirectory(prefix=".maxwell-", dir=parent) as directory:
+        draft = Path(directory, BOOKS_FILE)
+        with closing(Store(database, is_read=True)) as store:
+            store.copy(draft)
+        yield draft
+
+
+def _public_key(database: Path) -> bytes:
+    """Returns the key that a node last signed with; empty if it never signed anything."""
+    with closing(Store(database, is_read=True)) as store:
+        if not store.has_table(_TABLE):
+            raise NodeError(f"not a backup of a node: {database} is empty", code="MX2008")
+        places = store.table("records", Place).load() if store.has_table("records") else {}
+        return places.get(0, Place()).public_key
+
+
+def _move_foreign_records(state: StateFolder, public_key: bytes) -> Path | None:
+    """Sets aside audit records signed with another key, since one audit trail has one key."""
+    with suppress(NodeError):  # The database being replaced may be corrupt.
+        has_history = state.books.is_file() and state.records.exists()
+        if has_history and _public_key(state.books) not in (b"", public_key):
+            target = tempfile.mkdtemp(prefix=f"{state.records.name}.replaced-", dir=state.path)
+            return state.records.replace(target)
+    return None
+
+
+def _drop_signed_records(database: Path) -> None:
+    """Drops buffered audit records, which would start the new audit trail with the old key."""
+    with closing(Store(database)) as store:
+        outbox = store.table("outbox", Piece)
+        for number, piece in outbox.load().items():
+            if piece.is_signed:
+                del outbox[number]
+        store.commit()
+
+
+def _pass_fence(database: Path, fence: Progress) -> tuple[str, str]:
+    """Advances a database past the fence, and returns its old and new timestamps."""
+    with closing(Store(database)) as store:
         rows, lives = store.table(_TABLE, Progress), store.table("life", Life)
-        last, fence = rows.load().get(_ROW, Progress()), _read(folder / FENCE_FILE)
+        last = rows.load().get(_ROW, Progress())
         del rows[_MARK]
-        # Neither lives of the node nor processes have numbers of those that are forgotten.
+        # Boot numbers and process IDs issued after the backup must not be reused.
         boot = max(last.boot, fence.boot)
         last_pid = max(last.last_pid, fence.last_pid) + PIDS_BETWEEN
         written_s = max(last.written_s, fence.written_s)
         rows[_ROW] = Progress(boot, written_s, last_pid)
         lives[_ROW] = Life(boot=boot, machine="", last_pid=last_pid)
         store.commit()
-    finally:
-        store.close()
     return _when(last.written_s), _when(written_s)
 
 

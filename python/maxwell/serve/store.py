@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
@@ -169,7 +169,10 @@ class Store:
         self.written_s: Final = max(map(_changed_s, (path, path.with_name(f"{path.name}-wal"))))
         try:
             with suppress(FileExistsError):
-                os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+                _create_private(path)
+            if not is_read and path.is_file():
+                with suppress(OSError):  # A database copied into place may be world-readable.
+                    path.chmod(path.stat().st_mode & 0o600)
             self._connection = sqlite3.connect(path, isolation_level=None, timeout=0)
             try:
                 self._open(migrations, is_read=is_read)
@@ -235,10 +238,18 @@ class Store:
         table = self._tables[name] = Table(self, name, kind, is_binding=is_binding)
         return table
 
+    def has_table(self, name: str) -> bool:
+        """Returns whether a table exists, without creating it."""
+        query = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?"
+        return self._connection.execute(query, (name,)).fetchone() is not None
+
     def rows(self, name: str) -> list[tuple[Any, bytes]]:
         """Returns a table as it is on disk."""
         query = f"SELECT key, value FROM {name} ORDER BY key"  # noqa: S608 - a name of ours
-        return self._connection.execute(query).fetchall()
+        try:
+            return self._connection.execute(query).fetchall()
+        except sqlite3.Error as error:
+            raise self._broken(str(error)) from error
 
     @property
     def is_changed(self) -> bool:
@@ -298,21 +309,26 @@ class Store:
         figures.by_ms[bound_ms] = figures.by_ms.get(bound_ms, 0) + 1
 
     def copy(self, target: Path) -> None:
-        """Writes a whole copy of what is on disk, while the store is in use.
+        """Writes a consistent copy to a new file with mode 0600, while the store is in use.
 
         Raises:
-            NodeError: MX2008 when it cannot be written.
+            NodeError: MX2008 if the store is corrupt or the copy cannot be written.
         """
         try:
-            with sqlite3.connect(target) as other:
+            _create_private(target)  # SQLite would create it with mode 0644.
+            with closing(sqlite3.connect(target)) as other:
                 self._connection.backup(other)
-            other.close()
-        except sqlite3.Error as error:
-            raise NodeError(f"cannot write {target}: {error}", code="MX2008") from error
+                other.execute("VACUUM")  # Free pages can hold the secrets of finished jobs.
+        except (OSError, sqlite3.Error) as error:
+            raise NodeError(f"cannot copy {self.path}: {error}", code="MX2008") from error
 
     def close(self) -> None:
         """Closes the file; what was not committed is gone."""
         self._connection.close()
+
+
+def _create_private(path: Path) -> None:
+    os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
 
 
 def _changed_s(path: Path) -> float:

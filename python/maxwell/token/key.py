@@ -7,6 +7,7 @@ and is never replaced: whoever pinned it would take the next run for a stranger'
 
 from __future__ import annotations
 
+import codecs
 import os
 import stat
 import tempfile
@@ -82,7 +83,7 @@ def node_key(path: Path | None = None) -> Ed25519PrivateKey:
     path = key_path() if path is None else path
     try:
         if not path.exists():
-            _make(path)
+            install_key(Ed25519PrivateKey.generate(), path)
         return _read(path)
     except OSError as error:
         raise _refused(
@@ -119,11 +120,28 @@ def read_public_key(text: str) -> bytes:
     return key.public_bytes_raw()
 
 
-def _make(path: Path) -> None:
-    """Writes a new key, whole or not at all; whoever comes first wins."""
-    pem = Ed25519PrivateKey.generate().private_bytes(
-        Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
-    )
+def read_private_key(path: Path) -> Ed25519PrivateKey:
+    """Reads a copy of a signing key from a file or pipe, whatever its permissions.
+
+    Raises:
+        ConfigError: MX1601 if it is unreadable or not a private Ed25519 key.
+    """
+    hint = f"use a copy of the {KEY_FILE} that `maxwell key --json` names on the original machine"
+    try:
+        with path.open("rb") as file:
+            data = file.read(_FILE_BYTES_MAX)
+    except OSError as error:
+        raise _refused(path, f"cannot be read: {error.strerror}", hint) from error
+    return _parse(data.removeprefix(codecs.BOM_UTF8), path, hint)
+
+
+def install_key(key: Ed25519PrivateKey, path: Path) -> None:
+    """Writes a key atomically with mode 0600. An existing key is left in place.
+
+    Raises:
+        OSError: it cannot be written.
+    """
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     # mkstemp makes the file with mode 0600.
     descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
@@ -150,14 +168,16 @@ def _read(path: Path) -> Ed25519PrivateKey:
         data = os.read(descriptor, _FILE_BYTES_MAX)
     finally:
         os.close(descriptor)
+    return _parse(data, path, "restore it, or move it away; a new one is made")
+
+
+def _parse(data: bytes, path: Path, hint: str) -> Ed25519PrivateKey:
     try:
         key = load_pem_private_key(data, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise _refused(
-            path, "is not a private key", "restore it, or move it away; a new one is made"
-        ) from error
+        raise _refused(path, "is not a private key", hint) from error
     if not isinstance(key, Ed25519PrivateKey):
-        raise _refused(path, "is not an Ed25519 key", "restore it, or move it away")
+        raise _refused(path, "is not an Ed25519 key", hint)
     return key
 
 
