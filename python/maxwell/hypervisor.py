@@ -227,6 +227,7 @@ class Hypervisor:
         start_after: Quantity | None = None,
         deadline: Quantity | None = None,
         top_up: bool = False,
+        energy_max: Quantity | None = None,
     ) -> Process:
         """Adds a process; it runs when `run` is called.
 
@@ -247,7 +248,8 @@ class Hypervisor:
             memory_max: limit of its memory.
             start_after: when to start it.
             deadline: when to end it, after its start.
-            top_up: whether its account's income goes on into its purse.
+            top_up: whether its account refills its purse.
+            energy_max: limit on everything it pays for, top-ups and rewards included.
 
         Raises:
             ConfigError: MX1000 while running, or the name is taken.
@@ -275,6 +277,7 @@ class Hypervisor:
             "start_after": start_after,
             "deadline": deadline,
             "top_up": top_up or None,
+            "energy_max": energy_max,
         }
         self._processes.append({k: v for k, v in given.items() if v is not None})
         return Process(self, name)

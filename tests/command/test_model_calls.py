@@ -24,7 +24,6 @@ import pytest
 
 import maxwell
 from gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider, serving
-from maxwell.command import life
 from maxwell.command.config import command_model
 from maxwell.config import NodeConfig
 from maxwell.errors import ConfigError
@@ -246,7 +245,7 @@ def test_either_ceiling_ends_the_run(
 def test_who_goes_on_with_nothing_left_is_ended(
     provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(life, "REFUSED_NS", 100_000_000)
+    monkeypatch.setattr("maxwell.command.calls.REFUSED_NS", 100_000_000)
     code = OPENAI + dedent("""
         import time
         while True:

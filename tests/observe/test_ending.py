@@ -18,7 +18,7 @@ pytestmark = pytest.mark.native
 
 def bill(module: str, funds: str) -> tuple[ProcessRecord, str]:
     report = run([process("guest", f"samples:{module}.wasm", funds=funds)], budget="5 J").report
-    return report.record.processes[0], ending_lines(report, worked="slices")[-1]
+    return report.record.processes[0], ending_lines(report)[2]
 
 
 @pytest.mark.parametrize(("module", "funds"), [("hello", "1 J"), ("hog", "100 mJ")])
@@ -46,7 +46,7 @@ def test_a_command_that_was_ended_early_has_something_left() -> None:
     report = run([process("guest", "samples:hog.wasm", funds="100 mJ")], budget="5 J").report
     command = msgspec.structs.replace(report.record.processes[0], metered_by="control group v2")
     record = msgspec.structs.replace(report.record, processes=(command,))
-    assert re.search(r"J\); [0-9.]+ (µ|m)J left; ", ending_lines(Report(record), worked="")[-1])
+    assert re.search(r"J\); [0-9.]+ (µ|m)J left; ", ending_lines(Report(record))[2])
 
 
 def test_who_was_never_placed_paid_nothing() -> None:

@@ -352,8 +352,7 @@ def test_a_process_waits_until_an_income_can_pay_for_it() -> None:
     assert 100e6 <= late.born_ns <= 300e6
 
 
-def test_a_top_up_leaves_nothing_for_who_comes_later() -> None:
-    """Two claims on one account: who takes its balance first has it; the other cannot start."""
+def test_top_up_leaves_the_funds_of_a_pending_process() -> None:
     result = run(
         [
             process("taker", SPIN, account="a", funds="100 mJ", top_up=True),
@@ -362,6 +361,5 @@ def test_a_top_up_leaves_nothing_for_who_comes_later() -> None:
         accounts=[{"name": "a", "funds": "200 mJ"}],
         duration="1 s",
     )
-    assert result["later"].outcome == "bankrupt"
-    assert result["later"].slices == 0
-    assert result["taker"].paid_credits + result["taker"].returned_credits > 100_000
+    assert result["later"].slices > 0
+    assert result["later"].paid_credits + result["later"].returned_credits == 100_000

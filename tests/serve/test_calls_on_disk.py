@@ -1,20 +1,47 @@
-"""No model call leaves whose price is not on disk, but for the one that finds the disk full."""
+"""A model call is sent only after its reservation is committed, and is free if it never is."""
 
-from maxwell.gateway.purse import Amount, Purse
-from maxwell.market.ledger import Ledger
-from maxwell.node.model_calls import AccountFunds
+import json
+import select
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+from gateway.provider import serving
+from maxwell.gateway.endpoint import Gateway
+from maxwell.gateway.owner import PurseOwner
+from maxwell.gateway.purse import NOTHING, Purse
+
+CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}
 
 
-def test_no_call_leaves_while_the_disk_is_full() -> None:
-    ledger, is_full = Ledger(), [False]
-    ledger.open_account("a")
-    ledger.mint(1_000, line="budget")
-    ledger.fund_account("a", 1_000)
-    purse = Purse(None, energy_from=AccountFunds(ledger, "a", lambda: not is_full[0]))
-    assert purse.reserve(Amount(100)) is not None
-    is_full[0] = True
-    assert purse.reserve(Amount(100)) is not None, "it finds out"
-    assert purse.reserve(Amount(100)) is None
-    is_full[0] = False
-    assert purse.reserve(Amount(100)) is not None
-    assert ledger.balance("a") == 700
+class FullDisk(PurseOwner):
+    has_space = False
+
+    def is_committed(self):
+        return self.has_space
+
+
+def poll_until(gateway, condition):
+    gateway.poll()
+    while not condition():
+        select.select([gateway], [], [])
+        gateway.poll()
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_call_waits_for_its_commit(recovers):
+    disk, purse = FullDisk(), Purse(None, 10_000)
+    with serving() as provider, closing(Gateway(purse, owner=disk)) as gateway:
+        gateway.start(provider.environ)
+        with closing(HTTPConnection("127.0.0.1", gateway.port)) as client:
+            headers = {"Authorization": f"Bearer {gateway.key}"}
+            client.request("POST", "/openai/v1/chat/completions", json.dumps(CALL), headers)
+            poll_until(gateway, lambda: gateway.in_flight)
+            assert gateway.is_waiting
+            if recovers:
+                disk.has_space = True
+                poll_until(gateway, gateway.bill)
+                assert json.load(client.getresponse())["choices"]
+    assert len(provider.seen) == recovers
+    assert (purse.cost.spent, purse.reserved) == (450 * recovers, NOTHING)

@@ -370,7 +370,7 @@ def test_an_agent_hands_parts_to_its_helpers(
     usage = [json.loads(line) for line in events(state) if '"model_call"' in line]
     settled = [call for call in usage if call["step"] == "settled"]
     assert len(settled) == 3
-    assert drawn == paid + sum(int(call["paid_credits"]) for call in settled)
+    assert drawn == paid > sum(int(call["paid_credits"]) for call in settled) > 0
     assert now.spent_microusd == sum(int(call["cost_microusd"]) for call in settled) > 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import stat
 import sys
 import threading
 from contextlib import contextmanager, suppress
@@ -12,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell import waiting
-from maxwell.cli.console import print_maxwell_error, print_note
+from maxwell.cli.console import print_maxwell_error, print_note, print_warning
+from maxwell.cli.notices import announce, print_bill
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.observe.processes import bill_text, ending_text
 from maxwell.serve.calls import returncode
 from maxwell.serve.logs import STDERR, STDOUT
 
@@ -83,20 +84,28 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
     """
     is_fleet = work.fleet is not None
     reads = work.process is not None and "stdin" not in work.process and _has_input()
+    if reads and work.carry:
+        # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
+        reads = not stat.S_ISCHR(os.fstat(0).st_mode)
+        if reads:
+            print_warning(
+                "--carry is ignored because --wait passes standard input through; "
+                "use --input FILE, or redirect from /dev/null"
+            )
     interruption = Interruption()
     with interruption.heard():
         processes = node.send(msgspec.structs.replace(work, attach=reads))
         interruption.watch(processes)
+        if not settings.quiet:
+            announce(node, work, [process.name for process in processes], settings)
         is_read = True
         if not is_fleet:
             if reads:
                 threading.Thread(target=_feed, args=(processes[0],), daemon=True).start()
             is_read = _pass_output(processes[0])
         endings = [process.wait() for process in processes]
-    if not settings.quiet:
-        for ending in endings:
-            print_note(f"maxwell: {ending_text(ending)}")
-            print_note(f"maxwell: {bill_text(ending)}")
+    for ending in endings:
+        print_bill(node, ending, settings)
     if not is_read:
         return EXIT_PIPE
     if interruption.came:

@@ -10,15 +10,14 @@ from typing import TYPE_CHECKING, Final, cast
 import click
 
 from maxwell.cli.console import print_note
-from maxwell.cli.variables import parse_variables
-from maxwell.errors import ConfigError
+from maxwell.cli.job_options import files_to_mask, read_variables
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
     from pathlib import Path
 
     from maxwell.cli.settings import Settings
-    from maxwell.config import FleetConfig
+    from maxwell.node.entry import Entry
     from maxwell.observe.report import Report
     from maxwell.records.folder import RunFolder
 
@@ -72,13 +71,14 @@ def _run(
             raise click.UsageError(why)
     from maxwell.command.launch import Command, run_command
 
-    passed, environ = read_environment(cast("tuple[str, ...]", options["env"]))
+    files = cast("tuple[str, ...]", options["env_files"])
+    variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
     confinement = None
     if confined:
         from maxwell.command.confine import Confinement
 
         kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
-        confinement = Confinement(env=passed, kept=kept)
+        confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
     folder = replaced = None
     if options["out"] is not None:
         from maxwell.cli.running import claim
@@ -92,17 +92,24 @@ def _run(
         node={key: value for key, value in node.items() if value is not None},
         name=cast("str | None", options["name"]),
         memory_max=cast("str | None", options["memory_max"]),
-        environ=environ,
+        environ={**os.environ, **variables} if variables else None,
         out=None if folder is None else folder.path,
         spend_max=cast("str | None", options["spend_max"]),
+        energy_max=cast("str | None", options["energy_max"]),
         confinement=confinement,
     )
     as_json = bool(options["json"])
 
-    def begin(fleet: FleetConfig, metered_by: str) -> None:
+    def begin(entry: Entry) -> None:
+        from maxwell.node.call_warnings import budget_notes
+
         if not settings.quiet:
             how = f"confined: sees this folder, {confined}" if confined else "not confined"
-            _say(f"{fleet.processes[0].name}: metered by its {metered_by}, {how}")
+            _say(f"{entry.name}: metered by its {entry.metered_by}, {how}")
+            for note in budget_notes(entry.config):
+                _say(note)
+            for warning in entry.warnings:
+                _say(f"warning: {warning}")
 
     def start() -> None:
         if folder is not None:
@@ -132,7 +139,7 @@ def _run(
 
 def _show(report: Report, settings: Settings, folder: RunFolder | None, *, as_json: bool) -> bool:
     """Saves the report and prints the bill; returns whether it could be saved."""
-    from maxwell.command.bill import bill_lines
+    from maxwell.observe.ending import ending_lines
 
     saved = True
     if folder is not None:
@@ -143,7 +150,7 @@ def _show(report: Report, settings: Settings, folder: RunFolder | None, *, as_js
     if as_json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
-        for line in bill_lines(report):
+        for line in ending_lines(report):
             _say(line)
     for warning in report.warnings:
         print_note(f"warning: {warning}")
@@ -154,21 +161,3 @@ def _say(line: str) -> None:
     """Writes a line to standard error; a terminal that is gone is no failure."""
     with suppress(OSError):
         print_note(f"maxwell: {line}")
-
-
-def read_environment(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, str] | None]:
-    """Returns the names that `--env` gives, and the environment with what it adds.
-
-    A name alone stands for the variable as it is, which a confined command would not get.
-
-    Raises:
-        ConfigError: MX1004 when there is no such variable.
-    """
-    named = [text for text in texts if "=" not in text]
-    for name in named:
-        if name not in os.environ:
-            raise ConfigError(
-                f"--env: no such variable: {name!r}", code="MX1004", hint="NAME=VALUE makes one"
-            )
-    added = parse_variables(text for text in texts if "=" in text)
-    return (*named, *added), {**os.environ, **added} if added else None

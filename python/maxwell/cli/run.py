@@ -10,6 +10,12 @@ import click
 
 from maxwell.cli.command import run_script, run_words
 from maxwell.cli.console import print_note, print_warning
+from maxwell.cli.job_options import (
+    energy_max_option,
+    env_file_option,
+    read_variables,
+    spend_max_option,
+)
 from maxwell.cli.live import WaitingLine
 from maxwell.cli.logging_setup import start_logging
 from maxwell.cli.running import (
@@ -31,7 +37,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.config import FleetConfig
-    from maxwell.observe.report import Report
 
 BUDGET_DEFAULT: Final = "10 J"
 """What a single module gets when neither a budget nor a power is named: one to two seconds of
@@ -47,7 +52,8 @@ INTERRUPTED_S: Final = 1.0
 @click.option(
     "--budget",
     metavar="ENERGY",
-    help="Energy minted once, such as 5J.  [default: 10J for a module; what a fleet file says]",
+    help="Energy minted once, such as 5J.  [default: --energy-max, else 10kJ of CPU time with "
+    "--spend-max, else 10J; what a fleet file says]",
 )
 @click.option(
     "--power",
@@ -79,11 +85,8 @@ INTERRUPTED_S: Final = 1.0
     metavar="FILE",
     help="Fleet: keep figures in a text file for Prometheus, once a second.",
 )
-@click.option(
-    "--spend-max",
-    metavar="COST",
-    help="Command: what its model calls may cost, such as '0.50 USD'.",
-)
+@spend_max_option
+@energy_max_option
 @click.option(
     "--confine",
     is_flag=True,
@@ -101,8 +104,9 @@ INTERRUPTED_S: Final = 1.0
     metavar="NAME=VALUE",
     help="Module, command: a variable; NAME alone lets one of yours through to a confined command.",
 )
+@env_file_option
 @click.option("--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: a folder.")
-@click.option("--memory-max", metavar="SIZE", help="Module: memory limit, such as 64MiB.")
+@click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB.")
 @click.option("--name", metavar="NAME", help="Module: the process's name.")
 @common_options
 @click.pass_obj
@@ -122,6 +126,8 @@ def command(
     json: bool,
     prometheus: Path | None,
     spend_max: str | None,
+    energy_max: str | None,
+    env_files: tuple[str, ...],
     confine: bool,
     wasm: bool,
     env: tuple[str, ...],
@@ -159,7 +165,7 @@ def command(
     if confine:
         raise click.UsageError("--confine is for a command: modules always are in a sandbox")
     if spend_max is not None:
-        raise click.UsageError("--spend-max is for a command; a fleet file has grants")
+        raise click.UsageError("--spend-max is for a command; in a fleet file, set spend_max")
     node: dict[str, object] = {
         key: value
         for key, value in (
@@ -180,17 +186,18 @@ def command(
         target, args, more_env, more_dirs = sandboxed(target, args)
         env, dirs = (*more_env, *env), (*more_dirs, *dirs)
     if is_fleet(target):
-        if args or env or dirs or memory_max or name:
+        if args or env or dirs or memory_max or name or env_files or energy_max is not None:
             raise click.UsageError(
-                "--env, --dir, --memory-max, --name and ARGS are for a module; "
-                "a fleet file says them for each process"
+                "--energy-max, --env-file, --env, --dir, --memory-max, --name and ARGS are for a "
+                "module; a fleet file says them for each process"
             )
         return _run_fleet_file(
             Path(target), node, out, settings, heat=heat, json=json, metrics=prometheus
         )
     if prometheus is not None:
         raise click.UsageError("--prometheus is for a fleet")
-    config = _single_config(target, args, node, env, dirs, memory_max, name)
+    variables = read_variables((), env_files) | parse_variables(env)
+    config = _single_config(target, args, node, variables, dirs, memory_max, energy_max, name)
     return _run_single(_with_heat(config, heat), out, settings, json=json)
 
 
@@ -225,17 +232,34 @@ def _run_fleet_file(
     from maxwell.config import load_fleet
 
     config = _with_heat(load_fleet(path, node_overrides=node), heat)
+    if not settings.quiet:
+        _announce_commands(config)
     folder = fleet_folder(out, path.stem)
     return run_and_show(config, path.name, folder, settings, json=json, metrics=metrics)
+
+
+def _announce_commands(config: FleetConfig) -> None:
+    """Prints the default budgets and start-up warnings of a fleet's commands."""
+    commands = [process for process in config.processes if process.command]
+    if not commands:
+        return
+    from maxwell.node.call_warnings import budget_notes, fleet_wide, start_warnings
+    from maxwell.node.engine import command_environment
+
+    for note in fleet_wide((process.name, budget_notes(process)) for process in commands):
+        print_note(note)
+    for text in fleet_wide((p.name, start_warnings(p, command_environment(p))) for p in commands):
+        print_warning(text)
 
 
 def _single_config(
     module: str,
     args: tuple[str, ...],
     node: dict[str, object],
-    env: tuple[str, ...],
+    env: dict[str, str],
     dirs: tuple[str, ...],
     memory_max: str | None,
+    energy_max: str | None,
     name: str | None,
 ) -> FleetConfig:
     """Builds the fleet of one process.
@@ -244,19 +268,23 @@ def _single_config(
         ConfigError: An option's value is not usable.
     """
     from maxwell.config import single_module
+    from maxwell.config.node import parse_energy_max
     from maxwell.modules import resolve_module
 
     # A module that does not exist is found out before anything is loaded.
     resolve_module(module, Path.cwd())
+    if energy_max is not None:
+        parse_energy_max(energy_max)  # reports a bad value under its own name, not as the budget
+    limits = {"memory_max": memory_max, "energy_max": energy_max}
     if "budget" not in node and "power" not in node:
-        node = {**node, "budget": BUDGET_DEFAULT}
+        node = {**node, "budget": energy_max or BUDGET_DEFAULT}
     return single_module(
         module,
         args=args,
-        env=parse_variables(env),
+        env=env,
         dirs=dirs,
         name=name,
-        process={"memory_max": memory_max} if memory_max is not None else None,
+        process={key: value for key, value in limits.items() if value is not None},
         node=node,
     )
 
@@ -314,8 +342,10 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     if json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
-        for line in receipt(report):
-            print_note(line)
+        from maxwell.observe.ending import ending_lines
+
+        for line in ending_lines(report):
+            print_note(f"maxwell: {line}")
         power = power_text(config, report)
         if power is not None:
             print_note(f"maxwell: power {power}")
@@ -339,18 +369,3 @@ def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple
     if unread_bytes:
         warnings.append(f"{format_bytes(unread_bytes)} of its output were not read")
     return tuple(warnings)
-
-
-def receipt(report: Report) -> list[str]:
-    """Writes the lines that end a single module's run."""
-    from maxwell.observe.ending import ending_lines, why_lines
-    from maxwell.observe.text import price
-
-    process = report.record.processes[0]
-    burned = process.energy_uj - process.uncollected_uj
-    mean_ppm = 1_000_000 * (burned + process.premium_credits) // burned if burned else 1_000_000
-    noun = "slice" if process.slices == 1 else "slices"
-    worked = f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
-    return [
-        f"maxwell: {line}" for line in (*ending_lines(report, worked=worked), *why_lines(report))
-    ]

@@ -9,8 +9,15 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import click
 
-from maxwell.cli.command import read_environment
 from maxwell.cli.console import print_note, print_warning
+from maxwell.cli.job_options import (
+    energy_max_option,
+    env_file_option,
+    files_to_mask,
+    read_variables,
+    spend_max_option,
+)
+from maxwell.cli.notices import announce
 from maxwell.cli.remote import connect, json_option, node_option, print_json
 from maxwell.cli.settings import Settings, common_options
 from maxwell.cli.target import TargetVerb, is_fleet, names_command
@@ -38,7 +45,8 @@ TOLD_BYTES: Final = 16 << 20
     "--budget",
     "funds",
     metavar="ENERGY",
-    help="Its opening purse, such as 5J.  [default: 20J]",
+    help="Its opening purse, such as 5J; it does not limit model calls.  [default: 20J, refilled "
+    "up to --energy-max, or up to 10kJ with --spend-max]",
 )
 @click.option("--account", metavar="NAME", help="Who pays.  [default: the account `default`]")
 @click.option(
@@ -62,6 +70,7 @@ TOLD_BYTES: Final = 16 << 20
     metavar="NAME=VALUE",
     help="A variable; NAME alone lets one of yours through to a module or a confined command.",
 )
+@env_file_option
 @click.option("--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: a folder.")
 @click.option(
     "--input",
@@ -103,9 +112,10 @@ TOLD_BYTES: Final = 16 << 20
     help="A reward of the node's file that it works for.",
 )
 @click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB.")
-@click.option("--spend-max", metavar="COST", help="Command: what model calls may cost, as 0.50USD.")
+@spend_max_option
+@energy_max_option
 @click.option("--deadline", metavar="TIME", help="How long it may live, such as 75s.")
-@click.option("--top-up", is_flag=True, help="Its account's income goes on into its purse.")
+@click.option("--top-up", is_flag=True, help="Refill its purse from its account.")
 @click.option(
     "--restart",
     type=click.Choice(["never", "lost", "always"]),
@@ -137,6 +147,8 @@ def command(
     rewards: tuple[str, ...],
     memory_max: str | None,
     spend_max: str | None,
+    energy_max: str | None,
+    env_files: tuple[str, ...],
     deadline: str | None,
     top_up: bool,
     restart: Literal["never", "lost", "always"] | None,
@@ -182,12 +194,13 @@ def command(
         "rewards": rewards,
         "memory_max": memory_max,
         "spend_max": spend_max,
+        "energy_max": energy_max,
         "deadline": deadline,
         "top_up": top_up,
         "restart": restart,
     }
-    passed, environ = read_environment(env)
-    named = {variable: (environ or os.environ)[variable] for variable in passed}
+    named = read_variables(env, env_files)
+    environ = {**os.environ, **named}
     is_command = names_command(click.get_current_context(), target, args)
     is_script = target.endswith(".py") and not is_command
     if folder is not None and not is_command:
@@ -218,14 +231,22 @@ def command(
         if there.address.socket:
             from maxwell.command.program import check_program
 
-            check_program(words[0], environ or os.environ, folder)
+            check_program(words[0], environ, folder)
+            if terms["confine"] and not carry:
+                from maxwell.gateway.environment import with_providers
+
+                terms["env_files"] = files_to_mask(env_files)
+                if spend_max or energy_max:
+                    # The gateway needs the submitter's keys; the sandbox gets substitutes.
+                    terms["env"] = with_providers(named, environ)
         work = submission(words, terms, is_away=is_away)
     elif confine:
         raise click.UsageError("--confine is for a command: modules always are in a sandbox")
     elif is_fleet(target):
-        if env or any(value not in (None, (), False, {}) for value in terms.values()):
+        if given := _process_options(click.get_current_context()):
             raise click.UsageError(
-                "options and ARGS are for one process; a fleet file says them for each"
+                f"{', '.join(given)}: options and ARGS are for one process; a fleet file says "
+                "them for each"
             )
         work = fleet_submission(target)
     else:
@@ -239,11 +260,23 @@ def command(
 
             return run_attached(there, work, settings)
         names = [process.name for process in there.send(work)]
+        announce(there, work, names, settings)
     if json:
         print_json({"processes": names})
     else:
         sys.stdout.writelines(f"{name}\n" for name in names)
     return 0
+
+
+def _process_options(context: click.Context) -> list[str]:
+    """Returns the names of the given options that apply to a single process."""
+    return [
+        "ARGS" if parameter.name == "args" else "/".join(parameter.opts)
+        for parameter in context.command.params
+        if parameter.name in context.params.keys() - {"target", "wait", "json", "node"}
+        and context.params[parameter.name] not in (None, ())
+        and context.params[parameter.name] is not False
+    ]
 
 
 def _tell_sending(content: Content) -> None:

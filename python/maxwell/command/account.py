@@ -9,13 +9,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, cast
 
-import msgspec
-
 from maxwell.command.slot import CommandSlot
 from maxwell.energy import CpuTimes, NodeMeter, attribute, unattributed_warning
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import open_books
 from maxwell.node.entry import Death, Entry
+from maxwell.node.job_limits import SHUTDOWN_DIVISOR, admit_credits, apply_limits, refill_max
+from maxwell.node.part import UsageStore
 from maxwell.records.run import REPORT_SCHEMA, CellRecord, RunRecord, death_fields
 from maxwell.version import __version__
 
@@ -24,26 +24,22 @@ if TYPE_CHECKING:
     from maxwell.command.calls import ModelCalls
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel, EnergySplit
-    from maxwell.gateway.bill import CallStep
     from maxwell.node.admission import Admitted
+    from maxwell.node.call_refusals import Mode
     from maxwell.node.journal import Journal
 
 EPOCH_NS: Final = 100_000_000
-WARNING_DIVISOR: Final = 10
-"""With a tenth of its budget left a command gets SIGTERM."""
 PID: Final = 1
 
 
 class CommandAccount:
-    """What one command has, owes and has paid.
+    """What one command has, owes and has paid; implements `maxwell.command.calls.CallContext`.
 
     Args:
         fleet: of `command_fleet`.
         journal: whom to tell.
         model: the node's energy model.
         program: what is run.
-        metered_by: what counts its CPU time.
-        calls: its model calls, whose endpoint is open.
 
     Attributes:
         now_ns: the run's clock, which the caller sets.
@@ -57,23 +53,22 @@ class CommandAccount:
         *,
         model: EnergyModel,
         program: Admitted,
-        metered_by: str,
-        calls: ModelCalls | None,
     ) -> None:
         self._fleet = fleet
-        self._journal = journal
+        self.journal = journal
         self._model = model
-        self._metered_by = metered_by
-        self._calls = calls
-        self._ledger = Ledger()
+        self.mode: Mode = "command"
+        self.has_budget = fleet.node.budget_uj is not None
+        self.usage_store = UsageStore()
+        self.ledger = Ledger()
         # A power is the command's alone: neither what the machine draws without it is taken off,
         # nor what Maxwell does.
-        self._mint = open_books(fleet, self._ledger, idle_power_mw=0)
+        self._mint = open_books(fleet, self.ledger, idle_power_mw=0)
         self._process = fleet.processes[0]
-        self._entry = Entry(PID, self._process, program)
+        self.entry = Entry(PID, self._process, program)
         self._slot = CommandSlot(pid=PID)
-        if calls is not None:
-            calls.open(self._ledger, self._slot, self._tell_of_call)
+        self.ledger.lease(PID, self._process.account, self.entry.funds_credits)
+        self._slot.fund(self.ledger.lease_balance(PID))
         self.now_ns = 0
         self.keeper_ns = 0
         self._meter = NodeMeter(model, time.monotonic_ns, self._cpu_times)
@@ -83,13 +78,11 @@ class CommandAccount:
         self._forgiven = 0
 
     def open(self) -> None:
-        """Fills the purse, and begins the run's files."""
+        """Begins the run's files."""
         name, account = self._process.name, self._process.account
-        self._ledger.lease(PID, account, self._process.funds_uj)
-        self._slot.fund(self._ledger.lease_balance(PID))
-        self._entry.placed = True
-        self._entry.cell = 0
-        journal = self._journal
+        self.entry.placed = True
+        self.entry.cell = 0
+        journal = self.journal
         journal.start()
         journal.event(
             "run_started",
@@ -104,7 +97,7 @@ class CommandAccount:
             "admitted",
             0,
             process=name,
-            module_digest=self._entry.admitted.digest,
+            module_digest=self.entry.admitted.digest,
             module_bytes=0,
             functions=0,
             admission_credits=0,
@@ -117,8 +110,8 @@ class CommandAccount:
             process=name,
             account=account,
             cell=0,
-            funds_credits=self._process.funds_uj,
-            metered_by=self._metered_by,
+            funds_credits=self.entry.funds_credits,
+            metered_by=self.entry.metered_by,
         )
         journal.event("started", 0, process=name)
         journal.flush()
@@ -128,7 +121,9 @@ class CommandAccount:
     @property
     def left(self) -> int:
         """What is not spent. Of it, what calls and parts may cost is not there for CPU time."""
-        return self._slot.purse + (0 if self._calls is None else self._calls.reserved_uj)
+        return (
+            self._slot.purse + self.ledger.statement(PID).balance - self.ledger.lease_balance(PID)
+        )
 
     @property
     def is_spent(self) -> bool:
@@ -137,7 +132,9 @@ class CommandAccount:
         A tree that has used up what calls in flight have left of the purse stands still until one
         of them is settled. A part may never be.
         """
-        return not self._slot.purse and not (self._calls and self._calls.gateway.in_flight)
+        return not self._slot.purse and not (
+            self.entry.calls and self.entry.calls.gateway.in_flight
+        )
 
     def owes_rent(self) -> bool:
         """Returns whether a command that lives on its power cannot earn the rent that is due.
@@ -155,7 +152,7 @@ class CommandAccount:
         if self._fleet.node.power_mw is not None:
             # One second of rent stays, so that whoever waits for its income lives.
             return slot.affordable_ns(model, max(0, slot.purse - self._runway())), 0
-        before_warning = max(0, self.left - self._process.funds_uj // WARNING_DIVISOR)
+        before_warning = max(0, self.left - self.entry.funds_credits // SHUTDOWN_DIVISOR)
         return (
             slot.affordable_ns(model, slot.purse),
             slot.affordable_ns(model, min(slot.purse, before_warning + 1)),
@@ -176,39 +173,46 @@ class CommandAccount:
             self._epoch_ns = self.now_ns
             self._end_epoch()
 
-    def serve_calls(self) -> None:
-        """Lets model calls reserve and settle."""
-        assert self._calls is not None
-        self._calls.gateway.poll()
-        self._note_calls(self._calls)
+    def settle(self, entry: Entry) -> None:
+        """Books what the command has spent so far."""
+        self.ledger.settle(entry.pid, self._slot)
 
-    def _note_calls(self, calls: ModelCalls) -> None:
-        self._entry.requests = calls.count
-        self._entry.request_credits = calls.paid_credits
+    def withdraw(self, entry: Entry, credits: int) -> None:
+        """Takes credits out of the purse for a model call."""
+        assert entry.calls is not None
+        taken = min(credits, self._slot.purse)
+        self._slot.purse -= taken
+        self._slot.sent += taken
+        entry.calls.energy.withdrawn(credits, taken)
 
-    def _tell_of_call(self, step: CallStep) -> None:
-        from maxwell.command.calls import tell_of_call
+    def fund(self, entry: Entry, credits: int) -> None:
+        """Puts credits that the lease has received into the purse."""
+        self._slot.fund(admit_credits(self.ledger, entry, credits))
 
-        is_paid = self._fleet.node.power_mw is None
-        tell_of_call(self._journal, self.now_ns, self._process.name, step, is_paid=is_paid)
+    def peers(self, entry: Entry) -> tuple[ModelCalls, ...]:
+        """Returns nothing: the command has its account to itself."""
+        del entry
+        return ()
 
     def _end_epoch(self) -> None:
-        ledger, slot = self._ledger, self._slot
+        ledger, slot = self.ledger, self._slot
         ledger.settle(PID, slot)
         self._reading = self._meter.read()
         self._mint.epoch(ledger, elapsed_ns=self.now_ns, system_uj=0)
         account = self._process.account
         ledger.basic_income([account])
         if self._process.top_up and ledger.balance(account):
+            most = refill_max(ledger, self.entry)
             credits = ledger.balance(account)
+            credits = credits if most is None else min(credits, most)
             ledger.lease(PID, account, credits)
             slot.fund(credits)
         ledger.check({PID: slot})
-        self._entry.note(self.now_ns, cast("Slot", slot))
-        if self._journal.receipts is not None:
-            self._journal.receipts.epoch(
+        self.entry.note(self.now_ns, cast("Slot", slot))
+        if self.journal.receipts is not None:
+            self.journal.receipts.epoch(
                 self.now_ns,
-                [self._entry],
+                [self.entry],
                 {PID: cast("Slot", slot)},
                 ledger,
                 self._reading,
@@ -220,8 +224,8 @@ class CommandAccount:
         passed_ns = max(1, self.now_ns - before_ns)
         power_mw = (self._reading.metered_uj - before_uj) * 1_000_000 // passed_ns
         self._last_power = (self._reading.metered_uj, self.now_ns)
-        view = self._entry.view()
-        self._journal.event(
+        view = self.entry.view()
+        self.journal.event(
             "sample",
             self.now_ns,
             price_ppm=self._slot.price_ppm,
@@ -247,38 +251,37 @@ class CommandAccount:
             death: how it ended.
             left: processes that it had left running.
         """
-        entry, slot = self._entry, self._slot
-        if self._calls is not None:
-            self._calls.close()
-            self._note_calls(self._calls)
-            failure = self._calls.gateway.failure
-            if failure is not None:
-                text = f"no model call could be served: {failure.strerror}"
-                self._journal.warn(self.now_ns, text)
+        entry, slot = self.entry, self._slot
+        if self.entry.calls is not None:
+            self.entry.calls.close()
+        for text in entry.warnings:
+            self.journal.warn(self.now_ns, text)
         self._end_epoch()
-        entry.returned_credits = self._ledger.close(PID, slot)
-        if self._journal.receipts is not None:
-            self._journal.receipts.end(
+        death = apply_limits(self.ledger, entry, death)
+        entry.returned_credits = self.ledger.close(PID, slot)
+        if self.journal.receipts is not None:
+            self.journal.receipts.end(
                 self.now_ns,
                 entry,
                 cast("Slot", slot),
-                self._ledger,
+                self.ledger,
                 self._reading,
                 death.outcome,
             )
         entry.death = death
         entry.ended_ns = self.now_ns
-        self._journal.event("died", self.now_ns, **death_fields(entry.record()))
-        self._ledger.check({})
+        self.journal.event("died", self.now_ns, **death_fields(entry.record()))
+        self.ledger.check({})
         if left:
             noun = "process that it had" if left == 1 else "processes that it had"
-            self._journal.warn(self.now_ns, f"{left} {noun} left running ended with it")
+            self.journal.warn(self.now_ns, f"{left} {noun} left running ended with it")
 
     def _cpu_times(self) -> CpuTimes:
         return CpuTimes(
             cells_ns=self._slot.cpu_ns,
             parent_ns=time.process_time_ns(),
-            helpers_ns=self.keeper_ns + (0 if self._calls is None else self._calls.gateway.cpu_ns),
+            helpers_ns=self.keeper_ns
+            + (0 if self.entry.calls is None else self.entry.calls.gateway.cpu_ns),
         )
 
     def record(self, started_at: str, *, interrupted: bool) -> RunRecord:
@@ -289,20 +292,18 @@ class CommandAccount:
             interrupted: whether the user ended it.
         """
         reading = self._meter.read()
-        process = msgspec.structs.replace(self._entry.record(), metered_by=self._metered_by)
-        if self._calls is not None:
-            process = self._calls.note(process)
+        process = self.entry.record()
         split: EnergySplit = attribute(reading, process.energy_uj, reading.system_uj)
-        credits = self._ledger.totals({})
+        credits = self.ledger.totals({})
         conserved = credits.conserved and split.processes == credits.burned + process.uncollected_uj
-        conserved = conserved and (self._calls is None or self._calls.is_conserved)
+        conserved = conserved and (self.entry.calls is None or self.entry.calls.is_conserved)
         warning = unattributed_warning(split, provenance=reading.provenance)
         if warning is not None:
-            self._journal.warn(self.now_ns, warning)
-        self._journal.finish(
+            self.journal.warn(self.now_ns, warning)
+        self.journal.finish(
             self.now_ns,
             credits=credits,
-            income=self._ledger.income_paid(),
+            income=self.ledger.income_paid(),
             energy=split,
             uncollected_uj=process.uncollected_uj,
             reading=reading,
@@ -339,6 +340,6 @@ class CommandAccount:
             model=self._model,
             processes=(process,),
             price_mean_ppm=self._slot.price_ppm,
-            warnings=tuple(self._journal.warnings),
+            warnings=tuple(self.journal.warnings),
             interrupted=interrupted,
         )

@@ -52,6 +52,7 @@ def run(
     cells: int | None = None,
     memory_max: str | None = None,
     spend_max: str | None = None,
+    energy_max: str | None = None,
     confine: bool = False,
     name: str | None = None,
     out: str | os.PathLike[str] | None = None,
@@ -75,13 +76,15 @@ def run(
 
     Args:
         args: the program and its arguments; there is no shell.
-        budget: energy that it may use, such as `"50 J"`; 10 J when no `power` is given.
+        budget: energy that it may use, such as `"50 J"`. Without `power` it defaults to
+            `energy_max`, else to 10 kJ with `spend_max`, else to 10 J.
         power: power that it may draw instead, such as `"10 W"`.
         duration: when it is ended at the latest, such as `"75 s"`.
         cells: how many cores it may use; all when None.
         memory_max: memory that all of it may hold together.
         spend_max: what its model calls may cost, such as `"0.50 USD"`; no limit when None. Their
-            joules are paid from `budget`.
+            joules are paid from `budget` if one is given.
+        energy_max: limit on everything it pays for, model calls included, also under `power`.
         confine: whether it sees no more than its working folder and the system, and has no
             network but model calls: for code that somebody else, or a model, wrote. Of the
             environment it gets all of `env`, so that `{**os.environ}` hands over every secret of
@@ -132,6 +135,7 @@ def run(
                 name=name,
                 memory_max=memory_max,
                 spend_max=spend_max,
+                energy_max=energy_max,
                 confinement=_confinement(env, out) if confine else None,
                 environ=None if env is None else dict(env),
                 cwd=None if cwd is None else os.fspath(cwd),

@@ -1,9 +1,4 @@
-"""A command's model calls: one purse pays for them and for its CPU time.
-
-What a call may cost leaves the command's purse and its lease before the call leaves this machine,
-and what it did not cost comes back: the same joules cannot be spent twice. In the ledger a call is
-an outbound request, as that of a guest, whose price is the estimate of what it draws elsewhere.
-"""
+"""Connects one command's model gateway to its funds, its limits and the journal, in every mode."""
 
 from __future__ import annotations
 
@@ -12,307 +7,261 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.advice import lacking, larger
+from maxwell.gateway.bill import Bill, total
 from maxwell.gateway.endpoint import Gateway
 from maxwell.gateway.environment import without_keys
-from maxwell.gateway.purse import Amount, Funds, Purse
+from maxwell.gateway.owner import PurseOwner
+from maxwell.gateway.purse import NOTHING, Amount, Purse
+from maxwell.node.call_funds import CallDollars, CallEnergy, PurseAccess
+from maxwell.node.call_refusals import refused_call
+from maxwell.node.call_warnings import exit_warnings
+from maxwell.node.job_limits import SHUTDOWN_DIVISOR
+from maxwell.observe.model_calls import overrun_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Iterable, Mapping
 
-    from maxwell.command.slot import CommandSlot
+    from maxwell.command.confine import Door
     from maxwell.gateway.bill import CallStep, ModelBill
     from maxwell.market.ledger import Ledger
+    from maxwell.node.call_refusals import Mode, RefusedCall
+    from maxwell.node.entry import Entry
     from maxwell.node.journal import Journal
+    from maxwell.node.part import UsageStore
     from maxwell.records.run import ProcessRecord
 
-KEPT_DIVISOR: Final = 10
-"""So much of a budget is for CPU time alone; with less than that left a command has to end."""
 PREPARED_NS: Final = 200_000_000
-"""Clients take longer to be imported, and a command that is over by then has nothing started."""
+"""Delay before the gateway starts. Clients take longer to import, and short commands skip it."""
+REFUSED_NS: Final = 30_000_000_000
+"""Time that a command may keep running after its limit for model calls is exhausted."""
 
 
-class CallFunds(Funds, Protocol):
-    """Funds that know what calls have taken."""
+class CallContext(PurseAccess, Protocol):
+    """The services that `ModelCalls` needs from the engine or from a lone command's account."""
+
+    ledger: Ledger
+    journal: Journal
+    mode: Mode
+    has_budget: bool
+    """Whether credits are minted once; under a power cap the energy of calls is only counted."""
 
     @property
-    def reserved(self) -> int:
-        """What calls in flight and parts may still spend."""
+    def now_ns(self) -> int:
+        """The run's clock."""
         ...
 
     @property
-    def spent(self) -> int:
-        """What calls did cost."""
+    def usage_store(self) -> UsageStore:
+        """Persists usage."""
+        ...
+
+    def peers(self, entry: Entry) -> Iterable[ModelCalls]:
+        """Returns the gateways of the other processes that draw on the same account."""
         ...
 
 
-def tell_of_call(
-    journal: Journal,
-    now_ns: int,
-    process: str,
-    step: CallStep,
-    *,
-    is_paid: bool,
-    grant: str = "",
-) -> None:
-    """Writes a step of a call among the events of a run.
+class ModelCalls(PurseOwner):
+    """The model calls of one command.
 
     Args:
-        journal: has the events.
-        now_ns: the run's clock.
-        process: whose call it is.
-        step: what was booked.
-        is_paid: whether somebody pays for its joules.
-        grant: which does, if it is one.
-    """
-    figures = msgspec.structs.asdict(step.call)
-    del figures["used"]
-    is_paid = is_paid and step.step != "refused"
-    journal.event(
-        "model_call",
-        now_ns,
-        process=process,
-        step=step.step,
-        number=step.number,
-        **figures,
-        **msgspec.structs.asdict(step.amount),
-        paid_credits=step.amount.energy_uj if is_paid else 0,
-        **({"grant": grant} if grant else {}),
-    )
-    if step.step == "reserved":
-        # Whatever ends this program, the call is in the run's events.
-        journal.flush()
-
-
-class BudgetFunds:
-    """A command's budget as its gateway takes from it; see `maxwell.gateway.purse.Funds`.
-
-    Args:
-        budget_uj: all that the command may use.
+        context: the ledger, the journal and the command's purse.
+        entry: the command; its lease is open.
 
     Attributes:
-        ceiling: the same.
-        reserved: what calls in flight and parts may still spend.
-        spent: what calls did cost.
+        refusal: the last call refused for lack of funds, until another call is allowed.
     """
 
-    def __init__(self, budget_uj: int) -> None:
-        self.ceiling: int = budget_uj
-        self.reserved = 0
-        self.spent = 0
-        self._books: tuple[Ledger, CommandSlot] | None = None
-
-    def open(self, ledger: Ledger, slot: CommandSlot) -> None:
-        """Names the purse that pays, and its books."""
-        self._books = ledger, slot
-
-    @property
-    def free(self) -> int:
-        """What the purse has now."""
-        return 0 if self._books is None else self._books[1].purse
-
-    @property
-    def room(self) -> int:
-        """What of it calls may take."""
-        return max(0, self.free - self.ceiling // KEPT_DIVISOR)
-
-    @property
-    def left(self) -> int:
-        """What is not spent."""
-        return self.free + self.reserved
+    def __init__(self, context: CallContext, entry: Entry) -> None:
+        config, ledger = entry.config, context.ledger
+        self._context = context
+        self._entry = entry
+        self._is_granted = config.account in ledger.grants
+        self.energy: Final = CallEnergy(
+            ledger,
+            entry,
+            context,
+            is_paid=self._is_granted or (context.has_budget and not config.has_unpaid_calls),
+            uses_account=context.mode != "command",
+        )
+        self.dollars: Final = CallDollars(ledger, entry)
+        self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
+        self.gateway: Final = Gateway(
+            self._purse, on_step=self._record, has_socket=config.confine, owner=self
+        )
+        self.refusal: RefusedCall | None = None
+        self._in_flight: dict[int, CallStep] = {}
+        self._stop_at_ns: int | None = None
+        self._is_expected = config.spend_max_microusd is not None
+        self._is_closed = False
 
     @property
-    def source(self) -> BudgetFunds:
-        """Itself."""
-        return self
+    def door(self) -> Door:
+        """The gateway's address for a confined command."""
+        from maxwell.command.confine import Door
 
-    def hold(self, units: int) -> None:
-        """Takes credits out of the purse."""
-        assert self._books is not None
-        ledger, slot = self._books
-        slot.purse -= units
-        slot.sent += units
-        ledger.hold_request(slot.pid, units)
-        self.reserved += units
-
-    def release(self, units: int) -> None:
-        """Gives credits back to the purse."""
-        assert self._books is not None
-        ledger, slot = self._books
-        ledger.settle_request(slot.pid, units, 0)
-        slot.fund(units)
-        self.reserved -= units
-
-    def spend(self, units: int) -> None:
-        """Pays what was taken."""
-        assert self._books is not None
-        ledger, slot = self._books
-        ledger.settle_request(slot.pid, units, units)
-        self.reserved -= units
-        self.spent += units
-
-
-class ModelCalls:
-    """The gateway of one command.
-
-    Args:
-        funds: what pays for their joules; None: they are counted and nobody pays for them, since a
-            power cap is one of this machine.
-        spend_max_microusd: what they may cost; None: as much as they do.
-        money: who keeps what they may cost, when it is more than a limit for this command.
-        is_confined: whether the command has a network of its own, and needs a socket to get out.
-
-    Attributes:
-        refusal: the last call that the purse did not allow, until one is allowed again.
-        models: what calls did cost, by model.
-    """
-
-    def __init__(
-        self,
-        funds: CallFunds | None,
-        spend_max_microusd: int | None = None,
-        *,
-        money: Funds | None = None,
-        is_confined: bool = False,
-    ) -> None:
-        self._funds = funds
-        limit = spend_max_microusd if money is None else None
-        self._purse = Purse(None, limit, energy_from=funds, cost_from=money)
-        self._expected = spend_max_microusd is not None
-        self._tell: Callable[[CallStep], None] | None = None
-        self.gateway: Final = Gateway(self._purse, on_step=self._take, has_socket=is_confined)
-        self.refusal: CallStep | None = None
-        self.models: tuple[ModelBill, ...] = ()
-
-    def start(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Opens the endpoint; returns the environment of a command whose calls go there.
-
-        Raises:
-            ConfigError: MX1050 when the caller has no provider's key, or it cannot be used; MX1001
-                to MX1006 for a table of one's own.
-        """
-        changed = without_keys(environ) | self.gateway.start(environ)
-        if not self.gateway.providers:
-            raise ConfigError(
-                "no provider's key is set, so that there is nothing to count",
-                code="MX1050",
-                hint="export OPENAI_API_KEY or ANTHROPIC_API_KEY first (calls with a key that a "
-                "program finds elsewhere are not counted), or leave out what they may cost",
-            )
-        return changed
-
-    def listen(self, tell: Callable[[CallStep], None]) -> None:
-        """Names whom to tell of each step; call before `poll`."""
-        self._tell = tell
-
-    def open(self, ledger: Ledger, slot: CommandSlot, tell: Callable[[CallStep], None]) -> None:
-        """Names the purse of a budget, and whom to tell of each step; call before `poll`."""
-        self.listen(tell)
-        if isinstance(self._funds, BudgetFunds):
-            self._funds.open(ledger, slot)
+        return Door(self.gateway.port, self.gateway.socket_path)
 
     def prepare(self, now_ns: int) -> None:
-        """Starts the process that serves a command which is there for a while and will call."""
-        if self._expected and now_ns >= PREPARED_NS:
-            self._expected = False
+        """Starts the gateway's process early for a command that is expected to make calls."""
+        if self._is_expected and now_ns >= PREPARED_NS:
+            self._is_expected = False
             self.gateway.launch()
 
-    @property
-    def reserved_uj(self) -> int:
-        """Of the budget, what calls in flight may still spend."""
-        return 0 if self._funds is None else self._funds.reserved
+    # Hooks of the gateway.
+
+    def requires_energy(self) -> bool:
+        """Returns whether `energy_max` or a grant limits the energy of calls."""
+        return self._is_granted or self._entry.config.energy_max_uj is not None
+
+    def held_elsewhere(self) -> Amount:
+        """Returns how much more a call could reserve if other processes' calls cost nothing."""
+        busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
+        return Amount(
+            self.energy.gain(sum(peer.energy.account_held for peer in busy)),
+            self.dollars.gain(sum(peer.dollars.reserved for peer in busy)),
+        )
+
+    def is_committed(self) -> bool:
+        """Returns whether the reserved credits have left the purse and are persisted."""
+        return not self.energy.pending and self._context.usage_store.is_committed(self._entry)
+
+    def explain(self, refused: CallStep) -> str:
+        """Returns the error message for the client of a refused call."""
+        if self.overrun_reason:
+            return f"the run's budget allows no further calls after an {self.overrun_reason}"
+        if refused.purse or self.refusal is None:
+            return super().explain(refused)
+        return self.refusal.message
+
+    # The bill.
 
     @property
-    def paid_credits(self) -> int:
-        """What the budget has paid for calls."""
-        return 0 if self._funds is None else self._funds.spent
+    def overrun_reason(self) -> str:
+        """The exit reason after an overrun; empty without one."""
+        return overrun_text(self._purse.overrun)
 
-    @property
-    def count(self) -> int:
-        """How many calls have left."""
-        return sum(bill.calls for bill in self.gateway.bill())
+    def stop_reason(self, now_ns: int) -> str:
+        """Returns the exit reason if the command has outlived its limit for calls."""
+        if self._stop_at_ns is None or now_ns < self._stop_at_ns:
+            return ""
+        return self.overrun_reason or ("" if self.refusal is None else self.refusal.reason)
+
+    def worst_case(self) -> tuple[ModelBill, ...]:
+        """Returns the bill as it would be if the calls in flight were never settled."""
+        bill = Bill(self._entry.models)
+        for step in self._in_flight.values():
+            bill.add_interrupted(step.call, step.amount)
+        return tuple(bill.models())
 
     @property
     def is_conserved(self) -> bool:
-        """Whether the bill is what the purse has spent, and nothing is left in flight."""
-        billed = (
-            Amount(
-                sum(bill.energy_uj for bill in self.models),
-                sum(bill.cost_microusd for bill in self.models),
-            )
-            - self._purse.overrun
-        )
-        paid = self._funds is None or self._funds.spent == billed.energy_uj
-        return paid and billed == self._purse.spent and self._purse.reserved == Amount()
-
-    @property
-    def is_spent(self) -> bool:
-        """Whether a call was refused with no more than a tenth of its ceiling there for it."""
-        if self.refusal is None:
-            return False
-        least, left = self.refusal.amount, self.refusal.left
-        return any(
-            there is not None and wanted > there and there * KEPT_DIVISOR <= (ceiling or 0)
-            for wanted, there, ceiling in (
-                (least.energy_uj, left[0], self._purse.energy.ceiling),
-                (least.cost_microusd, left[1], self._purse.cost.ceiling),
-            )
-        )
-
-    def why_refused(self) -> tuple[str, str]:
-        """Says what the refused call needed, and which options would have allowed it."""
-        assert self.refusal is not None
-        least, left = self.refusal.amount, self.refusal.left
-        model = self.refusal.call.model
-        reason = f"a model call was refused: {model} may need {lacking(least, left)}"
-        return reason, larger(least, left)
+        """Whether the bill equals the spent amount plus the overrun, with nothing reserved."""
+        billed, purse = total(self._entry.models), self._purse
+        cost = Amount(billed.energy_uj, billed.cost_microusd)
+        return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
 
     def note(self, process: ProcessRecord) -> ProcessRecord:
-        """Returns the account of a process with what its calls did cost."""
-        broke = self.refusal is not None and process.reason == self.why_refused()[0]
-        return msgspec.structs.replace(
-            process,
-            models=self.models,
-            spend_max_microusd=self._purse.cost.ceiling,
-            larger_purse=self.why_refused()[1] if broke else "",
-        )
+        """Adds a grant's dollar limit and the hint for a refused call to a process's record."""
+        if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
+            process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
+        if self.refusal is None or self.overrun_reason:
+            return process
+        return msgspec.structs.replace(process, larger_purse=self.refusal.options)
 
     def close(self) -> None:
-        """Ends the endpoint; a call in flight is charged all that was reserved for it."""
-        self.models = tuple(self.gateway.close())
+        """Closes the gateway; a call in flight is charged its whole reservation."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self.gateway.close()
+        entry = self._entry
+        if self.gateway.failure is not None:
+            entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
+        else:
+            entry.warnings += exit_warnings(entry.config, entry.usage.models)
 
-    def _take(self, step: CallStep) -> None:
-        if step.purse == 0 and step.number:
-            if step.step == "refused":
-                self.refusal = step
-            elif step.step == "reserved":
-                self.refusal = None
-        if self._tell is not None:
-            self._tell(step)
+    def _record(self, step: CallStep) -> None:
+        entry = self._entry
+        if step.step == "reserved":
+            self._in_flight[step.number] = step
+        else:
+            self._in_flight.pop(step.number, None)
+            entry.models = tuple(self.gateway.bill())
+            entry.requests = sum(model.calls for model in entry.models)
+        if step.overrun != NOTHING:
+            self.dollars.record_overrun(step.overrun.cost_microusd)
+            self._stop_soon()
+        elif step.purse == 0 and step.step == "reserved":
+            self.refusal = self._stop_at_ns = None
+        elif step.purse == 0 and step.step == "refused" and step.number:
+            self._record_refusal(step)
+        self._write_event(step)
+        if step.step != "refused":
+            self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
+
+    def _record_refusal(self, step: CallStep) -> None:
+        rooms = self.energy.rooms(), self.dollars.rooms()
+        self.refusal = refused_call(self._entry, step, *rooms, self._context.mode)
+        for needed, left, ceiling in (
+            (step.amount.energy_uj, step.left[0], self.energy.ceiling),
+            (step.amount.cost_microusd, step.left[1], self.dollars.ceiling),
+        ):
+            if left is not None and needed > left and left * SHUTDOWN_DIVISOR <= (ceiling or 0):
+                self._stop_soon()
+
+    def _stop_soon(self) -> None:
+        if self._stop_at_ns is None:
+            self._stop_at_ns = self._context.now_ns + REFUSED_NS
+
+    def _write_event(self, step: CallStep) -> None:
+        fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
+        del fields["used"]
+        if step.overrun != NOTHING:
+            fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)
+        if self._is_granted:
+            fields |= {"grant": self._entry.config.account, "in_receipts": True}
+        is_paid = self.energy.is_paid and step.step != "refused"
+        journal = self._context.journal
+        journal.event(
+            "model_call",
+            self._context.now_ns,
+            process=self._entry.name,
+            step=step.step,
+            number=step.number,
+            paid_credits=(step.amount - step.overrun).energy_uj if is_paid else 0,
+            **fields,
+        )
+        if step.step == "reserved":
+            # The events must include the call even if this process is killed.
+            journal.flush()
 
 
-def open_calls(
-    environ: Mapping[str, str],
-    funds: CallFunds | None,
-    spend_max_microusd: int | None,
-    *,
-    money: Funds | None = None,
-    is_confined: bool,
-) -> tuple[ModelCalls, dict[str, str]] | ConfigError:
-    """Opens the endpoint of a command whose caller can call models.
+def open_calls(context: CallContext, entry: Entry, environ: Mapping[str, str]) -> dict[str, str]:
+    """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
-    Returns:
-        The calls and the environment that leads to them; or why there is no endpoint. Nobody who
-        calls no model is kept from running by that.
+    If the gateway cannot be opened, a command without a limit runs with a warning instead.
 
     Raises:
-        ConfigError: there is a limit for calls, and none could be held to it.
+        ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
+            invalid key, MX1001 to MX1006 for the tariff file.
     """
-    calls = ModelCalls(funds, spend_max_microusd, money=money, is_confined=is_confined)
+    config, calls = entry.config, ModelCalls(context, entry)
     try:
-        return calls, calls.start(environ)
+        variables = calls.gateway.start(environ)
+        if not calls.gateway.providers:
+            raise ConfigError(
+                "no provider's key is set, so --spend-max would count nothing",
+                code="MX1050",
+                hint="export a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or pass "
+                "--env-file .env; calls with a key that the program finds itself are not counted",
+            )
     except ConfigError as error:
-        calls.close()
-        if spend_max_microusd is not None:
+        calls.gateway.close()
+        if config.has_lifetime_limit:
             raise
-        return error
+        entry.warnings.append(f"its model calls are not counted: {error.message}")
+        # A grant must not allow uncounted calls, and a sandbox must not see real keys.
+        is_restricted = config.confine or config.account in context.ledger.grants
+        return without_keys(environ) if is_restricted else dict(environ)
+    entry.calls = calls
+    return without_keys(environ) | variables

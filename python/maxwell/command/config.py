@@ -18,7 +18,12 @@ from maxwell.config import (
     parse_node,
     process_name,
 )
-from maxwell.config.records import COMMAND_MEMORY_MAX_BYTES
+from maxwell.config.node import parse_energy_max
+from maxwell.config.records import (
+    COMMAND_MEMORY_MAX_BYTES,
+    CONFINED_MEMORY_MAX_BYTES,
+    CPU_BUDGET_UJ_DEFAULT,
+)
 from maxwell.config.table import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
@@ -26,11 +31,13 @@ from maxwell.errors import EnergyError
 from maxwell.kept import keep, recall
 from maxwell.node.admission import Admitted
 from maxwell.node.ready import ModuleInfo
-from maxwell.units import parse_bytes
+from maxwell.units import parse_bytes, parse_cost_microusd
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+BUDGET_UJ_DEFAULT: Final = 10_000_000
+"""10 J, two seconds of one core: the budget of a command without any limit."""
 FUNDS_UJ_POWER: Final = 2_000_000
 """What a command opens with under a power cap; then it lives on what the cap mints."""
 
@@ -41,25 +48,40 @@ def command_fleet(
     node: Mapping[str, object],
     name: str | None = None,
     memory_max: str | None = None,
+    spend_max: str | None = None,
+    energy_max: str | None = None,
+    confine: bool = False,
+    cwd: str | None = None,
 ) -> FleetConfig:
     """Returns the fleet of one command that owns the whole budget.
 
     Args:
         argv: the command.
-        node: keys of `[node]`, with a `budget` or a `power`.
+        node: keys of `[node]`. Without `budget` and `power` the limits determine the budget.
         name: of the process; that of the program when None.
         memory_max: such as `512 MiB`.
+        spend_max: limit on the cost of its model calls.
+        energy_max: limit on everything it pays for.
+        confine: whether it runs in a sandbox.
+        cwd: its working directory; the current one when None.
 
     Raises:
         ConfigError: a value is not usable.
     """
+    cost_limit = None if spend_max is None else parse_cost_microusd(spend_max, what="--spend-max")
+    energy_limit = None if energy_max is None else parse_energy_max(energy_max)
     config = parse_node(
         dict(node), source=Source("command line"), overridden=node.keys() - {"cells"}
     )
+    default_uj = None
+    if config.budget_uj is None and config.power_mw is None:
+        default_uj = energy_limit or (None if cost_limit is None else CPU_BUDGET_UJ_DEFAULT)
+        config = msgspec.structs.replace(config, budget_uj=default_uj or BUDGET_UJ_DEFAULT)
     title = name or process_name(argv[0])
     funds_uj = FUNDS_UJ_POWER if config.budget_uj is None else config.budget_uj
     has_power = config.power_mw is not None
     limit = None if memory_max is None else parse_bytes(memory_max, what="--memory-max")
+    default_limit = CONFINED_MEMORY_MAX_BYTES if confine else COMMAND_MEMORY_MAX_BYTES
     return FleetConfig(
         node=config,
         accounts=(
@@ -71,10 +93,15 @@ def command_fleet(
             ProcessConfig(
                 name=title,
                 account=title,
-                module=argv[0],
-                args=tuple(argv[1:]),
+                command=tuple(argv),
+                confine=confine,
+                folder=None if cwd is None else Path(cwd),
                 funds_uj=funds_uj,
-                memory_max_bytes=limit or COMMAND_MEMORY_MAX_BYTES,
+                memory_max_bytes=limit or default_limit,
+                spend_max_microusd=cost_limit,
+                energy_max_uj=energy_limit,
+                default_budget_uj=default_uj,
+                has_unpaid_calls=default_uj is not None and energy_limit is None,
                 top_up=has_power,
             ),
         ),

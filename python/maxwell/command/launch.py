@@ -14,20 +14,16 @@ import msgspec
 
 from maxwell.command.keeping import Keeping, Streams, chosen_meter
 from maxwell.command.program import cannot_start, check_program
-from maxwell.errors import ConfigError, MaxwellError
+from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from maxwell.command.calls import ModelCalls
+    from maxwell.command.account import CommandAccount
     from maxwell.command.confine import Confinement  # noqa: TC004 - this record is never decoded
-    from maxwell.config import FleetConfig
+    from maxwell.node.entry import Entry
     from maxwell.observe.report import Report
 
-BUDGET_DEFAULT: Final = "10 J"
-"""Two seconds of one core."""
-CONFINED_MEMORY_MAX: Final = "4 GiB"
-"""What a confined command may hold when nothing is said."""
 OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, "lost": 125}
 """Return codes of ends that Maxwell brought about."""
 
@@ -37,10 +33,11 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         argv: the command.
-        node: keys of `[node]`: `budget` or `power`, `duration`, `cells`; 10 J without either.
+        node: keys of `[node]`: `budget` or `power`, `duration`, `cells`.
         name: of the process; that of the program when None.
         memory_max: such as `512 MiB`.
         spend_max: dollars that its model calls may cost, such as `0.50 USD`.
+        energy_max: limit on everything it pays for, such as `100 kJ`.
         confinement: what it may see and reach; all that its user may when None.
         environ: its environment; this process's when None.
         cwd: its folder; this process's when None.
@@ -52,6 +49,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     name: str | None = None
     memory_max: str | None = None
     spend_max: str | None = None
+    energy_max: str | None = None
     confinement: Confinement | None = None
     environ: dict[str, str] | None = None
     cwd: str | None = None
@@ -74,7 +72,7 @@ def run_command(
     *,
     streams: Streams = (None, None, None),
     written: bytes | None = None,
-    on_ready: Callable[[FleetConfig, str], None] | None = None,
+    on_ready: Callable[[Entry], None] | None = None,
     in_foreground: bool = False,
     cancelled: threading.Event | None = None,
     on_start: Callable[[], None] | None = None,
@@ -85,8 +83,7 @@ def run_command(
         command: what.
         streams: its standard streams, as `subprocess.Popen` takes them.
         written: what its standard input gets, when that is a pipe.
-        on_ready: called with the run's configuration and what counts its CPU time, right before it
-            begins.
+        on_ready: called with the process right before it starts.
         in_foreground: whether this process is there for the command alone, as on the command line:
             signals and stops are passed on, and all inheritable files are.
         cancelled: ends the command when it is set.
@@ -97,8 +94,6 @@ def run_command(
         GuestError: MX1208 when it cannot be executed.
         ModuleError: MX1105 when there is no such program.
     """
-    if command.confinement is not None and command.memory_max is None:
-        command = msgspec.structs.replace(command, memory_max=CONFINED_MEMORY_MAX)
     environ = os.environ if command.environ is None else command.environ
     check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
@@ -110,55 +105,55 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(keeping.close)
+        from maxwell.command.account import CommandAccount
         from maxwell.command.config import admitted_program, command_fleet, command_model
         from maxwell.command.life import CommandLife
+        from maxwell.config.records import COMMAND_MEMORY_MAX_BYTES
         from maxwell.node.journal import Journal
         from maxwell.observe.report import Report
 
-        node = command.node
-        if "budget" not in node and "power" not in node:
-            node = {**node, "budget": BUDGET_DEFAULT}
         fleet = command_fleet(
-            command.argv, node=node, name=command.name, memory_max=command.memory_max
+            command.argv,
+            node=command.node,
+            name=command.name,
+            memory_max=command.memory_max,
+            spend_max=command.spend_max,
+            energy_max=command.energy_max,
+            confine=command.confinement is not None,
+            cwd=command.cwd,
         )
-        calls, unserved, given = _open_calls(command, fleet, environ)
-        if calls is not None:
-            stack.callback(calls.close)
+        journal = Journal(command.out, None, None, on_start=on_start)
+        stack.callback(journal.close)
+        program = admitted_program(command.argv[0], environ)
+        account = CommandAccount(fleet, journal, model=command_model(fleet.node), program=program)
+        entry = account.entry
+        given = _open_calls(account, environ)
+        if entry.calls is not None:
+            stack.callback(entry.calls.close)
         argv = command.argv
         if command.confinement is not None:
-            argv, given = _confine(command, command.confinement, calls, given or dict(environ))
+            door = None if entry.calls is None else entry.calls.door
+            inherited = dict(environ) if given is None else given
+            argv, given = command.confinement.wrap(
+                argv, environ=inherited, cwd=command.cwd, door=door
+            )
+        memory_max = entry.config.memory_max_bytes
         keeping.begin(
             argv,
             environ=given,
             cores=fleet.node.cells if "cells" in command.node else None,
-            memory_max=fleet.processes[0].memory_max_bytes if command.memory_max else None,
+            memory_max=memory_max if memory_max < COMMAND_MEMORY_MAX_BYTES else None,
             meter=chosen_meter(),
         )
-        model = command_model(fleet.node)
-        journal = Journal(command.out, None, None, on_start=on_start)
-        stack.callback(journal.close)
-        if unserved is not None:
-            journal.warn(0, f"its model calls are not counted: {unserved.message}")
-        program = admitted_program(command.argv[0], environ)
-        pid, metered_by = _await_ready(keeping)
+        pid, entry.metered_by = _await_ready(keeping)
         stop = None
         if in_foreground:
             from maxwell.command.terminal import Foreground
 
             stop = stack.enter_context(Foreground(keeping, pid)).stop
         if on_ready is not None:
-            on_ready(fleet, metered_by)
-        life = CommandLife(
-            fleet,
-            keeping,
-            journal,
-            model=model,
-            program=program,
-            metered_by=metered_by,
-            on_stop=stop,
-            cancelled=cancelled,
-            calls=calls,
-        )
+            on_ready(entry)
+        life = CommandLife(fleet, keeping, account, on_stop=stop, cancelled=cancelled)
         record = life.run()
         if life.failed is not None:
             raise cannot_start(command.argv[0], life.failed, environ)
@@ -171,48 +166,22 @@ def run_command(
         )
 
 
-def _open_calls(
-    command: Command, fleet: FleetConfig, environ: Mapping[str, str]
-) -> tuple[ModelCalls | None, ConfigError | None, dict[str, str] | None]:
-    """Opens the endpoint for a command's model calls, where the caller can make any.
-
-    Returns:
-        The calls and the environment that leads to them; or why there is no endpoint although the
-        caller has a provider. Nobody who calls no model is kept from running by that.
+def _open_calls(account: CommandAccount, environ: Mapping[str, str]) -> dict[str, str] | None:
+    """Opens a gateway if the command can call models; returns its environment, None if unchanged.
 
     Raises:
-        ConfigError: there is a limit for calls, and none could be held to it.
+        ConfigError: the command has a limit that could not be enforced.
     """
     from maxwell.gateway.environment import is_set_up
+    from maxwell.node.call_warnings import start_warnings
 
-    if command.spend_max is None and not is_set_up(environ):
-        return None, None, None
-    from maxwell.command.calls import BudgetFunds, open_calls
-    from maxwell.units import parse_cost_microusd
+    entry = account.entry
+    entry.warnings = start_warnings(entry.config, environ)
+    if entry.config.spend_max_microusd is None and not is_set_up(environ):
+        return None
+    from maxwell.command.calls import open_calls
 
-    limit = None
-    if command.spend_max is not None:
-        limit = parse_cost_microusd(command.spend_max, what="--spend-max")
-    budget_uj = fleet.node.budget_uj
-    funds = None if budget_uj is None else BudgetFunds(budget_uj)
-    opened = open_calls(environ, funds, limit, is_confined=command.confinement is not None)
-    if isinstance(opened, ConfigError):
-        return None, opened, None
-    calls, changed = opened
-    return calls, None, changed
-
-
-def _confine(
-    command: Command,
-    confinement: Confinement,
-    calls: ModelCalls | None,
-    environ: dict[str, str],
-) -> tuple[tuple[str, ...], dict[str, str]]:
-    """Returns the words and the environment of a confined command."""
-    from maxwell.command.confine import Door
-
-    door = None if calls is None else Door(calls.gateway.port, calls.gateway.socket_path)
-    return confinement.wrap(command.argv, environ=environ, cwd=command.cwd, door=door)
+    return open_calls(account, entry, environ)
 
 
 class _Pipes:

@@ -10,32 +10,25 @@ import select
 import signal
 import time
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from maxwell.command.account import WARNING_DIVISOR, CommandAccount
 from maxwell.command.status import ending_of
 from maxwell.errors import InternalError
 from maxwell.node.entry import Death
+from maxwell.node.job_limits import GRACE_NS, SHUTDOWN_DIVISOR, stop_reason
 from maxwell.units import format_bytes, format_energy
 
 if TYPE_CHECKING:
     import threading
     from collections.abc import Callable
 
+    from maxwell.command.account import CommandAccount
     from maxwell.command.calls import ModelCalls
     from maxwell.command.keeping import Keeping
     from maxwell.command.wire import Message
     from maxwell.config import FleetConfig
-    from maxwell.energy import EnergyModel
-    from maxwell.node.admission import Admitted
-    from maxwell.node.journal import Journal
     from maxwell.records.run import RunRecord
     from maxwell.records.states import Outcome
-
-GRACE_NS: Final = 5_000_000_000
-"""After a warning a command has so long to end by itself, as far as the money goes."""
-REFUSED_NS: Final = 30_000_000_000
-"""Whose model calls are refused because nearly all is spent has so long to end without them."""
 
 
 class CommandLife:
@@ -44,13 +37,9 @@ class CommandLife:
     Args:
         fleet: of `command_fleet`.
         keeping: its keeper, which has said that it is ready.
-        journal: whom to tell.
-        model: the node's energy model.
-        program: what is run.
-        metered_by: what the keeper counts with.
+        account: pays for it; its model gateway, if it has one, is open.
         on_stop: called when the command was stopped, as by Ctrl-Z; returns when it may go on.
         cancelled: ends it when it is set, within a tenth of a second.
-        calls: its model calls, whose endpoint is open.
 
     Attributes:
         status: the command's exit code, or the negative number of the signal that ended it.
@@ -62,28 +51,21 @@ class CommandLife:
         self,
         fleet: FleetConfig,
         keeping: Keeping,
-        journal: Journal,
+        account: CommandAccount,
         *,
-        model: EnergyModel,
-        program: Admitted,
-        metered_by: str,
         on_stop: Callable[[], None] | None = None,
         cancelled: threading.Event | None = None,
-        calls: ModelCalls | None = None,
     ) -> None:
         self._node = fleet.node
         self._process = fleet.processes[0]
         self._keeping = keeping
-        self._journal = journal
+        self._journal = account.journal
         self._on_stop = on_stop
         self._cancelled = cancelled
-        self._calls = calls
-        self._account = CommandAccount(
-            fleet, journal, model=model, program=program, metered_by=metered_by, calls=calls
-        )
+        self._calls = account.entry.calls
+        self._account = account
         self._ending: tuple[Outcome, str] | None = None
         self._kill_at_ns: int | None = None
-        self._refused_ns: int | None = None
         self.status: int | None = None
         self.left = 0
         self.failed: int | None = None
@@ -128,7 +110,7 @@ class CommandLife:
     def _patience_ms(self) -> int | None:
         """Returns how long to wait for a report before the clock has a say."""
         now_ns = self._account.now_ns
-        marks = (self._kill_at_ns, self._refused_ns, self._node.duration_ns)
+        marks = (self._kill_at_ns, self._node.duration_ns)
         times = [t for t in marks if t is not None and t > now_ns]
         return -(-(min(times) - now_ns) // 1_000_000) if times else None
 
@@ -179,8 +161,8 @@ class CommandLife:
                 self._end("bankrupt", "the purse could not pay its rent")
                 self._keeping.kill()
             return
-        budget = self._process.funds_uj
-        if account.left <= budget // WARNING_DIVISOR:
+        budget = account.entry.funds_credits
+        if account.left <= budget // SHUTDOWN_DIVISOR:
             self._ask_to_end(
                 "bankrupt", f"a tenth of its budget of {format_energy(budget)} was left"
             )
@@ -196,13 +178,9 @@ class CommandLife:
         self._keeping.allow(*self._account.ceilings_ns())
 
     def _serve_calls(self, calls: ModelCalls) -> None:
-        """Lets calls reserve and settle, and notes when there is nothing left for them."""
-        now_ns = self._now_ns()
-        self._account.serve_calls()
-        if not calls.is_spent:
-            self._refused_ns = None
-        elif self._refused_ns is None:
-            self._refused_ns = now_ns + REFUSED_NS
+        """Lets calls reserve and settle."""
+        self._now_ns()
+        calls.gateway.poll()
         if self.status is None:
             self._allow()
 
@@ -214,10 +192,8 @@ class CommandLife:
         duration = self._node.duration_ns
         if duration is not None and now_ns >= duration:
             self._ask_to_end("deadline", "the run's duration is over")
-        if self._refused_ns is not None and now_ns >= self._refused_ns:
-            self._refused_ns = None
-            assert self._calls is not None
-            self._ask_to_end("bankrupt", self._calls.why_refused()[0])
+        if reason := stop_reason(self._account.entry, now_ns):
+            self._ask_to_end("bankrupt", reason)
         if self._kill_at_ns is not None and now_ns >= self._kill_at_ns:
             self._kill_at_ns = None
             self._keeping.kill()
@@ -243,7 +219,5 @@ class CommandLife:
             outcome, reason = self._ending
             return Death(outcome=outcome, reason=reason)
         assert self.status is not None
-        if self.status > 0 and self._calls is not None and self._calls.refusal is not None:
-            return Death(outcome="bankrupt", reason=self._calls.why_refused()[0])
         outcome, reason, code = ending_of(self.status)
         return Death(outcome=outcome, reason=reason, exit_code=code)

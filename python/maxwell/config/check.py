@@ -305,6 +305,11 @@ def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
             "the temperature is simulated from the metered power: no sensor was read, and "
             f"{fleet.heat.peak_c} °C at full power is what the fleet file says"
         )
+    if restarted := [p.name for p in fleet.processes if p.restart != "never"]:
+        warnings.append(
+            f"{restarted[0]}: `restart` is ignored: only a node restarts processes "
+            "(`maxwell submit`)"
+        )
     node = fleet.node
     if node.cells_missing:
         warnings.append(

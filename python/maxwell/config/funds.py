@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from maxwell.config.prices import settle_prices
 from maxwell.config.records import AccountConfig, ProcessConfig
 
 if TYPE_CHECKING:
@@ -76,9 +77,10 @@ def settle_funds(
         share = None if draft.funds_given else shares.get(draft.config.account)
         if share is None and not draft.funds_given:
             by_default.append(draft.config.name)
-        processes.append(
-            draft.config if share is None else msgspec.structs.replace(draft.config, funds_uj=share)
-        )
+        config = draft.config
+        if share is not None:
+            config = msgspec.structs.replace(config, funds_uj=share, default_budget_uj=None)
+        processes.append(config)
     sums: Counter[str] = Counter()
     for process in processes:
         sums[process.account] += process.funds_uj
@@ -124,6 +126,38 @@ def _open_shares(
             share = most_uj if account.income_share_ppm else min(share, most_uj)
         shares[name] = share
     return shares
+
+
+def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
+    """Gives accounts the credits from which they refill processes with a default budget.
+
+    If the fleet has a budget, these processes share what the others leave of it, and pay for their
+    model calls from it. Otherwise each gets its whole default budget, and the energy of its calls
+    is limited by `energy_max` alone. An account with an income refills from that income.
+    """
+    node = fleet.node
+    with_income = fleet.income_shares_ppm if node.power_mw is not None else {}
+    refilled = [p for p in fleet.processes if p.default_budget_uj and p.account not in with_income]
+    if not refilled:
+        return fleet
+    share_uj = None
+    if node.budget_uj is not None:
+        spare_uj = node.budget_uj - fleet.opening_uj - settle_prices(fleet, {}).escrows_uj
+        # Rewards that a trial has yet to price keep one share for their escrows.
+        share_uj = max(0, spare_uj) // (len(refilled) + (not fleet.is_priced))
+    more: Counter[str] = Counter()
+    for process in refilled:
+        whole_uj = (process.default_budget_uj or 0) - process.funds_uj
+        more[process.account] += whole_uj if share_uj is None else share_uj
+    replace = msgspec.structs.replace
+    return replace(
+        fleet,
+        accounts=tuple(replace(a, funds_uj=a.funds_uj + more[a.name]) for a in fleet.accounts),
+        processes=tuple(
+            replace(p, has_unpaid_calls=True) if p.default_budget_uj and share_uj is None else p
+            for p in fleet.processes
+        ),
+    )
 
 
 def fit_budget(fleet: FleetConfig, lowered: Collection[str]) -> FleetConfig:

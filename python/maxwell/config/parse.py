@@ -6,6 +6,8 @@ Defaults that depend on other keys, in one place:
 - `funds` of an account: the sum of its processes' funds.
 - `funds` of a process: 20 J; where its account's funds are given, an equal share (rounded down)
   of what the account's other processes leave; where the budget leaves less, a share of that.
+- a process with `energy_max` or `spend_max` but no `funds`: its account also holds its default
+  budget (`energy_max`, else 10 kJ), and refills its purse from that.
 - `budget` without `power`: what the file hands out, opening funds and escrows, and nothing more.
 - `escrow` of a sponsor: what its rewards pay for the `results` that they expect.
 - `cells`: one for each processor that this process may use; 1 in deterministic mode, whose result
@@ -22,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.config.check import FleetCheck
-from maxwell.config.funds import fit_budget, read_account, settle_funds
+from maxwell.config.funds import fit_budget, fund_default_budgets, read_account, settle_funds
 from maxwell.config.heat import HEAT_KEYS, read_heat
 from maxwell.config.mistakes import Mistakes
 from maxwell.config.models import read_model
@@ -188,6 +190,8 @@ def parse_fleet(
         processes=funded.processes,
         base_dir=base_dir,
     )
+    if use == "run":
+        fleet = fund_default_budgets(fleet)
     fleet = fit_budget(settle_prices(fleet, {}), funded.by_default)
     if use == "node":
         # What it has no budget for, comes in with time.

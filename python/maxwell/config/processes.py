@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, cast
 
@@ -10,6 +11,8 @@ import msgspec
 from maxwell.config.dirs import read_dirs, read_stdin
 from maxwell.config.records import (
     COMMAND_MEMORY_MAX_BYTES,
+    CONFINED_MEMORY_MAX_BYTES,
+    CPU_BUDGET_UJ_DEFAULT,
     MEMORY_MAX_BYTES_DEFAULT,
     URGENCY_MILLIS_DEFAULT,
     ProcessConfig,
@@ -28,8 +31,10 @@ PROCESS_KEYS: Final = (
     "folder",
     "env_only",
     "spend_max",
+    "energy_max",
     "args",
     "env",
+    "env_file",
     "dirs",
     "stdin",
     "funds",
@@ -77,18 +82,22 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
     start_after = table.duration_ns("start_after", default=0)
     assert funds is not None
     assert start_after is not None
+    confine = table.boolean("confine", default=False)
+    env_files, env = _read_environment(table, base_dir)
     config = ProcessConfig(
         name=name,
         account=table.name("account") if table.has("account") else name,
         module=module,
         command=table.texts("command"),
-        confine=table.boolean("confine", default=False),
+        confine=confine,
         folder=_read_folder(table, base_dir),
         env_only=table.boolean("env_only", default=False),
         spend_max_microusd=table.cost_microusd("spend_max"),
+        energy_max_uj=table.energy_uj("energy_max", default=None, least=1),
         restart=cast("Restart", table.choice("restart", RESTARTS, default="never")),
         args=table.texts("args"),
-        env=table.pairs("env"),
+        env=env,
+        env_files=env_files,
         funds_uj=funds,
         urgency_millis=table.ratio("urgency", default=URGENCY_MILLIS_DEFAULT, scale=1_000),
         bid_ppm=table.integer("bid_ppm", default=0, least=1, most=2**53)
@@ -98,7 +107,7 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         rewards=table.texts("rewards"),
         requests=table.texts("requests"),
         models=table.texts("models"),
-        memory_max_bytes=_read_memory_max(table),
+        memory_max_bytes=_read_memory_max(table, confine=confine),
         start_after_ns=start_after,
         deadline_ns=table.duration_ns("deadline", default=None, least=1),
         top_up=table.boolean("top_up", default=False),
@@ -111,6 +120,8 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         key = "stdin_data" if isinstance(given, bytes) else "stdin"
         config = msgspec.structs.replace(config, **{key: given})
     funds_given = table.has("funds")
+    if not (funds_given or config.top_up):
+        config = _with_default_budget(config)
     if count == 1:
         return [ProcessDraft(config, table, funds_given)]
     copies = [f"{name}-{copy}" for copy in range(1, count + 1)]
@@ -155,10 +166,44 @@ def _check_command(table: Table) -> None:
         table.refuse("command", "command: empty", code="MX1003", hint='such as ["gzip", "-k", "x"]')
 
 
-def _read_memory_max(table: Table) -> int:
+def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
+    """Derives a budget from the limits of a process that sets neither `funds` nor `top_up`."""
+    budget_uj = config.energy_max_uj
+    if budget_uj is None and config.spend_max_microusd is not None:
+        budget_uj = CPU_BUDGET_UJ_DEFAULT
+    if budget_uj is None:
+        return config
+    funds_uj = min(config.funds_uj, budget_uj)
+    return msgspec.structs.replace(config, default_budget_uj=budget_uj, funds_uj=funds_uj)
+
+
+def _read_environment(
+    table: Table, base_dir: Path
+) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
+    """Returns the paths in `env_file`, and the variables. Later files win, and `env` over all."""
+    if not table.has("env_file"):
+        return (), table.pairs("env")
+    from maxwell.config.env_file import read_env_file
+
+    is_one = isinstance(table.raw("env_file"), str)
+    names = (table.text("env_file", default=""),) if is_one else table.texts("env_file")
+    paths = [(base_dir / os.path.expanduser(name)).absolute() for name in names]
+    variables: dict[str, str] = {}
+    for path in paths:
+        if not os.path.isfile(path):
+            table.refuse("env_file", f"env_file: no such file: {path}", code="MX1015")
+            continue
+        with table.placed("env_file"):
+            variables |= read_env_file(path)
+    variables.update(table.pairs("env"))
+    return tuple(map(str, paths)), tuple(sorted(variables.items()))
+
+
+def _read_memory_max(table: Table, *, confine: bool) -> int:
     if table.has("command"):
         most = COMMAND_MEMORY_MAX_BYTES
-        return table.memory_bytes("memory_max", default=most, least=1 << 20, most=most)
+        default = CONFINED_MEMORY_MAX_BYTES if confine else most
+        return table.memory_bytes("memory_max", default=default, least=1 << 20, most=most)
     default = MEMORY_MAX_BYTES_DEFAULT
     return table.memory_bytes("memory_max", default=default, least=64 << 10, most=4 << 30)
 

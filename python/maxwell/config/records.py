@@ -16,6 +16,10 @@ FUNDS_UJ_DEFAULT: Final = 20_000_000
 MEMORY_MAX_BYTES_DEFAULT: Final = 512 << 20
 COMMAND_MEMORY_MAX_BYTES: Final = 1 << 62
 """Nobody's limit: a command pays rent, and nothing else stops it unless its user says so."""
+CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
+"""The default memory limit of a confined command."""
+CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
+"""10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
 TEMPERATURE_LOG2_DEFAULT: Final = 2
 """T = 2^-2 = 1/4."""
@@ -190,7 +194,16 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     env_only: bool = False
     """Whether the command has the variables of `env` and none of the node's."""
     spend_max_microusd: int | None = None
-    """What the command's model calls may cost."""
+    """Lifetime limit on the cost of the command's model calls."""
+    energy_max_uj: int | None = None
+    """Lifetime limit on everything the job pays for, model calls included."""
+    default_budget_uj: int | None = None
+    """Set for a process with a limit but no funds: its account refills its purse until it has
+    spent this much, model calls excluded."""
+    has_unpaid_calls: bool = False
+    """Whether the energy of its model calls is only counted, because the user set no budget."""
+    env_files: tuple[str, ...] = ()
+    """Absolute paths of the files that `env` was read from; the sandbox masks their keys."""
     args: tuple[str, ...] = ()
     env: tuple[tuple[str, str], ...] = ()
     dirs: tuple[DirConfig, ...] = ()
@@ -217,9 +230,14 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     deadline_ns: int | None = None
     """After its start; the process then ends with `deadline`."""
     top_up: bool = False
-    """Whether the account's basic income goes on into the purse."""
+    """Whether its account refills its purse; see `maxwell.node.top_up`."""
     restart: Literal["never", "lost", "always"] = "never"
     """When a node that stays up starts it again."""
+
+    @property
+    def has_lifetime_limit(self) -> bool:
+        """Whether it has `spend_max` or `energy_max`."""
+        return self.spend_max_microusd is not None or self.energy_max_uj is not None
 
 
 class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):

@@ -62,7 +62,7 @@ class Sums(msgspec.Struct):
     commons_inflow: int = 0
     """What ever flowed into the commons."""
     income_paid_up_to: int = 0
-    """Of it, what basic income was paid from."""
+    """Of it, what basic income was paid from, plus model calls, which yield none."""
     income_paid: int = 0
     cap_uj: int = 0
     """What the power cap allowed in all the time that was minted for, idle power included."""

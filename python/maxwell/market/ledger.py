@@ -487,7 +487,7 @@ class Ledger:
         return lease.is_open
 
     def hold_call(self, account: str, credits: int) -> None:
-        """Sets apart what a model call may cost; an account pays, since purses are elsewhere.
+        """Reserves credits of an account for a model call.
 
         Raises:
             InsufficientEnergy: MX1301 when it holds less.
@@ -495,15 +495,39 @@ class Ledger:
         """
         self._draw(account, REQUESTS, credits, kind="request held")
 
-    def settle_call(self, account: str, held: int, price: int) -> None:
-        """Pays the commons for a model call, and gives the account the rest of what was held."""
+    def settle_call(
+        self, account: str, held: int, price: int, *, process: ProcessId | None = None
+    ) -> None:
+        """Pays for a model call from what `hold_call` reserved; the account gets the rest back.
+
+        With `process`, the price passes through its lease, so that its receipts include the call.
+
+        Raises:
+            LedgerError: MX1300 when the price is above what was held, or the lease is not open.
+        """
         if not 0 <= price <= held:
             raise LedgerError(f"call of account {account!r}: {price} of {held} credits")
-        self._book.post(REQUESTS, COMMONS, price, kind="request")
+        source: Key = REQUESTS
+        if process is not None:
+            lease, source = self._open(process), ("lease", process)
+            self._book.post(REQUESTS, source, price, kind="lease")
+            lease.leased += price
+            lease.requests_paid += price
+        self._book.post(source, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
+        self._exclude_from_income(price)
         purse = self.grants.purse(account)
         self._book.post(REQUESTS, ("account", purse), held - price, kind="request returned")
         self.grants.put_back(account, held - price)
+
+    def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:
+        """Pays for a model call from what `hold_request` reserved; see `settle_request`."""
+        self.settle_request(process, held, price)
+        self._exclude_from_income(price)
+
+    def _exclude_from_income(self, credits: int) -> None:
+        """Keeps credits out of the basic income: the energy they paid for was drawn elsewhere."""
+        self._sums.income_paid_up_to += credits
 
     def charge_lost(self) -> int:
         """Pays the commons for all that was set apart and is in flight no more; returns it.
@@ -521,6 +545,7 @@ class Ledger:
         credits = self._book.balance(REQUESTS)
         self._book.post(REQUESTS, COMMONS, credits, kind="request")
         self._sums.commons_inflow += credits
+        self._exclude_from_income(credits)
         return credits
 
     def settle_inference(self, process: ProcessId, held: int, *, burned: int, premium: int) -> bool:

@@ -20,6 +20,7 @@ from maxwell.command.status import ending_of
 from maxwell.config.records import COMMAND_MEMORY_MAX_BYTES
 from maxwell.errors import GuestError, MaxwellError, ModuleError
 from maxwell.node.entry import MOVED, Death
+from maxwell.node.job_limits import GRACE_NS, SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.node.part import Part
 from maxwell.node.place import MARK_VARIABLE
 from maxwell.node.wire import Output
@@ -38,10 +39,6 @@ if TYPE_CHECKING:
     from maxwell.node.reports import Reports
     from maxwell.node.wire import Message
 
-GRACE_NS: Final = 5_000_000_000
-"""A command that was asked to end has so long."""
-WARNING_DIVISOR: Final = 10
-"""With a tenth of what it was given left a command is asked to end."""
 OUTPUT_BYTES: Final = 1 << 18
 """Read of one stream in one turn."""
 PATIENCE_S: Final = 0.1
@@ -158,14 +155,15 @@ class Commands(Part):
         elif mark := os.environ.get(MARK_VARIABLE):
             environ[MARK_VARIABLE] = mark
         cwd = str(self._base if config.folder is None else config.folder)
-        environ, door = self._calls.start(entry, environ)
+        environ = self._calls.start(entry, environ)
         environ |= self._reports.open(entry)
         argv, inner = config.command, environ
         if config.confine:
             from maxwell.command.confine import Confinement
 
             names = tuple(name for name, _ in config.env)
-            confinement = Confinement(env=names, kept=())
+            confinement = Confinement(env=names, kept=(), env_files=config.env_files)
+            door = None if entry.calls is None else entry.calls.door
             argv, inner = confinement.wrap(argv, environ=environ, cwd=cwd, door=door)
         is_fed = self._inputs is not None and self._inputs.path_of(entry) is not None
         with nullcontext() if config.stdin is None else config.stdin.open("rb") as given:
@@ -240,10 +238,8 @@ class Commands(Part):
                     code = SIGNALLED - status
                 if tree.killed_why:
                     outcome, reason, code = "killed", tree.killed_why, None
-                elif tree.asked_why and outcome == "killed":
+                elif tree.asked_why:
                     outcome, reason, code = "bankrupt", tree.asked_why, None
-                elif status > 0 and (why := self._calls.refusal(entry)):
-                    outcome, reason, code = "bankrupt", why, None
                 self._end(tree, outcome, reason, exit_code=code)
             case ("failed", int(code)):
                 self._refuse(tree, OSError(code, os.strerror(code)))
@@ -259,6 +255,9 @@ class Commands(Part):
         tree.is_over = True
         entry = tree.entry
         if tree.entry.is_held:
+            if entry.calls is not None:
+                # Its last call may need credits from the purse, which the cell is about to close.
+                entry.calls.gateway.poll()
             end: Message = {"op": "kill", "pid": entry.pid, "outcome": outcome, "reason": reason}
             self._host.tell(entry, {**end, "exit_code": exit_code, "cpu_ns": tree.keeping.cpu_ns})
         else:
@@ -282,17 +281,30 @@ class Commands(Part):
         """Asks those to end who have little left."""
         now_ns = self._host.clock.elapsed_ns
         for pid, tree in self._trees.items():
-            slot = slots.get(pid)
-            if slot is None or tree.is_over:
+            if pid not in slots or tree.is_over:
                 continue
-            if tree.asked_at_ns is None and not tree.entry.config.top_up:
-                left = slot.purse + slot.escrow
-                if slot.funded and left <= slot.funded // WARNING_DIVISOR:
-                    given = format_energy(slot.funded)
-                    tree.asked_why = f"a tenth of the {given} that it was given was left"
+            if tree.asked_at_ns is not None:
+                if now_ns - tree.asked_at_ns > GRACE_NS:
+                    tree.keeping.kill()
+            elif tree.status is None:
+                tree.asked_why = stop_reason(tree.entry, now_ns) or self._low_purse(tree.entry)
+                if tree.asked_why:
                     self.ask_to_end(tree.entry)
-            elif tree.asked_at_ns is not None and now_ns - tree.asked_at_ns > GRACE_NS:
-                tree.keeping.kill()
+
+    def _low_purse(self, entry: Entry) -> str:
+        """Returns the exit reason if a purse is down to its shutdown reserve."""
+        economy, config = self._host.economy, entry.config
+        if config.top_up:
+            return ""
+        left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
+        if config.default_budget_uj is not None:
+            left += economy.ledger.balance(config.account)
+            is_low = left <= entry.funds_credits // SHUTDOWN_DIVISOR and not economy.may_wait(entry)
+            return f"account {config.account!r} could not refill its purse" if is_low else ""
+        given = received_credits(economy.ledger, entry)
+        if left > given // SHUTDOWN_DIVISOR:
+            return ""
+        return f"a tenth of the {format_energy(given)} that it was given was left"
 
     def ask_to_end(self, entry: Entry) -> bool:
         """Sends a command SIGTERM; returns whether it is one that lives."""

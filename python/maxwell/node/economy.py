@@ -250,12 +250,8 @@ class Economy:
 
     def income(
         self, entries: Iterable[Entry], *, elapsed_ns: int, system_uj: int
-    ) -> tuple[dict[str, int], dict[int, int]]:
-        """Mints, pays the basic income and tops purses up.
-
-        Returns:
-            Credits by account, and credits by process that its purse must be told of.
-        """
+    ) -> dict[str, int]:
+        """Mints and pays the basic income; returns the credits by account."""
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
         alive = [entry for entry in entries if entry.is_alive]
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
@@ -263,23 +259,7 @@ class Economy:
         if each:
             for account in accounts:
                 by_account[account] = by_account.get(account, 0) + each
-        return by_account, self._top_up(alive)
-
-    def _top_up(self, alive: list[Entry]) -> dict[int, int]:
-        """Moves an account's balance into the purses that ask for it, in equal parts."""
-        takers: dict[str, list[Entry]] = {}
-        for entry in alive:
-            if entry.config.top_up:
-                takers.setdefault(entry.config.account, []).append(entry)
-        topped: dict[int, int] = {}
-        for account, entries in takers.items():
-            share = self.ledger.balance(account) // len(entries)
-            if share == 0:
-                continue
-            for entry in entries:
-                self.ledger.lease(entry.pid, account, share)
-                topped[entry.pid] = share
-        return topped
+        return by_account
 
     def close_questions(self, pid: int) -> list[Message]:
         """Returns what a cell must be told of questions whose sponsors have nothing left."""

@@ -23,7 +23,9 @@ from maxwell.node.figures import Figures
 from maxwell.node.fresh import FreshFolders
 from maxwell.node.income import Income
 from maxwell.node.information import Information
+from maxwell.node.job_limits import admit_credits, apply_limits
 from maxwell.node.living import Living
+from maxwell.node.part import UsageStore
 from maxwell.node.place import Workplace, child_environment
 from maxwell.node.placing import Placing, Surroundings
 from maxwell.node.power import NodeEnergy
@@ -131,6 +133,7 @@ class Engine:
         )
         self.secure: Callable[[], bool] = lambda: True
         """Puts what was booked on disk; says whether it is there, and others may be spoken to."""
+        self.usage_store = UsageStore()
         self.climate = self._make_climate()
         requests = Requests(self, fleet)
         self._place = stack.enter_context(Workplace(meters=None if past is None else past.meters))
@@ -173,7 +176,7 @@ class Engine:
             duration_ns=config.duration_ns,
             heat=None if self.climate is None else self.climate.view,
         )
-        self.income = Income(self, self.living, self.energy)
+        self.income = Income(self, self.living, self.energy, accepts_jobs=not self._is_run)
         signing = None
         if journal.receipts is not None:
             from maxwell.node.receipts import Signing
@@ -270,7 +273,11 @@ class Engine:
         from maxwell.node.model_calls import CommandCalls
         from maxwell.node.reports import Reports
 
-        self._calls = CommandCalls(self, has_budget=self.config.budget_uj is not None)
+        self._calls = CommandCalls(
+            self,
+            has_budget=self.config.budget_uj is not None,
+            mode="fleet" if self._is_run else "node",
+        )
         stack.callback(self._calls.close)
         self._reports = Reports(self, self._place.folder)
         stack.callback(self._reports.close)
@@ -319,6 +326,10 @@ class Engine:
         check_memory(process, admitted)
         entry = Entry(self.living.new_pid(), process, admitted)
         entry.taken_in_ns = entry.seen_ns = self.clock.elapsed_ns
+        if process.command:
+            from maxwell.node.call_warnings import start_warnings
+
+            entry.warnings = start_warnings(process, command_environment(process))
         self.living.add(entry)
         return entry
 
@@ -428,6 +439,7 @@ class Engine:
 
     def fund(self, entry: Entry, credits: int) -> None:
         """Tells a purse of credits, unless its cell is giving it back or has not got it yet."""
+        credits = admit_credits(self.economy.ledger, entry, credits)
         if entry.revoking or not entry.is_held:
             entry.withheld_credits += credits
         else:
@@ -532,6 +544,7 @@ class Engine:
         entry.note(self.clock.elapsed_ns, self.living.slot(entry))
         for part in self.parts:
             part.let_go(entry)
+        death = apply_limits(self.economy.ledger, entry, death)
         entry.returned_credits = self.close(entry, death.outcome, t_ns)
         if self._folders is not None:
             self._folders.bring_back(entry.name)
@@ -582,7 +595,9 @@ class Engine:
         for entry in waiting:
             # What was withheld while its cell was to give it back is part of its lease.
             entry.revoking, entry.withheld_credits = False, 0
-            self.placing.send(entry, self.economy.ledger.lease_balance(entry.pid), cell)
+            self.placing.send(
+                entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
+            )
 
     def stop(self, outcome: Outcome, reason: str) -> None:
         """Ends everybody, and settles a last time."""
@@ -609,9 +624,13 @@ def admitted_command(process: ProcessConfig) -> Admitted:
     """Returns a command's program; nothing is compiled, and admission is free."""
     from maxwell.command.config import admitted_program
 
+    return admitted_program(process.command[0], command_environment(process))
+
+
+def command_environment(process: ProcessConfig) -> dict[str, str]:
+    """Returns a command's environment before the model gateway changes it."""
     own = dict(process.env)
-    environ = own if process.env_only else {**child_environment(), **own}
-    return admitted_program(process.command[0], environ)
+    return own if process.env_only else {**child_environment(), **own}
 
 
 def check_memory(process: ProcessConfig, admitted: Admitted) -> None:

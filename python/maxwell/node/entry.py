@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.view import ProcessView
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.command.calls import ModelCalls
     from maxwell.config import ProcessConfig
+    from maxwell.gateway.bill import ModelBill
     from maxwell.node.admission import Admitted
 
 STATES: Final[dict[int, ProcessState]] = {
@@ -82,7 +84,6 @@ class Entry:
         self.ended_ns = 0
         """When its death was noticed; its slot says when it died, unless its cell was killed."""
         self.slot: Slot | None = None
-        self.funds_credits = config.funds_uj
         self.rewards_open = False
         self.results = 0
         self.earned_credits = 0
@@ -117,7 +118,18 @@ class Entry:
         self.is_attached = False
         """and whether a client there writes its standard input."""
         self.calls: ModelCalls | None = None
-        """A command's model calls, once it has ended."""
+        """A command's model gateway, if it has one."""
+        self.models: tuple[ModelBill, ...] = ()
+        """The settled model calls of this attempt."""
+        self.prior: JobUsage = NO_USAGE
+        """The usage of the job's earlier attempts."""
+        self.replicates_usage = False
+        """Whether a cluster must store its usage, because another node may restart it."""
+        self.parked_credits = 0
+        """Credits in its lease that `energy_max` keeps out of its purse."""
+        self.limit_reached = False
+        """Whether it exhausted a lifetime limit, so that it must not be restarted."""
+        self.warnings: list[str] = []
         self._trend: deque[tuple[int, int, int]] = deque()
 
     @property
@@ -167,6 +179,36 @@ class Entry:
         charged = slot.burned + slot.premium + slot.rent + slot.tax
         return charged + admission + self.request_credits + self._host_credits
 
+    @property
+    def model_uj(self) -> int:
+        """Estimated energy of this attempt's model calls."""
+        return sum(model.energy_uj for model in self.models) if self.models else 0
+
+    @property
+    def local_uj(self) -> int:
+        """This attempt's charges other than model calls, including energy it could not pay for."""
+        calls_credits = self.request_credits if self.config.command else 0
+        uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
+        return self.paid_credits - calls_credits + uncollected_uj
+
+    @property
+    def usage(self) -> JobUsage:
+        """The usage of the job so far, over all attempts."""
+        return self.prior.plus(self.local_uj, self.models)
+
+    @property
+    def worst_case(self) -> tuple[ModelBill, ...]:
+        """This attempt's model calls, with those in flight at the cost of their reservations."""
+        return self.models if self.calls is None else self.calls.worst_case()
+
+    @property
+    def funds_credits(self) -> int:
+        """Its opening purse: its funds, or what is left of `energy_max` if that is less."""
+        funds_uj, limit_uj = self.config.funds_uj, self.config.energy_max_uj
+        return (
+            funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
+        )
+
     def note(self, now_ns: int, slot: Slot) -> None:
         """Takes the slot of this epoch."""
         self.slot = slot
@@ -192,6 +234,7 @@ class Entry:
             energy_uj=self.energy_uj,
             inference_uj=self.inference_uj,
             proof_uj=self.proof_uj,
+            model_uj=self.model_uj,
             power_mw=power_mw,
             results=self.results,
             earned_credits=self.earned_credits,
@@ -276,5 +319,10 @@ class Entry:
             last_bid_ppm=figure("bid_ppm"),
             last_price_ppm=figure("price_ppm"),
             metered_by=self.metered_by,
+            models=self.models,
+            spend_max_microusd=self.config.spend_max_microusd,
+            energy_max_uj=self.config.energy_max_uj,
+            prior=None if self.prior == NO_USAGE else self.prior,
+            warnings=tuple(self.warnings),
         )
         return record if self.calls is None else self.calls.note(record)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.node.part import Part
+from maxwell.node.top_up import TopUps
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -23,6 +24,7 @@ class Income(Part):
         host: the engine.
         living: who is there.
         energy: the node's meter.
+        accepts_jobs: whether more processes can be submitted later.
 
     Attributes:
         reading: the meter's last one.
@@ -30,10 +32,13 @@ class Income(Part):
 
     reading: NodeReading
 
-    def __init__(self, host: Host, living: Living, energy: NodeEnergy) -> None:
+    def __init__(
+        self, host: Host, living: Living, energy: NodeEnergy, *, accepts_jobs: bool
+    ) -> None:
         self._host = host
         self._living = living
         self._energy = energy
+        self._top_ups = TopUps(host.economy.ledger, accepts_jobs=accepts_jobs)
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
         """Mints, pays the basic income, and tops purses up."""
@@ -41,12 +46,13 @@ class Income(Part):
         host, energy = self._host, self._energy
         self.reading = energy.read()
         host.economy.set_idle(energy.idle_power_mw)
-        by_account, topped = host.economy.income(
+        by_account = host.economy.income(
             self._living,
             elapsed_ns=host.clock.run_ns,
             system_uj=energy.system_uj(self.reading),
         )
         for account, credits in by_account.items():
             host.journal.event("income", host.clock.elapsed_ns, account=account, credits=credits)
-        for pid, credits in topped.items():
+        entries = self._living.current.values()
+        for pid, credits in self._top_ups.refill(entries, by_account).items():
             host.fund(self._living.known[pid], credits)

@@ -134,7 +134,8 @@ class Information(Part):
         sums: dict[str, tuple[int, int]] = {}
         for entry in self._living.by_name.values():
             bits, energy_uj = sums.get(entry.config.account, (0, 0))
-            sums[entry.config.account] = (bits + entry.bits_q32, energy_uj + entry.energy_uj)
+            energy_uj += entry.energy_uj + entry.model_uj
+            sums[entry.config.account] = (bits + entry.bits_q32, energy_uj)
         for account, (bits, energy_uj) in sums.items():
             quality = self._quality_of(account)
             if quality.settle(bits_q32=bits, energy_uj=energy_uj):

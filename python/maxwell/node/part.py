@@ -20,6 +20,18 @@ if TYPE_CHECKING:
     from maxwell.node.wire import CellEvent, Message
 
 
+class UsageStore:
+    """Persists the usage of running processes. A run restarts nothing and uses these defaults."""
+
+    def save(self, entry: Entry, *, is_reservation: bool) -> None:
+        """Records the usage of a process, including the reservations of its calls in flight."""
+
+    def is_committed(self, entry: Entry) -> bool:
+        """Returns whether the last reservation that was saved would survive a crash."""
+        del entry
+        return True
+
+
 class Host(Protocol):
     """The engine, as its parts see it."""
 
@@ -56,6 +68,11 @@ class Host(Protocol):
     @property
     def secure(self) -> Callable[[], bool]:
         """Puts what was booked on disk; says whether it is there, and others may be spoken to."""
+        ...
+
+    @property
+    def usage_store(self) -> UsageStore:
+        """Persists the usage that lifetime limits depend on."""
         ...
 
     def terms(self, entry: Entry) -> Message:

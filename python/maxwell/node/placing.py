@@ -8,6 +8,7 @@ from maxwell.config.records import HORIZON_DIVISOR
 from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.node.crew import derived_key
 from maxwell.node.entry import MOVED, Death
+from maxwell.node.job_limits import energy_exhausted
 from maxwell.node.part import Part
 from maxwell.node.streams import standard_input
 from maxwell.node.wire import Revoked, Started
@@ -118,12 +119,22 @@ class Placing(Part):
         cells = self._crew.open
         if not cells:
             return
+        if reason := energy_exhausted(entry):
+            entry.limit_reached = True
+            self._host.end(
+                entry, Death(outcome="bankrupt", reason=reason), self._host.clock.elapsed_ns
+            )
+            return
         economy = self._host.economy
         try:
             credits = economy.place(entry)
         except InsufficientEnergy as error:
             if economy.may_wait(entry):
                 return
+            limit_uj, needed_uj = entry.config.energy_max_uj, entry.admitted.admission_credits
+            entry.limit_reached = (
+                limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
+            )
             death = Death(outcome="bankrupt", reason=f"it could not be placed: {error}")
             self._host.end(entry, death, self._host.clock.elapsed_ns)
             return
@@ -287,6 +298,7 @@ class Placing(Part):
             self._host.end(entry, death, now_ns)
             return
         self._living.move(entry)
+        credits, entry.parked_credits = credits - entry.parked_credits, 0
         self.send(entry, economy.lease_again(entry, credits), min(cells, key=_runnable))
 
 

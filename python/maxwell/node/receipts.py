@@ -48,7 +48,17 @@ if TYPE_CHECKING:
     from maxwell.records.folder import RunFolder
     from maxwell.token.book import Totals
 
-LATER_KEYS: Final = ("command", "confine", "folder", "env_only", "spend_max_microusd", "restart")
+LATER_KEYS: Final = (
+    "command",
+    "confine",
+    "folder",
+    "env_only",
+    "spend_max_microusd",
+    "restart",
+    "energy_max_uj",
+    "default_budget_uj",
+    "has_unpaid_calls",
+)
 """Keys of processes that earlier versions did not have: without them a hash is as it was."""
 LATER_NODE_KEYS: Final = {"metering": "counted", "slice_ns": None}
 """Keys of the node that earlier versions did not have, and what they did."""
@@ -364,6 +374,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     for process in plain["processes"]:
         for folder in process["dirs"]:
             del folder["host"]
+        del process["env_files"]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
         for key in LATER_KEYS:

@@ -42,11 +42,13 @@ def record_of(
         credits.conserved
         and split.processes == credits.burned + uncollected
         and split.metered == split.processes + split.idle + split.system + split.unattributed
+        and all(entry.calls is None or entry.calls.is_conserved for entry in entries)
     )
     names = {pid: entry.name for pid, entry in engine.living.known.items()}
     for warning in (
         energy.warning(split, provenance=reading.provenance),
         engine.economy.unjudged_warning(names),
+        *_process_warnings(entries),
     ):
         if warning is not None:
             engine.warn(warning)
@@ -92,6 +94,15 @@ def record_of(
         warnings=tuple(journal.warnings),
         interrupted=interrupted,
     )
+
+
+def _process_warnings(entries: Iterable[Entry]) -> list[str]:
+    warned = [(entry.name, entry.warnings) for entry in entries if entry.warnings]
+    if not warned:
+        return []
+    from maxwell.node.call_warnings import fleet_wide
+
+    return fleet_wide(warned)
 
 
 def _metering_overhead(entries: Iterable[Entry]) -> float:

@@ -266,6 +266,8 @@ def _alone(fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...
         start_after_ns=0,
         deadline_ns=None,
         top_up=False,
+        energy_max_uj=None,
+        default_budget_uj=None,
         dirs=dirs,
     )
     return msgspec.structs.replace(

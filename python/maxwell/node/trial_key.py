@@ -33,7 +33,7 @@ _SCRIPTS: Final = frozenset({".js", ".lua", ".mjs", ".php", ".pl", ".py", ".rb"}
 """Programs that import their neighbours."""
 _MONEY: Final = frozenset(
     {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
-     "deadline_ns", "top_up"}
+     "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj"}
 )  # fmt: skip
 """Fields of a process that change what it pays, not what it does."""
 

@@ -76,6 +76,14 @@ class Transferred(msgspec.Struct, frozen=True, tag_field="event", tag="transfer"
     credits: int
 
 
+class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn"):
+    """A cell took credits out of a purse for a model call, as the engine requested."""
+
+    pid: int
+    requested: int
+    credits: int
+
+
 class Requested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
     """A guest asks for an outbound request; its price in advance has left the purse."""
 
@@ -132,6 +140,7 @@ CellEvent: TypeAlias = (
     | Beliefs
     | Disbelieved
     | Transferred
+    | Withdrawn
     | Requested
     | Inferred
     | Died

@@ -1,38 +1,74 @@
-"""How a run of one process ended, in the lines that close it on a terminal."""
+"""The bill of one process, as `maxwell run` and `maxwell submit --wait` print it."""
 
 from __future__ import annotations
 
 from shlex import quote
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.text import ended, joules, share
+from maxwell.observe.explain_command import counterfactuals
+from maxwell.observe.model_calls import call_lines
+from maxwell.observe.text import ended, joules, price, share
 from maxwell.units import format_bytes, format_duration, format_energy
 
 if TYPE_CHECKING:
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
 
+_NS: Final = 1_000_000_000
+_PPM: Final = 1_000_000
 
-def ending_lines(report: Report, *, worked: str) -> list[str]:
-    """Says how its process ended, what it burned, and what it paid.
 
-    Args:
-        report: of one process.
-        worked: in what its joules were burned, such as slices or CPU time.
-    """
+def ending_lines(report: Report) -> list[str]:
+    """Returns the bill of a run of one process, and the command that explains a failure."""
     record = report.record
     process = record.processes[0]
+    accuracy = accuracy_text(record.provenance, record.interval_uj, record.energy.metered)
+    lines = bill_lines(process, accuracy, is_conserved=record.conservation_ok)
+    if report.run_dir is not None and process.outcome != "finished":
+        lines.append(f"`maxwell why {quote(process.name)} --run {quote(str(report.run_dir))}`")
+    return lines
+
+
+def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
+    """Describes the source and the uncertainty of a meter's reading."""
+    return f"{provenance}, ±{share(interval_uj / metered_uj if metered_uj else 0.0)}"
+
+
+def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
+    """Returns how a process ended, what it used and paid, and what would have helped a command.
+
+    Args:
+        process: its record.
+        accuracy: from `accuracy_text`.
+        is_conserved: whether the ledger's conservation checks passed.
+    """
     code = "" if process.exit_code is None else f" (exit code {process.exit_code})"
     why = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
-    interval = record.interval_uj / record.energy.metered if record.energy.metered else 0.0
-    lived = format_duration(process.died_ns - process.born_ns)
-    return [
-        f"{process.name} {ended(process.outcome)}{code} after {lived}{why}",
-        f"burned {joules(process.energy_uj)} ({record.provenance}, ±{share(interval)}) in "
-        f"{worked}; memory {format_bytes(process.memory_bytes_max)}",
-        f"paid {_paid(process)}; {_left(process)}; "
-        f"conservation {'ok' if record.conservation_ok else 'FAILED'}",
+    lived_ns = process.died_ns - process.born_ns
+    earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
+    lines = [
+        f"{process.name} {ended(process.outcome)}{code} after {format_duration(lived_ns)}{why}",
+        f"burned {joules(process.energy_uj)} ({accuracy}) in {_worked(process)}; "
+        f"memory {format_bytes(process.memory_bytes_max)}",
+        *call_lines(process),
+        f"paid {_paid(process)}; {earned}{_left(process)}; "
+        f"conservation {'ok' if is_conserved else 'FAILED'}",
     ]
+    if process.prior is not None:
+        lines.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
+    if process.metered_by:
+        lines += counterfactuals(process, process.paid_credits * _NS // max(1, lived_ns))
+    return lines
+
+
+def _worked(process: ProcessRecord) -> str:
+    """Returns a command's CPU time, or a module's slices and their mean price."""
+    if process.metered_by:
+        return f"{format_duration(process.cpu_ns)} of CPU time"
+    burned = process.energy_uj - process.uncollected_uj
+    mean_ppm = _PPM * (burned + process.premium_credits) // burned if burned else _PPM
+    noun = "slice" if process.slices == 1 else "slices"
+    return f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
 
 
 def _paid(process: ProcessRecord) -> str:
@@ -43,7 +79,7 @@ def _paid(process: ProcessRecord) -> str:
         ("rent", process.rent_credits),
         ("erasure tax", process.tax_credits),
         ("admission", process.admission_credits),
-        ("requests", process.request_credits),
+        ("model calls" if process.models else "requests", process.request_credits),
     ]
     shown = ", ".join(f"{name} {format_energy(credits)}" for name, credits in parts if credits)
     return format_energy(process.paid_credits) + (f" ({shown})" if shown else "")
@@ -59,11 +95,3 @@ def _left(process: ProcessRecord) -> str:
     if process.outcome != "bankrupt" or process.metered_by:
         return f"{back} left"
     return f"nothing left, {back} of bond returned" if process.returned_credits else "nothing left"
-
-
-def why_lines(report: Report) -> list[str]:
-    """Says how to ask for the reason of an end, where the run left a folder."""
-    process = report.record.processes[0]
-    if report.run_dir is None or process.outcome == "finished":
-        return []
-    return [f"`maxwell why {quote(process.name)} --run {quote(str(report.run_dir))}`"]

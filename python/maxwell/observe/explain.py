@@ -381,7 +381,7 @@ def _earned(process: ProcessRecord) -> str:
 def _information(process: ProcessRecord) -> list[str]:
     """Writes what its beliefs and results were worth."""
     facts: list[str] = []
-    rate = bits(process.bits_q32 * 1_000_000 // max(process.energy_uj, 1))
+    rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""
     if process.bits_q32 and not process.beliefs:
         results = "result was" if process.results == 1 else "results were"

@@ -17,9 +17,9 @@ RULES: Final = {
     "finished": "A command that ends by itself gives the rest of its budget back.",
     "bankrupt": "A command pays for the CPU time of all that it starts, and rent for memory. "
     "With a tenth of its budget left its processes get SIGTERM; when all is spent, or five seconds "
-    "later, whatever still runs is killed. Model calls are paid from the same budget, and from "
-    "`--spend-max`: a command that fails after one was refused, or goes on for half a minute with "
-    "nearly nothing left for calls, is broke too.",
+    "later, whatever still runs is killed. `--energy-max` and `--spend-max` cover model calls and "
+    "all attempts. A command is also bankrupt after an overrun, if it fails after a refused call, "
+    "or if it keeps running for 30 seconds with its limit for calls exhausted.",
     "out_of_memory": "All processes of a command together may hold `--memory-max`; above it they "
     "are killed.",
     "deadline": "At the end of `--duration` a command gets SIGTERM, and is killed five seconds "
@@ -48,8 +48,9 @@ def what_happened(process: ProcessRecord) -> list[str]:
 
 
 def call_facts(process: ProcessRecord) -> list[str]:
-    """States what its model calls came to."""
-    return [f"{line[:1].upper()}{line[1:]}." for line in call_lines(process)]
+    """Returns the bill of its model calls and its warnings, as sentences."""
+    lines = [*call_lines(process), *(f"warning: {text}" for text in process.warnings)]
+    return [f"{line[:1].upper()}{line[1:]}." for line in lines]
 
 
 def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
@@ -65,8 +66,9 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     if process.outcome == "out_of_memory":
         return [f"A larger `--memory-max`: it held {format_bytes(process.memory_bytes_max)}."]
     if process.larger_purse:
-        return [f"`{process.larger_purse}` has room for a hundred such calls."]
-    if process.outcome != "bankrupt" or spending <= 0:
+        return [f"`{process.larger_purse}` is the smallest limit that allows the refused call."]
+    hit_call_limit = any(m.refused or m.overrun_uj or m.overrun_microusd for m in process.models)
+    if process.outcome != "bankrupt" or spending <= 0 or hit_call_limit:
         return []
     more = max(process.paid_credits, 1_000_000)
     texts = [

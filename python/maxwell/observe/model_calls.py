@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.gateway.bill import Bill, CallRecord, ModelBill
+from maxwell.gateway.bill import Bill, CallRecord, ModelBill, total
 from maxwell.gateway.purse import NOTHING, Amount
 from maxwell.units import format_cost, format_energy
 
@@ -19,24 +19,53 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord
 
 
+def overrun_text(overrun: Amount) -> str:
+    """Describes an overrun; empty if there is none.
+
+    >>> overrun_text(Amount(0, 4_320_000))
+    'overrun: model calls exceeded the limit by 4.32 USD'
+    """
+    parts = ((overrun.cost_microusd, format_cost), (overrun.energy_uj, format_energy))
+    excess = " and ".join(write(units) for units, write in parts if units)
+    return f"overrun: model calls exceeded the limit by {excess}" if excess else ""
+
+
 def call_lines(process: ProcessRecord) -> list[str]:
-    """Says what the model calls of a process came to, then a line for each model."""
-    models = process.models
+    """Returns the total of a job's model calls over all attempts, then a line for each model."""
+    models = (
+        process.models if process.prior is None else process.prior.plus(0, process.models).models
+    )
     if not models:
         return []
-    energy_uj = sum(model.energy_uj for model in models)
-    if any(model.calls for model in models):
-        limit = process.spend_max_microusd
-        text = (
-            f"model calls drew {format_energy(energy_uj)} elsewhere, by estimate, and cost "
-            f"{format_cost(sum(model.cost_microusd for model in models))}"
-            f"{'' if limit is None else f' of {format_cost(limit)}'}"
+    sums = total(models)
+    lines = ["no model call was allowed", *(f"  {_line(model)}" for model in models)]
+    if sums.calls:
+        served = [model for model in models if model.calls]
+        energy = _sum_text(
+            format_energy(sums.energy_uj), [m.energy_source for m in served], "energy"
         )
-    else:
-        text = "no model call was allowed"
-    if energy_uj and not process.request_credits:
-        text += "; a power cap does not pay for them"
-    return [text, *(f"  {_line(model)}" for model in models)]
+        cost = _sum_text(
+            format_cost(sums.cost_microusd), [m.cost_source for m in served], "dollars"
+        )
+        limit = process.spend_max_microusd
+        lines[0] = (
+            f"model calls drew {energy} elsewhere{', by estimate,' if sums.energy_source else ''} "
+            f"and cost {cost}{'' if limit is None else f' of {format_cost(limit)}'}"
+        )
+        if process.prior is not None and process.prior.models:
+            lines[0] += " over all attempts"
+        elif sums.energy_uj > sums.unconfirmed_uj and not process.request_credits:
+            lines[0] += "; their energy is counted, not charged"
+    if overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd)):
+        lines.append(f"{overrun}, because the provider reported more usage than was reserved")
+    return lines
+
+
+def _sum_text(amount: str, sources: list[str], noun: str) -> str:
+    """Qualifies a sum for which some models have no figure."""
+    if all(sources):
+        return amount
+    return f"at least {amount}" if any(sources) else f"an unknown amount of {noun}"
 
 
 def _line(bill: ModelBill) -> str:
@@ -50,18 +79,31 @@ def _line(bill: ModelBill) -> str:
         cached = f" ({bill.cached_tokens:,} cached)" if bill.cached_tokens else ""
         parts[0] += f", {bill.input_tokens:,} tokens in{cached}, {bill.output_tokens:,} out"
     if bill.calls:
-        for source, text in (
-            (bill.energy_source, format_energy(bill.energy_uj)),
-            (bill.cost_source, format_cost(bill.cost_microusd)),
+        for source, text, unit in (
+            (bill.energy_source, format_energy(bill.energy_uj), "joules"),
+            (bill.cost_source, format_cost(bill.cost_microusd), "dollars"),
         ):
-            parts.append(f"{text} ({source})" if source else "")
+            parts.append(f"{text} ({source})" if source else f"{unit} unknown")
     if bill.reserve_charged:
-        parts.append(f"{bill.reserve_charged:,} without usage, charged what was set aside")
+        assumed = (
+            f" ({format_cost(bill.unconfirmed_microusd)})" if bill.unconfirmed_microusd else ""
+        )
+        parts.append(f"{bill.reserve_charged:,} without usage, charged what was set aside{assumed}")
+    if bill.truncated:
+        noun = "answer" if bill.truncated == 1 else "answers"
+        parts.append(f"{bill.truncated:,} {noun} cut short by the limit")
     if bill.failed:
         parts.append(f"{bill.failed:,} failed")
     if bill.refused:
-        parts.append(f"{bill.refused:,} refused")
-    return f"{bill.model}: {'; '.join(part for part in parts if part)}"
+        parts.append(f"{bill.refused:,} refused{f' ({bill.refusal})' if bill.refusal else ''}")
+    return f"{bill.model}: {'; '.join(parts)}"
+
+
+def overrun_of(event: Event) -> Amount:
+    """Returns the overrun of a `model_call` event."""
+    if "overrun_uj" not in event.fields:
+        return NOTHING
+    return Amount(event.integer("overrun_uj"), event.integer("overrun_microusd"))
 
 
 class CallEvents:
@@ -88,14 +130,13 @@ class CallEvents:
                 self._bill.add(call, NOTHING)
             case _:
                 self._open.pop(number, None)
-                self._bill.add(call, amount)
+                self._bill.add(call, amount, overrun_of(event))
                 self.paid_credits += paid
 
     def models(self) -> tuple[ModelBill, ...]:
         """Returns the bill; a call that was in flight at the end may have cost its reserve."""
         for call, amount, paid in self._open.values():
             self.paid_credits += paid
-            unknown = msgspec.structs.replace(call, counted=False, failed=True)
-            self._bill.add(unknown, amount)
+            self._bill.add_interrupted(call, amount)
         self._open.clear()
         return tuple(self._bill.models())

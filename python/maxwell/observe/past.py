@@ -8,7 +8,7 @@ from maxwell.errors import ConfigError
 from maxwell.observe.history import ProcessHistory
 from maxwell.records.events import read_events
 from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
-from maxwell.records.run import DEATH_FIGURES, ProcessRecord
+from maxwell.records.run import DEATH_FIGURES, OPTIONAL_FIELDS, ProcessRecord
 from maxwell.records.segments import segment_name, segments_in
 
 if TYPE_CHECKING:
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from maxwell.records.states import Outcome
 
 _WORDS: Final = frozenset({"outcome", "reason", "exit_code"})
-_DEFAULTS: Final = frozenset({"models", "spend_max_microusd", "larger_purse"})
-"""Fields that are no figures, and that a record need not have."""
 
 
 def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
@@ -101,7 +99,7 @@ def _signed_figures(path: Path, name: str) -> dict[str, int]:
 def _record(born: Event | None, died: Event, figures: dict[str, int]) -> ProcessRecord:
     code = died.fields.get("exit_code")
     known: dict[str, Any] = {
-        field: 0 for field in ProcessRecord.__struct_fields__ if field not in _DEFAULTS
+        field: 0 for field in ProcessRecord.__struct_fields__ if field not in OPTIONAL_FIELDS
     }
     known |= figures
     known |= {

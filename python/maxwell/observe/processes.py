@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.records import RESERVE_PPM_DEFAULT
 from maxwell.observe.columns import GAP, Column, plain_lines, short_name
 from maxwell.observe.text import ended, joules, price, seconds, share, watts
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -95,7 +96,9 @@ def ending_text(process: Process) -> str:
 def bill_text(process: Process) -> str:
     """Says what a process burned, paid and earned; what it left is its account's again."""
     earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
-    return f"burned {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
+    text = f"burned {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
+    cost = format_cost(sum(model.cost_microusd for model in process.models))
+    return f"{text}; model calls cost {cost}" if process.models else text
 
 
 def bid_text(process: Process) -> str:

@@ -15,15 +15,12 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.market.information import ONE
 from maxwell.records.decimals import JsonValue, to_json
-from maxwell.records.run import REPORT_SCHEMA, ProcessRecord, RunRecord
+from maxwell.records.run import OPTIONAL_FIELDS, REPORT_SCHEMA, ProcessRecord, RunRecord
 
 NS: Final = 1_000_000_000
 
 RENAMED: Final = {"energy": "energy_uj", "setup": "setup_uj"}
 """Fields of `RunRecord` whose key in the file carries the unit."""
-
-OPTIONAL: Final = ("models", "spend_max_microusd", "larger_purse")
-"""Fields of `ProcessRecord` that stand in the file of a command with model calls only."""
 
 
 def erased_bits_by_tier(process: ProcessRecord) -> dict[str, int]:
@@ -42,7 +39,7 @@ def report_to_json(record: RunRecord) -> dict[str, JsonValue]:
     data["wall_s"] = record.wall_ns / NS
     processes = cast("list[dict[str, object]]", data["processes"])
     for process, figures in zip(record.processes, processes, strict=True):
-        for key in OPTIONAL:
+        for key in OPTIONAL_FIELDS:
             if figures[key] in (None, "", [], ()):
                 del figures[key]
         figures["lived_s"] = (process.died_ns - process.born_ns) / NS
@@ -50,7 +47,7 @@ def report_to_json(record: RunRecord) -> dict[str, JsonValue]:
         figures["erased_bits_by_tier"] = erased_bits_by_tier(process)
         figures["burned_credits"] = process.energy_uj - process.uncollected_uj
         figures["bits"] = f"{Decimal(process.bits_q32) / ONE:.6f}"
-        figures["bits_per_joule"] = per_joule(process.bits_q32 / ONE, process.energy_uj)
+        figures["bits_per_joule"] = per_joule(process.bits_q32 / ONE, process.total_energy_uj)
     encoded = to_json(data)
     assert isinstance(encoded, dict)
     return encoded

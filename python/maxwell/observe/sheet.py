@@ -37,6 +37,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     plain = cast("dict[str, object]", msgspec.to_builtins(process))
     plain["lived_ms"] = (process.died_ns - process.born_ns) // 1_000_000
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
+    del plain["prior"]  # only a node restarts processes
     return {
         name: as_text(value) if isinstance(value, str) else value
         for name, value in plain.items()

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.columns import Column, build_table, short_name
+from maxwell.observe.model_calls import call_lines
 from maxwell.observe.text import bits, joules, price, seconds, share, significant, sparkline, watts
 
 if TYPE_CHECKING:
@@ -179,6 +180,9 @@ def summary(
         f" + burned {joules(credits.burned)} + commons {joules(credits.commons)}"
         f" + expired {joules(credits.expired)}",
     )
+    for process in record.processes:
+        if lines := call_lines(process):
+            grid.add_row("models", Text(f"{process.name}: " + "\n".join(lines)))
     if power is not None:
         grid.add_row("power", power)
     if rewards is not None:
@@ -260,7 +264,7 @@ def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) 
         Column(title="results", cells=[f"{p.results:,}" for p in shown], rank=6, fixed=7),
         Column(
             title="results/J",
-            cells=[_per_joule(p.results, p.energy_uj) for p in shown],
+            cells=[_per_joule(p.results, p.total_energy_uj) for p in shown],
             rank=4,
             fixed=9,
         ),
@@ -305,7 +309,9 @@ def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
         Column(title="returned", cells=[joules(p.returned_credits) for p in shown], rank=3),
         Column(title="results", cells=[f"{p.results:,}" for p in shown], rank=2),
         Column(
-            title="results/J", cells=[_per_joule(p.results, p.energy_uj) for p in shown], rank=2
+            title="results/J",
+            cells=[_per_joule(p.results, p.total_energy_uj) for p in shown],
+            rank=2,
         ),
         *_information_columns(shown),
         *_proof_columns(shown),
@@ -320,7 +326,7 @@ def _information_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord])
         Column(title="bits", cells=[bits(p.bits_q32) for p in shown], rank=1, fixed=8),
         Column(
             title="bits/J",
-            cells=[_per_joule(max(0, p.bits_q32) / (1 << 32), p.energy_uj) for p in shown],
+            cells=[_per_joule(max(0, p.bits_q32) / (1 << 32), p.total_energy_uj) for p in shown],
             rank=1,
             fixed=8,
         ),

@@ -13,6 +13,7 @@ import msgspec
 from maxwell.energy import NO_ENERGY, EnergyModel, EnergySplit
 from maxwell.gateway.bill import ModelBill
 from maxwell.market.ledger import Credits
+from maxwell.records.job_usage import JobUsage
 from maxwell.records.states import Outcome
 
 REPORT_SCHEMA: Final = "maxwell.report/1"
@@ -110,7 +111,28 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     larger_purse: str = ""
     """Of a command that ended with the refusal of a model call: options that would have allowed
     it."""
+    energy_max_uj: int | None = None
+    """The job's lifetime energy limit; None without one."""
+    prior: JobUsage | None = None
+    """The usage of the job's earlier attempts, which the other fields exclude."""
+    warnings: tuple[str, ...] = ()
+    """Warnings about its limits and its bill."""
 
+    @property
+    def total_energy_uj(self) -> int:
+        """Metered energy plus the estimated energy of its model calls."""
+        return self.energy_uj + sum(model.energy_uj for model in self.models)
+
+
+OPTIONAL_FIELDS: Final = (
+    "models",
+    "spend_max_microusd",
+    "larger_purse",
+    "energy_max_uj",
+    "prior",
+    "warnings",
+)
+"""Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 
 DEATH_FIGURES: Final = (
     "outcome",

@@ -47,6 +47,13 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     outcome: Outcome | None = None
     """None while it lives."""
     reason: str | None = None
+    model_uj: int = 0
+    """Estimated energy of its model calls; not a part of `energy_uj`."""
+
+    @property
+    def total_energy_uj(self) -> int:
+        """Metered energy plus the estimated energy of its model calls."""
+        return self.energy_uj + self.model_uj
 
 
 class HeatView(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.gateway.bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
 API: Final = "/v1"
@@ -85,6 +86,17 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """How often it was started again."""
     node: str | msgspec.UnsetType = msgspec.UNSET
     """Where it runs, when the node is one of a cluster."""
+    used_uj: int = 0
+    """The energy that counts against `energy_max`: all charges and model calls of all attempts."""
+    models: tuple[ModelBill, ...] = ()
+    """The model calls of all attempts."""
+    spend_max_microusd: int | None = None
+    energy_max_uj: int | None = None
+    default_budget_uj: int | None = None
+    """The budget derived from its limits, if it was submitted without funds."""
+    limit_reached: bool = False
+    """Whether it exhausted a lifetime limit and will not be restarted."""
+    warnings: tuple[str, ...] = ()
 
 
 class Submitted(msgspec.Struct, kw_only=True, frozen=True):

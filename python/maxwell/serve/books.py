@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.config.records import ProcessConfig, RewardConfig
+from maxwell.gateway.bill import ModelBill
 from maxwell.market.accounts import Lease, Sums
 from maxwell.market.allowances import Allowance
+from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.serve.records import Gone
 
 if TYPE_CHECKING:
@@ -73,6 +75,11 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """When it is to start at the earliest, by the machine's calendar."""
     is_attached: bool = False
     """Whether a client writes its standard input."""
+    prior: JobUsage = NO_USAGE
+    """The usage of the job's finished attempts."""
+    models: tuple[ModelBill, ...] = ()
+    """The model calls of the running attempt, with those in flight at their reservations."""
+    replicates_usage: bool = False
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -171,6 +178,9 @@ class Books:
             taken_in_s=entry.taken_in_s,
             due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,
+            prior=entry.prior if entry.death is None else entry.usage,
+            models=entry.worst_case if entry.death is None else (),
+            replicates_usage=entry.replicates_usage,
         )
 
     def forget(self, entry: Entry) -> None:

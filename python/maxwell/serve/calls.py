@@ -94,6 +94,11 @@ def why(name: str) -> Call[str]:
     return Call("GET", process_path(name, "/why"), str)
 
 
+def bill(name: str) -> Call[str]:
+    """Requests the bill of an exited process."""
+    return Call("GET", process_path(name, "/why?bill=1"), str)
+
+
 def wait(name: str) -> Call[Process]:
     """How does a process end?"""
     return Call("GET", process_path(name, "/wait"), Process, waits=True)

@@ -13,15 +13,18 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
+from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
+from maxwell.node.job_limits import headroom
 from maxwell.serve import api, verbs
 from maxwell.serve.accounts import AccountBook
+from maxwell.serve.checkpoints import Checkpoints
 from maxwell.serve.grants import Grants
-from maxwell.serve.records import explanation_of, gone_of, process_of
+from maxwell.serve.records import bill_of, explanation_of, gone_of, process_of
 from maxwell.serve.restarts import LATER, Restarts
 from maxwell.serve.sponsors import Sponsors
 from maxwell.serve.submissions import Payers, Submissions
 from maxwell.serve.supply import supply_of, tell_allowed
+from maxwell.units import format_energy
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -47,7 +50,7 @@ SAMPLE_S: Final = 1.0
 
 _READS: Final = (
     *(verbs.Look, verbs.Find, verbs.Explain, verbs.Accounts, verbs.About, verbs.Measure),
-    *(verbs.Follow, verbs.Grants, verbs.Count, verbs.Lease, verbs.Renew),
+    *(verbs.Follow, verbs.Grants, verbs.Count, verbs.Lease, verbs.Renew, verbs.Replicated),
 )
 """Verbs that change nothing in the books."""
 
@@ -92,6 +95,7 @@ class Desk:
         self._gone: OrderedDict[int, Gone] = OrderedDict(books.ended.load())
         self._gone_names = {gone.process.name: number for number, gone in self._gone.items()}
         self._restarts = Restarts()
+        engine.usage_store = self._checkpoints = Checkpoints(engine, books, link.put)
         self._ended = 0
         self._accounts = AccountBook(engine, books)
         self._sponsors = Sponsors(engine.economy, books)
@@ -181,6 +185,7 @@ class Desk:
     def epoch(self) -> None:
         """Tells who ended with the epoch, lets income expire, and shows the node to followers."""
         self._tell()
+        self._checkpoints.epoch()
         self._accounts.expire_income()
         self._accounts.close_unused(self.processes)
         self._gauges.look()
@@ -233,8 +238,8 @@ class Desk:
                 return verbs.Processes(gone + living)
             case verbs.Find(name=name):
                 return verbs.Processes([self._find(name)])
-            case verbs.Explain(name=name):
-                return verbs.Text(self._explain(name))
+            case verbs.Explain(name=name, bill=bill):
+                return verbs.Text(self._explain(name, bill=bill))
             case verbs.End(name=name, reason=reason):
                 self._end_for_good(self._living(name), reason)
                 return verbs.Processes([self._find(name)])
@@ -251,6 +256,10 @@ class Desk:
                 return verbs.Done()
             case verbs.Renew(name=name, epoch=epoch):
                 self._engine.living.keep(self._living(name), epoch)
+                return verbs.Done()
+            case verbs.Replicated(pid=pid, version=version):
+                self._checkpoints.confirm(pid, version)
+                self._engine.turn()  # releases the calls that waited for it
                 return verbs.Done()
             case verbs.Accounts():
                 return verbs.AccountList(self._accounts.records())
@@ -306,9 +315,11 @@ class Desk:
         assert number is not None
         return self._gone[number].process
 
-    def _explain(self, name: str) -> str:
+    def _explain(self, name: str, *, bill: bool) -> str:
         entry = self._engine.living.by_name.get(name)
         gone = self._gone.get(self._gone_names.get(name, 0))
+        if bill and gone is not None:
+            return bill_of(gone, self._engine.reading)
         if entry is None and gone is not None:
             return explanation_of(gone)
         entry = self._living(name)
@@ -319,6 +330,13 @@ class Desk:
         account = entry.config.account
         if not entry.placed:
             raise ConfigError(f"{name!r} has no purse yet", hint="it is not placed; try again")
+        room = headroom(self._engine.economy.ledger, entry)
+        if room is not None and credits > room:
+            raise InsufficientEnergy(
+                f"--energy-max of {name!r} allows {format_energy(max(0, room))} more, "
+                f"not {format_energy(credits)}",
+                hint="give less, or submit the job again with a higher --energy-max",
+            )
         self._accounts.require_funds(account, credits)
         self._engine.economy.ledger.lease(entry.pid, account, credits)
         self._engine.fund(entry, credits)
@@ -355,9 +373,11 @@ class Desk:
         living = self._engine.living
         for entry in living.take_began():
             self._tell_of("started", entry)
+            self._checkpoints.start(entry)
         for entry in living.take_departed():
             gone = gone_of(entry)
             self._ended += 1
+            self._checkpoints.forget(entry)
             self._gauges.end(entry.number, gone.record)
             self._gone[entry.number] = self._books.ended[entry.number] = gone
             self._gone_names[entry.name] = entry.number
@@ -386,7 +406,7 @@ class Desk:
         due_ns = self._engine.clock.elapsed_ns + pause_ns
         again = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
         again.restarts = entry.restarts + 1
-        again.folder = entry.folder
+        again.folder, again.prior = entry.folder, entry.usage
         self._restarts.began(again, pause_ns)
         self._engine.economy.rewards.hand_over(entry.pid, again.pid, entry.config.rewards)
         self._books.forget(entry)
@@ -401,7 +421,7 @@ class Desk:
         may_return = self._restarts.pause_ns(entry) is not None
         if entry.death.reason == verbs.STOPPED:
             may_return = entry.config.restart in LATER or not entry.placed
-        if entry.is_attached or not may_return:
+        if entry.is_attached or entry.limit_reached or not may_return:
             self._books.forget(entry)
             return
         entry.restarts += entry.placed

@@ -13,6 +13,7 @@ from maxwell.serve.api import Process
 from maxwell.serve.uploads import shown_name
 
 if TYPE_CHECKING:
+    from maxwell.energy import NodeReading
     from maxwell.node.entry import Entry
 
 TEXT_WIDTH = 100
@@ -33,7 +34,7 @@ def process_of(entry: Entry) -> Process:
     config, view, slot = entry.config, entry.view(), entry.slot
     words = config.command or (shown_name(config.module), *config.args)
     seconds = view.bankrupt_in_s
-    now_ns = entry.seen_ns
+    now_ns, usage = entry.seen_ns, entry.usage
     return Process(
         name=config.name,
         pid=entry.number,
@@ -58,6 +59,13 @@ def process_of(entry: Entry) -> Process:
         reason=view.reason,
         exit_code=None if entry.death is None else entry.death.exit_code,
         restarts=entry.restarts,
+        used_uj=usage.used_uj,
+        models=usage.models,
+        spend_max_microusd=config.spend_max_microusd,
+        energy_max_uj=config.energy_max_uj,
+        default_budget_uj=config.default_budget_uj,
+        limit_reached=entry.limit_reached,
+        warnings=tuple(entry.warnings),
     )
 
 
@@ -88,6 +96,15 @@ def explanation_of(process: Gone | Entry, before: Gone | None = None) -> str:
     return captured.get()
 
 
+def bill_of(gone: Gone, reading: NodeReading) -> str:
+    """Returns the bill of an exited process, as `maxwell run` prints it."""
+    from maxwell.observe.ending import accuracy_text, bill_lines
+
+    accuracy = accuracy_text(reading.provenance, reading.interval_uj, reading.metered_uj)
+    # A node checks conservation at every settlement and exits if it fails.
+    return "\n".join(bill_lines(gone.record, accuracy, is_conserved=True)) + "\n"
+
+
 def _last_text(before: Gone, entry: Entry) -> str:
     from maxwell.observe.processes import ending_text
 
@@ -96,6 +113,7 @@ def _last_text(before: Gone, entry: Entry) -> str:
 
 
 def _living_text(entry: Entry) -> str:
+    from maxwell.observe.explain_command import call_facts
     from maxwell.observe.text import joules, price, seconds
 
     process = process_of(entry)
@@ -119,6 +137,7 @@ def _living_text(entry: Entry) -> str:
         )
     elif process.bankrupt_in_ms is not None:
         lines.append(f"At this rate its purse is empty in {process.bankrupt_in_ms / 1e3:,.0f} s.")
+    lines += call_facts(entry.record())
     return "\n".join(lines) + "\n"
 
 

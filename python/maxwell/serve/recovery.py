@@ -17,6 +17,7 @@ from maxwell.errors import InternalError, NodeError
 from maxwell.market.accounts import Sums
 from maxwell.market.ledger import Ledger
 from maxwell.node.entry import Death, Entry
+from maxwell.records.job_usage import JobUsage
 from maxwell.serve.books import NODE, Life, balance_key
 from maxwell.serve.meters import machine_boot
 from maxwell.serve.records import gone_of
@@ -93,15 +94,17 @@ def recover(books: Books, meters: Meters) -> Recovered:
         for pid, lease in leases.items()
         if lease.number in rows
     ]
-    lived = {one.number: one.pid for one in lost}
+    lived = {one.number: one for one in lost}
     for pid in leases:
         ledger.forget(pid)
     ledger.check({})
     waiting: dict[int, ProcessRow] = {}
     for number, row in rows.items():
         if number in lived and row.config.restart in LATER and not row.is_attached:
-            row = books.processes[number] = replace(row, restarts=row.restarts + 1)
-            waiting[number] = row
+            last_attempt = lived[number].gone.process
+            prior = JobUsage(last_attempt.used_uj, last_attempt.models)
+            row = replace(row, restarts=row.restarts + 1, prior=prior, models=())
+            waiting[number] = books.processes[number] = row
         elif number in lived or row.is_attached:
             del books.processes[number]
         else:
@@ -115,7 +118,7 @@ def recover(books: Books, meters: Meters) -> Recovered:
         ledger=ledger,
         lost=lost,
         waiting=waiting,
-        successors={number: pid for number, pid in lived.items() if number in waiting},
+        successors={number: one.pid for number, one in lived.items() if number in waiting},
         warnings=warnings,
     )
 
@@ -168,6 +171,7 @@ def _gone(
     entry.restarts, entry.taken_in_s = row.restarts, row.taken_in_s
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
     entry.returned_credits = returned
+    entry.prior, entry.models = row.prior, row.models
     entry.request_credits = lease.lease.requests_paid
     entry.inference_uj = lease.lease.host_burned
     entry.inference_premium = lease.lease.host_premium

@@ -41,7 +41,7 @@ class Restarts:
     def pause_ns(self, entry: Entry) -> int | None:
         """Returns how long to wait before a process that ended lives again; None for never."""
         last_ns = self._pauses_ns.pop(entry.number, 0)
-        is_unwanted = entry.number in self._unwanted
+        is_unwanted = entry.limit_reached or entry.number in self._unwanted
         self._unwanted.discard(entry.number)
         endings = _WANTED[entry.config.restart]
         assert entry.death is not None

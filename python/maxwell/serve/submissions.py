@@ -111,7 +111,13 @@ class Submissions:
         for number, row in waiting.items():
             wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
             config = replace(row.config, start_after_ns=wait_ns)
-            verb = verbs.Submit(id="", processes=(config,), folder=str(row.folder))
+            verb = verbs.Submit(
+                id="",
+                processes=(config,),
+                folder=str(row.folder),
+                prior=row.prior,
+                replicates_usage=row.replicates_usage,
+            )
             self._admit(_Wanted([], verb, (config,), number))
 
     @property
@@ -196,7 +202,10 @@ class Submissions:
                 self._give_up(wanted.earlier, error)
             self._reply(wanted, verbs.Refused(error.code, error.message, error.hint))
             return
+        for entry in entries[:1]:
+            entry.warnings += wanted.verb.warnings
         for entry in entries:
+            entry.prior, entry.replicates_usage = wanted.verb.prior, wanted.verb.replicates_usage
             if wanted.verb.epoch:
                 self._engine.living.keep(entry, wanted.verb.epoch)
             entry.folder, entry.is_attached = Path(wanted.verb.folder), wanted.verb.attach

@@ -182,8 +182,8 @@ def user_of(account: str) -> str:
 
 def _figures(entry: Entry) -> Figures:
     """Returns what a process that lives has used so far."""
-    slot, calls = entry.slot, entry.calls
-    count, cost = (0, 0) if calls is None else _billed(calls.models or calls.gateway.bill())
+    slot = entry.slot
+    count, cost = _billed(entry.models)
     cpu_ns = 0 if slot is None else slot.cpu_ns
     return (
         entry.energy_uj,

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from maxwell.config.records import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
+from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.serve.api import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.serve.measured import Measured
 
@@ -37,6 +38,8 @@ class Explain(msgspec.Struct, frozen=True, tag="explain"):
     """Why did a process end, or how does it live?"""
 
     name: str
+    bill: bool = False
+    """Whether to return only the bill of an exited process."""
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -66,6 +69,12 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Who pays, when it is no account."""
     epoch: int = 0
     """Of the node's lease, when it is a job of a cluster."""
+    prior: JobUsage = NO_USAGE
+    """The usage of a cluster job's earlier attempts."""
+    replicates_usage: bool = False
+    """Whether the engine must send `Checkpoint` messages for the process."""
+    warnings: tuple[str, ...] = ()
+    """Warnings about the submission; its first process carries them."""
 
 
 class End(msgspec.Struct, frozen=True, tag="end"):
@@ -103,6 +112,13 @@ class Renew(msgspec.Struct, frozen=True, tag="renew"):
 
     name: str
     epoch: int
+
+
+class Replicated(msgspec.Struct, frozen=True, tag="replicated"):
+    """Confirms that the cluster has stored a `Checkpoint`."""
+
+    pid: int
+    version: int
 
 
 class Input(msgspec.Struct, frozen=True, tag="input"):
@@ -185,6 +201,7 @@ Verb: TypeAlias = (
     | Rebid
     | Lease
     | Renew
+    | Replicated
     | Input
     | Accounts
     | OpenAccount
@@ -310,8 +327,17 @@ class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
     sample: Sample
 
 
+class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint"):
+    """The usage that the cluster must assume for a job if this node fails now."""
+
+    name: str
+    pid: int
+    version: int
+    usage: JobUsage
+
+
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
     """The node takes work."""
 
 
-Said: TypeAlias = Answer | Changed | Wrote | Sampled | Ready
+Said: TypeAlias = Answer | Changed | Wrote | Sampled | Checkpoint | Ready

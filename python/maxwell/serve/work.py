@@ -52,9 +52,13 @@ class Terms(TypedDict, total=False):
     deadline: str | None
     """How long it may live, such as `75 s`."""
     spend_max: str | None
-    """What a command's model calls may cost, such as `0.50 USD`."""
+    """Lifetime limit on the cost of a command's model calls, such as `0.50 USD`."""
+    energy_max: str | None
+    """Lifetime limit on everything the job pays for, model calls included, such as `100 kJ`."""
+    env_files: Sequence[str]
+    """Files of variables on the node's machine; `env` overrides them."""
     top_up: bool
-    """Whether its account's income goes on into its purse."""
+    """Whether its account refills its purse."""
     restart: Literal["never", "lost", "always"] | None
     """When it is started again."""
     stdin: int | str | None
@@ -106,6 +110,8 @@ def submission(
         "rewards": list(terms.get("rewards", ())) or None,
         "memory_max": terms.get("memory_max"),
         "spend_max": terms.get("spend_max"),
+        "energy_max": terms.get("energy_max"),
+        "env_file": list(terms.get("env_files", ())) or None,
         "deadline": terms.get("deadline"),
         "top_up": terms.get("top_up") or None,
         "restart": terms.get("restart"),

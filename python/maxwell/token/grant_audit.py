@@ -1,8 +1,9 @@
 """What a node's records say of its grants: none was overspent, and the rest of each came back.
 
-Grants are made and ended by events, and spent by processes, whose receipts name them, and by model
-calls, which are events too. What a call in flight did cost when its node was killed is known to the
-books alone: then the sums may be short of that, and never beyond it.
+Grants are made and ended by events, and spent by processes, whose receipts name them. Receipts
+include model calls, except in older records, whose `model_call` events lack `in_receipts`. Only
+the ledger knows the cost of a call that was in flight when its node was killed: the sums may then
+fall short of the ledger's, but never exceed them.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def count_event(grants: dict[str, Spending], event: Event) -> str:
         if one.left is not None:
             return f"{grant} ends a second time"
         one.left = event.integer("credits")
-    elif event.text("step") == "settled":
+    elif event.text("step") == "settled" and not event.fields.get("in_receipts"):
         one.calls += event.integer("paid_credits")
         one.is_late |= one.left is not None
     return ""

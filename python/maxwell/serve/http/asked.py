@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections import Counter
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
@@ -13,6 +14,8 @@ import msgspec
 
 from maxwell.config.records import AccountConfig
 from maxwell.errors import ConfigError
+from maxwell.gateway.environment import is_set_up
+from maxwell.serve.http.holders import SHOWN
 from maxwell.serve.packing import FILE_KEYS, process_tables
 from maxwell.serve.verbs import DEFAULT_ACCOUNT, Give, Offer, OpenAccount, Rebid, Submit
 from maxwell.units import parse_energy_uj
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.config import FleetConfig
+    from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.serve.api import Bid, Fund, NewAccount, Submission
     from maxwell.serve.uploads import Uploads
 
@@ -133,20 +136,20 @@ def _read_with_files(asked: Submission, uploads: Uploads) -> Submit:
 
 def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
     from maxwell.config.node import process_name
-    from maxwell.config.parse import load_fleet, parse_fleet, read_fleet
+    from maxwell.config.parse import parse_fleet, read_fleet
     from maxwell.config.table import Source
 
     folder = Path(asked.folder)
     if asked.fleet is not None:
-        if asked.fleet in files:
-            path = files[asked.fleet]
-            tables, text = read_fleet(path)
-            for table in process_tables(tables):
-                _replace_files(table, files)
-            source = Source(asked.fleet, text)
-            fleet = parse_fleet(tables, path.parent, source=source, use="submission")
-        else:
-            fleet = load_fleet(folder / asked.fleet, use="submission")
+        is_uploaded = asked.fleet in files
+        path = files[asked.fleet] if is_uploaded else folder / asked.fleet
+        tables, text = read_fleet(path)
+        for table in process_tables(tables):
+            _replace_files(table, files)
+        source = Source(asked.fleet if is_uploaded else str(path), text)
+        base = path.parent if is_uploaded else path.resolve().parent
+        fleet = parse_fleet(tables, base, source=source, use="submission")
+        warnings = _ignored_keys(tables)
         _refuse_parts(asked.fleet, fleet)
         fleet = _with_default_account(_priced(fleet))
         is_named, accounts = True, fleet.accounts
@@ -162,6 +165,7 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         data = {"account": named, "process": [keys]}
         fleet = parse_fleet(data, folder, source=Source("submission"), use="submission")
         accounts = ()
+        warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
     if asked.attach and len(fleet.processes) != 1:
         raise ConfigError(
             f"attach: {len(fleet.processes)} processes cannot share one input",
@@ -180,6 +184,30 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         folder=str(fleet.base_dir),
         attach=asked.attach,
         is_named=is_named,
+        warnings=warnings,
+    )
+
+
+def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
+    """Returns a warning that names the `[node]` keys of a valid fleet file."""
+    keys = cast("Mapping[str, object]", tables.get("node", {}))
+    if not keys:
+        return ()
+    return (
+        f"the fleet file's [node] settings are ignored: {', '.join(keys)}; a node uses its own. "
+        "Limit a process with energy_max or deadline, or use `maxwell run`",
+    )
+
+
+def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
+    """Returns a warning if a command's funds could be mistaken for a limit on its model calls."""
+    if not process.command or process.energy_max_uj is not None or SHOWN.get():
+        return ()
+    if not is_set_up({**({} if process.env_only else os.environ), **dict(process.env)}):
+        return ()
+    return (
+        "--funds (--budget) is the opening purse and does not limit the energy of model calls; "
+        "--energy-max limits the whole job",
     )
 
 

@@ -15,6 +15,7 @@ from maxwell.serve.http.holders import SHOWN
 from maxwell.serve.verbs import (
     Answer,
     Changed,
+    Checkpoint,
     Find,
     Follow,
     Names,
@@ -123,9 +124,11 @@ class Engine:
     Attributes:
         ended: set when the engine has gone.
         on_change: told of whatever happens to a process.
+        on_checkpoint: receives the usage that the cluster must store.
     """
 
     on_change: Callable[[Change], None] | None = None
+    on_checkpoint: Callable[[Checkpoint], None] | None = None
 
     def __init__(self, link: Link[Said]) -> None:
         self._link = link
@@ -315,6 +318,9 @@ class Engine:
                 self._feed(change, is_sample=False)
             case Sampled(sample):
                 self._feed(sample, is_sample=True)
+            case Checkpoint():
+                if self.on_checkpoint is not None:
+                    self.on_checkpoint(said)
             case Ready():
                 pass
 

@@ -115,7 +115,8 @@ class Handlers:
 
     async def why(self, request: Request) -> Response:
         """Explains a process."""
-        answer = await self._engine.ask(verbs.Explain(_name(request)), verbs.Text)
+        verb = verbs.Explain(_name(request), bill=_query(request, "why").flag("bill"))
+        answer = await self._engine.ask(verb, verbs.Text)
         return Response(answer.text, headers={"content-type": TEXT_TYPE})
 
     async def logs(self, request: Request) -> Response:

@@ -33,7 +33,7 @@ _REACHED: Final = ("processes", "uploads", "grants")
 """What they can ask about: of that, the engine knows what is theirs."""
 _OWN_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
-    *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after"),
+    *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
 }
 """Keys of a process that name nothing of the node's machine, once its files are uploaded."""
 

@@ -95,6 +95,7 @@ ROUTES: Final[Sequence[Route]] = (
         f"{_A_PROCESS}/why",
         "Why a process ended, or how it lives",
         Types((TEXT_TYPE,)),
+        parameters=(Parameter("bill", "Only the bill of the last attempt that has ended"),),
         refusals=(404,),
     ),
     Route(
