@@ -10,7 +10,7 @@ The same code runs on real nodes and under a simulation of faults.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -19,6 +19,9 @@ from maxwell.cluster.known import Guest, Seen
 from maxwell.cluster.offering import Offering
 from maxwell.cluster.rows import LEASE_MS, JobRow
 from maxwell.cluster.told import refusal_text, taken
+
+if TYPE_CHECKING:
+    from maxwell.records.job_usage import JobUsage
 
 RETRY_MS: Final = 500
 SHORT_MS: Final = 500
@@ -54,7 +57,14 @@ class Core(Offering):
             guest.state, guest.ending, guest.is_final = "refused", ending, is_final
 
     def ended(
-        self, name: str, fence: int, ending: str, *, is_lost: bool = False, is_final: bool = False
+        self,
+        name: str,
+        fence: int,
+        ending: str,
+        *,
+        is_lost: bool = False,
+        is_final: bool = False,
+        usage: JobUsage | None = None,
     ) -> None:
         """Notes that what ran here for a job has ended.
 
@@ -63,12 +73,14 @@ class Core(Offering):
             fence: of its life.
             ending: how, as JSON.
             is_lost: whether it ended with its core or its node.
-            is_final: whether somebody wanted its end.
+            is_final: whether somebody wanted its end, or it exhausted a lifetime limit.
+            usage: of all its attempts, if known.
         """
         guest = self._guest(name, fence)
         if guest is not None:
             guest.state, guest.ending, guest.is_lost = "ended", ending, is_lost
             guest.is_final |= is_final
+            guest.usage = usage
 
     def move(self, name: str, target: str) -> bool:
         """Has a job go elsewhere; returns whether it may: who is never started again stays."""
@@ -223,7 +235,8 @@ class Core(Offering):
             "always": True,
         }[row.restart]
         if lives_again and not guest.is_final:
-            self._offer(replace(row, refused=(), reason=""), actions, target=guest.target)
+            row = replace(row, refused=(), reason="", usage=guest.usage or row.usage)
+            self._offer(row, actions, target=guest.target)
         else:
             self._write(self._over(row, guest), actions)
 

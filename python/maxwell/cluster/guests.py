@@ -11,12 +11,14 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.actions import Lease
+from maxwell.cluster.checkpoints import store_checkpoint
 from maxwell.cluster.failures import as_job_error, log, log_errors
 from maxwell.cluster.files import UNREACHABLE
 from maxwell.cluster.lives import Lives
 from maxwell.cluster.told import refusal_text
 from maxwell.cluster.work import read_work
 from maxwell.errors import MaxwellError
+from maxwell.records.job_usage import JobUsage
 from maxwell.serve import api, verbs
 
 if TYPE_CHECKING:
@@ -83,6 +85,7 @@ class Guests:
         """Jobs that are being submitted here, by their ids: they need not be read again."""
         self.unwanted: set[str] = set()
         """Jobs that somebody has ended."""
+        engine.on_checkpoint = lambda sent: self._do(store_checkpoint(member, engine, sent))
 
     def adopt(self) -> None:
         """Finds what an earlier life of this part has begun."""
@@ -218,7 +221,9 @@ class Guests:
             read = await read_work(replace(work, process=terms), self._uploads)
         process = replace(read.processes[0], name=row.name, restart="never")
         verb = replace(read, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
-        return await self._engine.submit(replace(verb, epoch=row.epoch))
+        replicates = row.restart != "never" and process.has_lifetime_limit
+        verb = replace(verb, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
+        return await self._engine.submit(verb)
 
     async def _follow(self, name: str, fence: int, watch: Watch) -> None:
         """Waits until it has ended."""
@@ -244,9 +249,10 @@ class Guests:
                 await self._member.money.bill(row, process.paid_credits)
         is_lost = process.outcome == "lost" or process.reason == verbs.STOPPED
         await self._clean_up(name, fence)
-        is_final = name in self.unwanted
+        is_final = name in self.unwanted or process.limit_reached
         self.unwanted.discard(name)
-        self._core.ended(name, fence, _encode(process).decode(), is_lost=is_lost, is_final=is_final)
+        ending, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
+        self._core.ended(name, fence, ending, is_lost=is_lost, is_final=is_final, usage=usage)
 
     async def _clean_up(self, name: str, fence: int) -> None:
         """Removes the working directory and the local records of an attempt."""

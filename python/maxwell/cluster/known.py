@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 if TYPE_CHECKING:
     from maxwell.cluster.actions import Amendment
     from maxwell.cluster.rows import JobRow, NodeRow
+    from maxwell.records.job_usage import JobUsage
 
 LEAP_MS: Final = 1_000
 """A node looks at its clock twice as often."""
@@ -29,6 +30,8 @@ class Guest:
         self.state: Literal["starting", "running", "refused", "ended"] = "starting"
         self.pid = 0
         self.ending = ""
+        self.usage: JobUsage | None = None
+        """The job's usage when this attempt ended; None if unknown."""
         self.is_lost = False
         """Whether it ended with its node or its core, and not by itself."""
         self.is_final = False

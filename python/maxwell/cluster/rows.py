@@ -10,6 +10,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.job_usage import NO_USAGE, JobUsage
+
 LEASE_MS: Final = 20_000
 """A node that was not heard for so long stops what it runs for the cluster,"""
 MARGIN_MS: Final = 2_000
@@ -119,3 +121,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """How it ended, as JSON."""
     reason: str = ""
     """Why it waits, or was refused."""
+    usage: JobUsage = NO_USAGE
+    """The usage that the next attempt starts from: exact after an attempt has ended, an upper
+    bound while one with a lifetime limit runs."""
+    checkpoint: tuple[int, int] = (0, 0)
+    """The fence and the version of the last checkpoint that was written to `usage`."""

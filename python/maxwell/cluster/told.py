@@ -89,4 +89,6 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         memory_bytes=0,
         outcome="lost" if row.state == "ended" else None,
         node=node,
+        used_uj=row.usage.used_uj,
+        models=row.usage.models,
     )
