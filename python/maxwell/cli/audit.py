@@ -103,6 +103,8 @@ def _show(audit: Audit, settings: Settings) -> None:
         table.add_column(overflow="fold")
         for check in audit.checks:
             table.add_row(check.name, Text("ok", "green"), check.detail)
+        for warning in audit.warnings:
+            table.add_row("limits", Text("exceeded", "yellow"), Text(warning))
         print_data(table)
     if audit.violation is not None:
         print_error(

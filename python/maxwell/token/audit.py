@@ -24,6 +24,7 @@ from maxwell.token.cose import check_sign1, read_sign1
 from maxwell.token.events_audit import check_events
 from maxwell.token.key import text_of
 from maxwell.token.node_audit import audit_records
+from maxwell.token.overrun_audit import overrun_warnings, overruns_in
 from maxwell.token.registry import CREDITS
 from maxwell.token.report_audit import Accounts, check_report
 from maxwell.token.statements import Summary, read_summary
@@ -66,6 +67,8 @@ class Audit(msgspec.Struct, kw_only=True):
     checkpoint: str | None = None
     """Of a node: what shows later that nothing until now was rewritten."""
     violation: Violation | None = None
+    warnings: list[str] = []
+    """Overruns that the verified records show."""
 
     @property
     def holds(self) -> bool:
@@ -148,6 +151,7 @@ def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
     record = check_report(report, summary, verified, accounts)
     _same_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
     audit.checks.append(Check("report", f"{folder.report.name} is the one that was signed"))
+    audit.warnings = overrun_warnings(overruns_in(record))
     if summary.events_hash is None:
         if folder.events.is_file():
             raise BadReceipt(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import BadReceipt, ConfigError
+from maxwell.gateway.purse import Amount
 from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import CALENDAR_NS, segment_name, segments_in
 from maxwell.token.checkpoint import Checkpoint
@@ -24,6 +25,7 @@ from maxwell.token.cose import check_sign1, read_sign1
 from maxwell.token.grant_audit import GrantTrail
 from maxwell.token.key import text_of
 from maxwell.token.node_segment import SUMS_CODE, Books, Read, read_segment
+from maxwell.token.overrun_audit import add_overrun, overrun_warnings
 from maxwell.token.supply_audit import Count, SupplyTrail
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ class Trail(msgspec.Struct):
     t_ns: int = 0
     """Of the last batch."""
     gaps: list[str] = []
+    overruns: dict[str, Amount] = {}
     grants: GrantTrail = msgspec.field(default_factory=GrantTrail)
     supply: SupplyTrail = msgspec.field(default_factory=SupplyTrail)
     has_checkpoint: bool = False
@@ -176,6 +179,8 @@ def _follow(trail: Trail, read: Read) -> None:
     if read.violation is not None:
         code, message = read.violation
         raise BadReceipt(message, code=code)
+    for process, overrun in read.overruns.items():
+        add_overrun(trail.overruns, process, overrun)
     if read.first_books is not None:
         if read.number == 1 and read.first_books.apart:
             raise BadReceipt(
@@ -265,6 +270,7 @@ def _note_whole(audit: Audit, trail: Trail) -> None:
         audit.checks.append(Check("grants", f"{grants}: none was overspent"))
     audit.checkpoint = str(Checkpoint(trail.before.number, trail.before.signed))
     audit.checks.append(Check("events", f"{trail.lines:,} lines of {EVENTS_FILE} agree"))
+    audit.warnings = overrun_warnings(trail.overruns)
     if trail.gaps:
         audit.checks.append(Check("gaps", f"stated by the node: {'; '.join(trail.gaps)}"))
 

@@ -9,12 +9,15 @@ import msgspec
 
 from maxwell import files
 from maxwell.errors import BadReceipt
+from maxwell.gateway.purse import Amount
+from maxwell.observe.model_calls import overrun_of
 from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import SEAL_FILE, segment_name
 from maxwell.token.cose import check_sign1, read_sign1
 from maxwell.token.grant import grant_of
 from maxwell.token.grant_audit import Spending, count_ends, count_event, drawn_by
 from maxwell.token.node_events import SegmentEvents
+from maxwell.token.overrun_audit import add_overrun
 from maxwell.token.registry import CREDITS
 from maxwell.token.segment import Seal, Segment, Sums, add_credits, no_sums, read_seal
 from maxwell.token.store import read_file
@@ -96,6 +99,8 @@ class Read(msgspec.Struct):
     grants: dict[str, Spending] = {}
     held: dict[str, int] = {}
     """What living processes have drawn at its end, by grant."""
+    overruns: dict[str, Amount] = {}
+    """By process."""
     allowed: Allowed | None = None
     first_books: Books | None = None
     last_books: Books | None = None
@@ -232,6 +237,7 @@ class SegmentReader(Verifier):
         read.allowed = self._events.allowed
         count_ends(read.grants, ended)
         for event in self._events.of_grants:
+            add_overrun(read.overruns, event.text("process"), overrun_of(event))
             if why := count_event(read.grants, event):
                 raise BadReceipt(f"{what}: {why}", code=SUMS_CODE)
         for chain in ended:

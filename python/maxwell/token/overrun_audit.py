@@ -1,0 +1,38 @@
+"""Collects the overruns in signed records. An overrun is a finding, not a violation."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.bill import OTHERS, total
+from maxwell.gateway.purse import NOTHING, Amount
+from maxwell.observe.model_calls import overrun_text
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.records.run import RunRecord
+
+NAMED_MAX: Final = 100
+"""Processes listed by name; the rest share one line."""
+
+
+def add_overrun(overruns: dict[str, Amount], process: str, overrun: Amount) -> None:
+    """Adds an overrun to the sum of its process."""
+    if overrun != NOTHING:
+        name = process if process in overruns or len(overruns) < NAMED_MAX else OTHERS
+        overruns[name] = overruns.get(name, NOTHING) + overrun
+
+
+def overruns_in(record: RunRecord) -> dict[str, Amount]:
+    """Returns the overruns in a report, by process."""
+    overruns: dict[str, Amount] = {}
+    for process in record.processes:
+        sums = total(process.models)
+        add_overrun(overruns, process.name, Amount(sums.overrun_uj, sums.overrun_microusd))
+    return overruns
+
+
+def overrun_warnings(overruns: Mapping[str, Amount]) -> list[str]:
+    """Returns a line for each process."""
+    return [f"{name}: {overrun_text(overrun)}" for name, overrun in overruns.items()]
