@@ -15,7 +15,8 @@ from maxwell.command.confine import Confinement, Door
 from maxwell.command.confine_env_files import mask, mask_env_files
 from maxwell.command.confine_view import View
 from maxwell.errors import ConfigError
-from maxwell.gateway.environment import new_key
+from maxwell.gateway.environment import KEY_PREFIX, new_key
+from maxwell.gateway.providers import PROVIDERS
 
 SECRET = "sk-s3cret-0123456789"
 CONTENT = f"COHERE_API_KEY={SECRET}\nDATABASE=hunter2\n"
@@ -82,6 +83,14 @@ def test_files_are_masked_and_cannot_be_changed_or_moved(place):
     assert pipe.startswith("# Hidden by maxwell")
     assert {(place.work / name).read_text() for name in names} == {CONTENT}
     assert (place.work / ".env.plain").read_text() == "A=1\nB=2\n"
+
+
+def test_every_routed_key_is_replaced_in_the_environment_and_the_file(place):
+    keys = {name: SECRET for spec in PROVIDERS.values() if spec.address for name in spec.keys}
+    (place.work / ".env").write_text("".join(f"{name}={SECRET}\n" for name in keys))
+    done = place.confined("--budget", "1kJ", "--", "sh", "-c", "env; cat .env", env=keys)
+    assert SECRET not in done.stdout
+    assert [name for name in keys if done.stdout.count(f"{name}={KEY_PREFIX}") != 2] == []
 
 
 def test_explicit_files_are_masked_if_visible_or_linked(place):

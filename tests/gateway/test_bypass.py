@@ -5,7 +5,8 @@ import os
 import pytest
 
 from maxwell.gateway.bypass import bypass_warnings, is_provider_key
-from maxwell.gateway.environment import GATEWAY_VARIABLE, new_key
+from maxwell.gateway.environment import GATEWAY_VARIABLE, new_key, variables, without_keys
+from maxwell.gateway.providers import PROVIDERS
 
 
 def file_warnings(root, cwd, *argv):
@@ -33,6 +34,17 @@ def test_names_only_keys_that_the_gateway_did_not_replace(tmp_path):
     assert "with COHERE_API_KEY, HF_TOKEN bypass" in warning
     assert "--confine" in warning
     assert "s3cret" not in warning
+
+
+def test_every_key_is_replaced_or_warned_about(tmp_path):
+    for provider, spec in PROVIDERS.items():
+        for name in spec.credentials:
+            assert is_provider_key(name)
+            environ = {name: "s3cret"}
+            environ = without_keys(environ) | variables(1, new_key(), environ, [provider])
+            warnings = bypass_warnings(environ, tmp_path, [])
+            is_warned = any(f"{name} are not counted or limited if" in text for text in warnings)
+            assert is_warned == (environ[name] == "s3cret")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -21,7 +21,7 @@ from maxwell.command.confine_python import find_program
 from maxwell.command.confine_view import View
 from maxwell.command.wire import CONFINED
 from maxwell.errors import ConfigError, ModuleError
-from maxwell.gateway.bypass import gateway_variables
+from maxwell.gateway.bypass import gateway_variables, retained_keys
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -76,7 +76,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             ModuleError: MX1105 when there is no such program.
         """
         folder = Path(os.path.realpath(cwd or Path.cwd()))
-        gateway = {} if door is None else gateway_variables(environ)
+        gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
         with Attempt() as attempt:
             view = View(folder, environ)
             program = find_program(argv[0], environ, folder)
@@ -116,8 +116,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
-        names = {*VARIABLES, *self.env, *gateway} - {FILES_VARIABLE}
-        found = {name: value for name, value in environ.items() if name in names}
+        names = {*VARIABLES, *self.env} - {FILES_VARIABLE}
+        found = {name: value for name, value in environ.items() if name in names} | dict(gateway)
         folders = found.get("PATH", os.defpath).split(":")
         for program in programs:
             # A shim led to it, and is not there any more.

@@ -11,12 +11,13 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.environment import GATEWAY_VARIABLE, without_keys
+from maxwell.gateway.environment import GATEWAY_VARIABLE, KEY_PREFIX, without_keys
+from maxwell.gateway.providers import PROVIDERS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-_PROVIDERS: Final = """
+_VENDORS: Final = """
     AI21 AI_GATEWAY AIHUBMIX AIML ALEPH_ALPHA ALEPHALPHA AMAZON_NOVA ANTHROPIC ANYSCALE ARK
     ASSEMBLYAI AZURE_AI AZURE_INFERENCE AZURE_OPENAI BASETEN BEDROCK BFL BIGMODEL BYTEZ CEREBRAS
     CHUTES CLARIFAI CLAUDE CODESTRAL CODEX COHERE COMETAPI CRUSOE DASHSCOPE DATABRICKS DEEPGRAM
@@ -31,14 +32,13 @@ _PROVIDERS: Final = """
 _KEY_SUFFIX: Final = re.compile(
     r"_(?:API_?KEYS?(?:_(?!FILE|PATH)[A-Z0-9]+|\d+)?|KEY(?:_?\d+)?|TOKEN|SECRET|PAT|CREDENTIALS?)$"
 )
-_PROVIDER_WORD: Final = re.compile(rf"(?:^|_)(?:{'|'.join(_PROVIDERS.split())})(?:AI)?_")
+_PROVIDER_WORD: Final = re.compile(rf"(?:^|_)(?:{'|'.join(_VENDORS.split())})(?:AI)?_")
 _SETTING: Final = re.compile(r"_(?:DISABLE|MAX|PER|USE)_")
 _OTHER_KEYS: Final = frozenset({
     "AWS_BEARER_TOKEN_BEDROCK", "AZURE_AD_TOKEN", "AZURE_API_KEY", "CO_API_KEY", "GITHUB_API_KEY",
     "GOOGLE_API_KEY", "LAMBDA_API_KEY", "OR_API_KEY", "OVHCLOUD_API_KEY", "WX_API_KEY",
 })  # fmt: skip
 """Keys whose prefix is also used for credentials that have nothing to do with models."""
-_GATEWAY_KEY_PREFIX: Final = "sk-maxwell-"
 _NAME_LENGTH_MAX: Final = 80
 
 ENV_FILE_NAME: Final = re.compile(r"\.env(?:rc)?(?:[-._~].*)?|.+\.env|\.flaskenv", re.DOTALL)
@@ -82,7 +82,24 @@ def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value
         for name, value in environ.items()
-        if address and f"{value}/".startswith((_GATEWAY_KEY_PREFIX, f"{address}/"))
+        if address and f"{value}/".startswith((KEY_PREFIX, f"{address}/"))
+    }
+
+
+def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:
+    """Maps the real keys that the gateway left in place for a routed provider to its own key.
+
+    It leaves a key when clients commonly hard-code the base URL, and puts its own into the URL.
+    """
+    routed = gateway_variables(environ)
+    return {
+        name: segment
+        for spec in PROVIDERS.values()
+        for name in spec.credentials
+        if environ.get(name, "").strip() and name not in routed
+        for address in spec.addresses
+        for segment in routed.get(address, "").split("/")
+        if segment.startswith(KEY_PREFIX)
     }
 
 
@@ -118,7 +135,13 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
         argv: the command; `.env` files are also looked for next to the scripts that it names.
     """
     warnings: list[str] = []
-    routed = gateway_variables(environ)
+    retained = retained_keys(environ)
+    if retained:
+        warnings.append(
+            f"model calls made with {_join(retained)} are not counted or limited if the client "
+            "hard-codes its base URL; use --confine to block such calls"
+        )
+    routed = gateway_variables(environ) | retained
     keys = [n for n in environ if is_provider_key(n) and environ[n].strip() and n not in routed]
     if keys:
         warnings.append(
