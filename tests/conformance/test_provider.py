@@ -4,17 +4,11 @@ import anthropic
 import openai
 import pytest
 
-from support.provider import ANSWER, KEYS, directive, serving
+from support.provider import ANSWER, KEYS, directive
 
 SCHEMA = {"type": "object", "properties": {"a": {"type": "integer"}}}
 MESSAGES = [{"role": "user", "content": "x" * 4_000}]
 """1,001 tokens."""
-
-
-@pytest.fixture
-def provider():
-    with serving() as server:
-        yield server
 
 
 @pytest.fixture

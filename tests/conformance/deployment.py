@@ -1,0 +1,144 @@
+"""Runs the CLI, daemons and clusters in an environment without the developer's own keys."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from conformance.job import toml_table
+from maxwell.cluster.server import LocalServer
+from maxwell.serve.state import read_card
+from support.program import HANG_S, Done, assert_no_inside_view, await_true, environment
+
+CORE_POWER_MW = 5_000
+AMPLE_SUPPLY = ("--budget", "10000MJ")
+INHERITED = ("PATH", "HOME", "TMPDIR", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_RUNTIME_DIR")
+SETTINGS = ("MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_NODE", "MAXWELL_METER")
+
+
+def spawn(*arguments: object, environ: dict[str, str] | None = None, **options) -> subprocess.Popen:
+    clean = {name: value for name, value in environment().items() if name in INHERITED + SETTINGS}
+    clean |= {"MAXWELL_TARIFF": str(Path(__file__).with_name("tariff.toml")), "LC_ALL": "C.UTF-8"}
+    command = [sys.executable, "-m", "maxwell", *map(str, arguments)]
+    return subprocess.Popen(
+        command, env=clean | (environ or {}), stdin=subprocess.DEVNULL, **options
+    )
+
+
+def terminate(process: subprocess.Popen, number: int = signal.SIGTERM) -> None:
+    process.send_signal(number)
+    try:
+        process.wait(60)
+    finally:
+        process.kill()
+        process.wait()
+
+
+def cli(*arguments: object, invariant: Callable[[], None] = lambda: None, **options) -> Done:
+    """Runs `maxwell` to completion. A failed `invariant` aborts a run that might never end."""
+    with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
+        process = spawn(*arguments, stdout=out, stderr=err, **options)
+        try:
+            await_true(
+                f"maxwell {arguments[0]} has exited",
+                lambda: process.poll() is not None or invariant(),
+                within_s=HANG_S / 2,
+            )
+        finally:
+            terminate(process)
+        out.seek(0)
+        err.seek(0)
+        done = Done(process.returncode, out.read(), err.read().decode())
+    assert_no_inside_view(done.err)
+    return done
+
+
+def output_of(*arguments: object, **options) -> str:
+    """Runs a `maxwell` command that must succeed, and returns its standard output."""
+    done = cli(*arguments, **options)
+    assert done.code == 0, done.out.decode() + done.err
+    return done.out.decode()
+
+
+class Daemon:
+    """A `maxwell up` process."""
+
+    def __init__(self, state: Path, *options: str) -> None:
+        self.state = state
+        self.name = state.name
+        self.log = state.with_suffix(".log")
+        config = state.with_suffix(".toml")
+        config.write_text(toml_table("[node]", {"cells": 1, "core_power": f"{CORE_POWER_MW} mW"}))
+        self._arguments = ("up", config, "--state", state, "--no-page", *options)
+
+    def start(self) -> None:
+        with self.log.open("ab") as log:
+            self.process = spawn(*self._arguments, stdout=log, stderr=log, process_group=0)
+
+    def await_ready(self) -> None:
+        def is_ready() -> bool:
+            assert self.process.poll() is None, self.log.read_text()
+            card = read_card(self.state)
+            return card is not None and card.pid == self.process.pid
+
+        await_true(f"{self.name} accepts requests", is_ready)
+
+    def stop(self, number: int = signal.SIGTERM) -> None:
+        terminate(self.process, number)
+
+    def restart(self, number: int) -> None:
+        self.stop(number)
+        self.start()
+        self.await_ready()
+
+    def request(self, *arguments: object) -> str:
+        return output_of(*arguments, "--node", self.state)
+
+    def await_members(self, *names: str) -> None:
+        def have_joined() -> bool:
+            listed = json.loads(cli("node", "ls", "--json", "--node", self.state).out or "[]")
+            return {node["name"] for node in listed if node["state"] == "up"} >= set(names)
+
+        await_true(f"{names} have joined", have_joined)
+
+
+@dataclass(frozen=True)
+class Deployment:
+    home: Daemon
+    """Jobs are submitted here."""
+    worker: Daemon
+    """Jobs run here. Outside a cluster, this is `home`."""
+
+    @property
+    def daemons(self) -> list[Daemon]:
+        return list(dict.fromkeys((self.home, self.worker)))
+
+
+@contextmanager
+def deploy(kind: str, root: Path, supply: tuple[str, ...] = AMPLE_SUPPLY) -> Iterator[Deployment]:
+    """Starts a `node`, or a `cluster` of two whose home node is drained."""
+    with ExitStack() as stack:
+        if kind == "cluster":
+            join = ("--join", stack.enter_context(LocalServer(root / "nats")).url)
+            daemons = [Daemon(root / n, *supply, *join, "--as", n) for n in ("home", "worker")]
+        else:
+            daemons = [Daemon(root / "node", *supply)]
+        for daemon in daemons:
+            daemon.start()
+            stack.callback(daemon.stop)
+        for daemon in daemons:
+            daemon.await_ready()
+        if kind == "cluster":
+            daemons[0].await_members("home", "worker")
+            daemons[0].request("node", "drain", "home")
+        yield Deployment(daemons[0], daemons[-1])
+    for daemon in daemons:
+        assert_no_inside_view(daemon.log.read_text())
+        output_of("audit", daemon.state)

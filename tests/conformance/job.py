@@ -1,0 +1,79 @@
+"""A job description that is independent of the mode it runs in."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+
+OPTIONS = (
+    "funds",
+    "spend_max",
+    "energy_max",
+    "env_file",
+    "confine",
+    "restart",
+    "top_up",
+    "account",
+)
+
+
+@dataclass(frozen=True)
+class Job:
+    steps: list = field(default_factory=list)
+    earlier_attempts: list[list] = field(default_factory=list)
+    """Steps of the first attempts of a restarted job. All later attempts run `steps`."""
+    module: str | None = None
+    """A Wasm module to run instead of the workload."""
+    services: tuple[str, ...] = ("openai", "anthropic")
+    """The providers whose keys and URLs are in the user's environment."""
+    environ: dict[str, str] = field(default_factory=dict)
+    files: dict[str, str] = field(default_factory=dict)
+
+    # Options, named as in a fleet file.
+    funds: str | None = "10MJ"
+    spend_max: str | None = None
+    energy_max: str | None = None
+    env_file: str | None = None
+    confine: bool = False
+    restart: str | None = None
+    top_up: bool = False
+    account: str | None = None
+
+    def options(self) -> dict[str, str | bool]:
+        return {name: getattr(self, name) for name in OPTIONS if getattr(self, name)}
+
+    def flags(self) -> list[str]:
+        flags = []
+        for name, value in self.options().items():
+            flag = "--budget" if name == "funds" else f"--{name.replace('_', '-')}"
+            flags += [flag] if value is True else [flag, value]
+        return flags
+
+    def write(self, directory: Path) -> None:
+        directory.mkdir()
+        shutil.copy(Path(__file__).with_name("workload.py"), directory)
+        plan = json.dumps([*self.earlier_attempts, self.steps])
+        for name, text in {"plan.json": plan, **self.files}.items():
+            (directory / name).write_text(text)
+
+    def command(self, directory: Path) -> list[str]:
+        return [sys.executable, "-IS", "workload.py", str(self.journal(directory))]
+
+    def journal(self, directory: Path) -> Path:
+        """The journal is outside the job's directory where possible, to survive a lost node."""
+        return Path("journal.jsonl") if self.confine else directory.with_suffix(".jsonl")
+
+
+def millionths(quantity: str) -> int:
+    """Converts a quantity such as `0.05USD` or `2kJ` to micro-dollars or microjoules."""
+    number = quantity.rstrip("USDJmkM")
+    exponent = {"USD": 6, "mJ": 3, "J": 6, "kJ": 9, "MJ": 12}[quantity[len(number) :]]
+    return int(Decimal(number).scaleb(exponent))
+
+
+def toml_table(header: str, values: dict) -> str:
+    return "\n".join([header, *(f"{key} = {json.dumps(v)}" for key, v in values.items()), ""])

@@ -1,0 +1,331 @@
+"""Every option of `run` and `submit` has an effect, or is rejected or warned about by name."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+import click
+import pytest
+
+from command.walls import skip_if_refused
+from conformance import extended
+from conformance.deployment import Daemon, cli
+from conformance.job import toml_table
+from maxwell.cli import run, submit
+from maxwell.config.node import NODE_KEYS
+from support import guests
+from support.program import Done, report_of
+
+PROBE_SCRIPT = (
+    "env; ls; cat; nproc; readlink /proc/self/ns/net; echo data=$(ulimit -d); exec sleep $0"
+)
+PROBE_MODULE = """(module
+  (import "wasi_snapshot_preview1" "environ_get" (func $env (param i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_prestat_dir_name"
+    (func $dir (param i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (memory (export "memory") 1)
+  (func (export "_start")
+    (drop (call $dir (i32.const 3) (i32.const 1024) (i32.const 64)))
+    (i64.store (i32.const 0) (i64.const 0x40_0000_0440))
+    (drop (call $read (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 8)))
+    (drop (call $env (i32.const 16) (i32.const 1152)))
+    (i64.store (i32.const 0) (i64.const 0x200_0000_0400))
+    (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))
+    (if (i32.lt_s (memory.grow (i32.const 2048)) (i32.const 0)) (then unreachable))))"""
+"""Prints its first directory, its input and its environment, then asks for 128 MiB."""
+
+TARGETS = {
+    "run": ("command", "module", "fleet"),
+    "submit": ("command", "module", "fleet", "cluster-command", "cluster-module"),
+}
+PRESENTATION = {"--quiet", "--verbose", "--no-progress", "--debug"}
+"""Handled for all subcommands alike, before a mode is chosen."""
+HARNESS = {"run": {"--out"}, "submit": {"--node", "--wait"}}
+"""Every probe below depends on these."""
+_probe_numbers = itertools.count(1)
+
+
+@dataclass
+class Probe:
+    """The traces of one short job."""
+
+    done: Done
+    directory: Path
+    report: dict
+    read_processes: Callable[[], list[dict]]
+
+    @cached_property
+    def process(self) -> dict:
+        return next(iter(self.read_processes()), {})
+
+    def printed(self, pattern: str) -> bool:
+        return re.search(pattern, self.done.out.decode()) is not None
+
+    def complains_about(self, name: str) -> bool:
+        """The daemon names a flag by its fleet-file key, such as `spend_max:` or `models:`."""
+        key = name.removeprefix("--").replace("-", "_")
+        pattern = rf"^(maxwell: )?(error|warning):.*(?<![\w-])({name}|{key}s?:)(?![\w-])"
+        return re.search(pattern, self.done.err, re.MULTILINE) is not None
+
+
+@dataclass(frozen=True)
+class Option:
+    value: str | None
+    kinds: str
+    """The kinds of target that support it. All others must reject it or warn about it."""
+    effect: Callable[[Probe], object] | None
+    """Recognizes its effect. None if a scenario of its own does that."""
+    sleeps: bool = False
+    """Whether the effect needs a job that does not exit at once."""
+
+
+def process_has(key, value):
+    return lambda probe: str(probe.process.get(key)) == value
+
+
+def report_has(key, value):
+    return lambda probe: str(probe.report.get(key)) == value
+
+
+def prints(pattern):
+    return lambda probe: probe.printed(pattern)
+
+
+def is_looked_up(probe):
+    """The daemon has no resource of that name, so it can only know the name from the option."""
+    return probe.done.code != 0 and probe.complains_about("missing")
+
+
+def limits_memory(probe):
+    return probe.printed(r"data=\d") or probe.process["outcome"] != "finished"
+
+
+def has_own_network(probe):
+    return probe.printed("net:") and not probe.printed(re.escape(os.readlink("/proc/self/ns/net")))
+
+
+def mints_by_time(probe):
+    """A fleet without an income share mints only its opening funds, and warns about that."""
+    minted_credits = int(probe.report["credits"]["minted"])
+    return minted_credits not in (10_000_000, 20_000_000) or probe.complains_about("power")
+
+
+def reports_simulated_heat(probe):
+    return "°C" in " ".join(probe.report["warnings"])
+
+
+ALL = "command module fleet"
+SINGLE = "command module"
+COMMON = {
+    "--name": Option("renamed{n}", SINGLE, lambda probe: "renamed" in probe.process["name"]),
+    "--env": Option("MARKER=option", SINGLE, prints("MARKER=option")),
+    "--env-file": Option("variables", SINGLE, prints("MARKER=file")),
+    "--dir": Option("sub:/mounted", "module", prints("/mounted")),
+    "--confine": Option(None, "command", has_own_network),
+    "--memory-max": Option("64MiB", SINGLE, limits_memory),
+    "--spend-max": Option("0.07USD", "command", process_has("spend_max_microusd", "70000")),
+    "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
+    "--json": Option(None, ALL, prints(r'(?s)\A\{.*"processes"')),
+}
+OPTIONS = {
+    "run": {
+        **COMMON,
+        "--budget": Option("77J", ALL, lambda p: int(p.report["credits"]["minted"]) == 77_000_000),
+        "--power": Option("5kW", ALL, mints_by_time),
+        "--duration": Option("200ms", ALL, process_has("outcome", "deadline"), sleeps=True),
+        "--cells": Option("1", ALL, None),
+        # Zero is a valid seed that a truthiness check would drop.
+        "--seed": Option("0", "module fleet", None),
+        "--deterministic": Option(None, "module fleet", report_has("deterministic", "True")),
+        "--heat": Option("simulated", "module fleet", reports_simulated_heat),
+        "--prometheus": Option("metrics", "fleet", lambda p: (p.directory / "metrics").exists()),
+        "--wasm": Option(None, "", None),
+    },
+    "submit": {
+        **COMMON,
+        "--funds": Option("5J", SINGLE, None),
+        "--account": Option("team{n}", SINGLE, lambda probe: "team" in probe.process["account"]),
+        "--urgency": Option("0", SINGLE, process_has("bid_ppm", "1000000")),
+        "--bid": Option("1.25", SINGLE, process_has("bid_ppm", "1250000")),
+        "--input": Option("variables", SINGLE, prints("MARKER=file")),
+        "--folder": Option("sub", "command", prints("file-in-sub")),
+        "--carry": Option(None, "command", None),
+        "--request": Option("missing", "module", is_looked_up),
+        "--model": Option("missing", "module", is_looked_up),
+        "--reward": Option("missing", SINGLE, is_looked_up),
+        "--deadline": Option("200ms", SINGLE, process_has("outcome", "deadline"), sleeps=True),
+        "--top-up": Option(None, SINGLE, None),
+        "--restart": Option("lost", SINGLE, None),
+    },
+}
+NODE_VALUES = {
+    "cells": 1,
+    "power": "50 W",
+    "budget": "50 J",
+    "duration": "5 s",
+    "seed": 7,
+    "temperature_log2": 1,
+    "deterministic": True,
+    "reserve_ppm": 1_500_000,
+    "core_power": "4 W",
+    "idle_power": "2 W",
+    "quantum_fuel": 500_000,
+    "slice_quanta": 5,
+    "quality_bits_per_joule": 10,
+    "metering": "counted",
+    "slice": "1 ms",
+}
+
+
+@dataclass
+class Target:
+    """Runs probes of one kind, with `submit` if there is a daemon and with `run` otherwise."""
+
+    name: str
+    root: Path
+    daemon: Daemon | None
+    environ: dict[str, str]
+
+    @property
+    def kind(self) -> str:
+        return self.name.removeprefix("cluster-")
+
+    def probe(self, *flags: str | None, sleeps: bool = False, tables: str = "") -> Probe:
+        number = next(_probe_numbers)
+        name = f"probe{number}"
+        directory = self.root / name
+        flags = tuple(flag.format(n=number) for flag in flags if flag)
+        target = self._write(directory, sleeps, tables)
+        options = {"cwd": directory, "environ": self.environ}
+        if self.daemon is None:
+            done = cli("run", "--out", "out", *flags, *target, **options)
+            report = report_of(directory / "out") if (directory / "out").exists() else {}
+            return Probe(done, directory, report, lambda: report.get("processes", []))
+        if "--account" in flags:
+            self.daemon.request("account", "new", flags[1], "--funds", "1kJ")
+        if "--name" in flags:
+            name = flags[1]
+        elif self.kind != "fleet":
+            flags += ("--name", name)
+        if self.name == "cluster-command":
+            flags += ("--carry", *(f"--env={variable}" for variable in self.environ))
+        if self.name.startswith("cluster") and "--input" not in flags:
+            # A job that reads the client's standard input stays on the home node.
+            flags += ("--input", "sub/file-in-sub")
+        if "--json" not in flags:
+            flags += ("--wait",)
+        node = ("--node", self.daemon.state)
+        done = cli("submit", *node, *flags, *target, **options)
+        return Probe(
+            done, directory, {}, lambda: json.loads(cli("wait", name, "--json", *node).out)
+        )
+
+    def _write(self, directory: Path, sleeps: bool, tables: str) -> list[str]:
+        (directory / "sub").mkdir(parents=True)
+        (directory / "sub/file-in-sub").touch()
+        (directory / "variables").write_text("MARKER=file\n")
+        if self.kind == "command":
+            return ["--", "sh", "-c", PROBE_SCRIPT, "30" if sleeps else "0"]
+        sleeper = guests.program("(drop (call $sleep (i64.const 30000000000)))")
+        module = guests.write(directory, "probe", sleeper if sleeps else guests.wasm(PROBE_MODULE))
+        if self.kind == "module":
+            return [module]
+        process = toml_table("[[process]]", {"name": directory.name, "module": module})
+        (directory / "fleet.toml").write_text(process + tables)
+        return ["fleet.toml"]
+
+
+@pytest.fixture
+def target(subcommand, target_name, tmp_path, shared_deployment, provider):
+    kind = "cluster" if target_name.startswith("cluster") else "node"
+    daemon = shared_deployment(kind).home if subcommand == "submit" else None
+    return Target(target_name, tmp_path, daemon, provider.environ("openai"))
+
+
+def targets(*pairs):
+    pairs = pairs or [(command, name) for command, names in TARGETS.items() for name in names]
+    return pytest.mark.parametrize(("subcommand", "target_name"), pairs)
+
+
+def test_every_option_is_classified():
+    for name, command in (("run", run.command), ("submit", submit.command)):
+        flags = {
+            next(flag for flag in parameter.opts if flag.startswith("--"))
+            for parameter in command.params
+            if isinstance(parameter, click.Option)
+        }
+        assert flags == OPTIONS[name].keys() | HARNESS[name] | PRESENTATION
+    assert set(NODE_KEYS) == NODE_VALUES.keys()
+
+
+@extended
+@targets()
+def test_supported_options_take_effect(subcommand, target, subtests):
+    control = target.probe()
+    assert control.process.get("outcome") == "finished", control.done.err
+    for flag, option in OPTIONS[subcommand].items():
+        if target.kind in option.kinds and option.effect:
+            with subtests.test(flag):
+                if flag == "--confine":
+                    skip_if_refused()
+                assert not option.effect(control), "the check passes without the option"
+                assert option.effect(target.probe(flag, option.value, sleeps=option.sleeps))
+
+
+@extended
+@targets()
+def test_unsupported_options_are_named(subcommand, target, subtests):
+    for flag, option in OPTIONS[subcommand].items():
+        if target.kind not in option.kinds:
+            with subtests.test(flag):
+                probe = target.probe(flag, option.value)
+                assert probe.complains_about(flag), probe.done.err
+
+
+@extended
+@targets(("run", "module"), ("run", "fleet"))
+def test_seed_and_cells_take_effect(target):
+    report = target.probe("--seed", "7", "--cells", "1").report
+    assert (int(report["seed"]), len(report["cells"])) == (7, 1)
+
+
+@extended
+@targets(("run", "command"))
+def test_cells_restrict_a_command(target):
+    assert target.probe("--cells", "1").printed(r"(?m)^1$")
+
+
+@extended
+@targets(("submit", "fleet"))
+def test_node_settings_in_a_submitted_fleet_are_named(target):
+    timed = {"power", "slice"}  # These exclude some of the other keys.
+    for keys in (timed, NODE_VALUES.keys() - timed):
+        probe = target.probe(tables=toml_table("[node]", {key: NODE_VALUES[key] for key in keys}))
+        assert all(map(probe.complains_about, keys)), probe.done.err
+    probe = target.probe(tables=toml_table("[heat]", {"sensor": "simulated"}))
+    assert probe.complains_about("heat"), probe.done.err
+
+
+@extended
+def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
+    cluster = shared_deployment("cluster")
+    done = cli(
+        "submit", "--node", cluster.home.state, "--wait", "--carry", "--", "pwd", cwd=tmp_path
+    )
+    assert str(cluster.worker.state) in done.out.decode() or "--carry" in done.err
+
+
+@extended
+@targets(("run", "fleet"))
+def test_restart_policy_without_a_daemon_is_named(target):
+    probe = target.probe(tables='restart = "always"\n')
+    assert probe.complains_about("restart"), probe.done.err

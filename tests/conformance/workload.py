@@ -1,0 +1,124 @@
+"""The program that scenarios run. Executes the steps in plan.json and journals what happens.
+
+Uses only the standard library, to start quickly. Like a real agent, it exits with status 1 when a
+call is refused. Every journal entry has the CPU time that the kernel has accounted to the process.
+"""
+
+import json
+import os
+import resource
+import signal
+import sys
+import threading
+import time
+from http.client import HTTPConnection, HTTPException
+from urllib.parse import urlsplit
+
+SERVICES = {
+    "openai": ("OPENAI_BASE_URL", "OPENAI_API_KEY", "authorization"),
+    "anthropic": ("ANTHROPIC_BASE_URL", "ANTHROPIC_API_KEY", "x-api-key"),
+    "azure": ("AZURE_OPENAI_ENDPOINT", "AZURE_OPENAI_API_KEY", "api-key"),
+    "gemini": ("GOOGLE_GEMINI_BASE_URL", "GEMINI_API_KEY", "x-goog-api-key"),
+    "openrouter": ("OPENROUTER_API_BASE", "OPENROUTER_API_KEY", "authorization"),
+    "ollama": ("OLLAMA_HOST", "OLLAMA_API_KEY", "authorization"),
+}
+
+
+class Workload:
+    def __init__(self, journal):
+        self.journal = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        with open(journal) as file:
+            self.attempt = sum(json.loads(line)["event"] == "start" for line in file)
+        self.previous_id = ""
+        self.log("start", cwd=os.getcwd())
+
+    def log(self, event, **fields):
+        entry = {"event": event, "attempt": self.attempt, "cpu_ns": time.process_time_ns()}
+        os.write(self.journal, f"{json.dumps(entry | fields)}\n".encode())
+
+    def run(self, steps):
+        """Returns whether a call was refused, which skips the remaining steps."""
+        return any(getattr(self, name)(*arguments) for name, *arguments in steps)
+
+    def call(self, service, path, body):
+        url_variable, key_variable, header = SERVICES[service]
+        url = urlsplit(os.environ[url_variable])
+        assert url.hostname == "127.0.0.1", url
+        headers = {"content-type": "application/json"}
+        if key := os.environ.get(key_variable):
+            headers[header] = f"Bearer {key}" if header == "authorization" else key
+        if service == "anthropic":
+            headers["anthropic-version"] = "2023-06-01"
+        data = json.dumps(body).replace("$PREVIOUS_ID", self.previous_id).encode()
+        connection = HTTPConnection(url.netloc)
+        try:
+            connection.request("POST", url.path.rstrip("/") + path, data, headers)
+            reply = connection.getresponse()
+            status, text = reply.status, reply.read().decode()
+        except (OSError, HTTPException) as error:
+            status, text = 0, repr(error)
+        finally:
+            connection.close()
+        if status == 200 and path in ("/responses", "/conversations") and not body.get("stream"):
+            self.previous_id = json.loads(text)["id"]
+        self.log("call", status=status, text=text)
+        return status == 402
+
+    def parallel(self, branches):
+        refused = []
+        threads = [
+            threading.Thread(target=lambda steps=steps: refused.append(self.run(steps)))
+            for steps in branches
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        return any(refused)
+
+    def ignore_refusal(self, step):
+        self.run([step])
+
+    def spin(self, cpu_s):
+        end = time.process_time() + cpu_s
+        while (now := time.process_time()) < end:
+            while time.process_time() < now + 0.005:
+                pass
+            self.log("spin")
+
+    def sleep(self, seconds):
+        time.sleep(seconds)
+
+    def pause(self):
+        self.log("pause")
+        while not os.path.exists("resume"):
+            time.sleep(0.05)
+
+    def on_sigterm(self, action):
+        handlers = {"exit": lambda *_: os._exit(0), "ignore": signal.SIG_IGN}
+        signal.signal(signal.SIGTERM, handlers[action])
+
+    def load_dotenv(self):
+        with open(".env") as file:
+            for line in file.read().splitlines():
+                name, _, value = line.partition("=")
+                if value:
+                    os.environ[name] = value.strip("'\"")
+
+    def inspect(self):
+        data_limit_bytes = resource.getrlimit(resource.RLIMIT_DATA)[0]
+        self.log("inspect", environ=dict(os.environ), data_limit_bytes=data_limit_bytes)
+
+    def echo(self, text):
+        os.write(1, f"{text}\n".encode())
+
+    def exit(self, code):
+        self.log("exit")
+        os._exit(code)
+
+
+if __name__ == "__main__":
+    with open("plan.json") as plan:
+        attempts = json.load(plan)
+    workload = Workload(sys.argv[1])
+    workload.exit(int(workload.run(attempts[min(workload.attempt, len(attempts) - 1)])))
