@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.errors import MaxwellError
+from maxwell.records.segments import Piece
 from maxwell.serve.backups import back_up, restore
 from maxwell.serve.store import Store
 from maxwell.token.key import key_path, node_key
@@ -129,3 +130,21 @@ def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monke
     assert "MX1620" in job.stderr if case == "lost key" else job.returncode == 0, job.stderr
     audit = call("audit", state, "--key", call("key").stdout.strip())
     assert audit.returncode == 0, audit.stdout + audit.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.whole
+def test_backup_without_buffered_records_passes_audit_elsewhere(original, tmp_path):
+    state, backup = tmp_path / "node", tmp_path / "synced.db"
+    backup.write_bytes(original.backup.read_bytes())
+    with closing(Store(backup)) as store:  # Syncing the record files drops the signed pieces.
+        outbox = store.table("outbox", Piece)
+        for number in [number for number, piece in outbox.load().items() if piece.is_signed]:
+            del outbox[number]
+        store.commit()
+    restore(state, backup, key_file=original.key)
+    with node_on(state) as node:
+        node.submit("samples:hello.wasm").wait()
+    audit = call("audit", state)
+    assert audit.returncode == 0, audit.stderr
+    assert "could not be written" not in audit.stdout

@@ -160,10 +160,10 @@ def restore(
         key = check_key(_public_key(origin), key_file, new_key=new_key)
         with closing(StateFolder(folder)) as state, _temporary_copy(origin, state.path) as draft:
             times = _pass_fence(draft, _read(state.path / FENCE_FILE))
-            if _public_key(draft) != key.public:
-                _drop_signed_records(draft)
             key.install()
             moved = _move_foreign_records(state, key.public)
+            if _public_key(draft) != key.public or not state.records.exists():
+                _restart_audit_trail(draft)
             _fold(state.books)
             if source is not None and state.books.exists():
                 state.books.replace(state.path / KEPT_FILE)
@@ -202,13 +202,17 @@ def _move_foreign_records(state: StateFolder, public_key: bytes) -> Path | None:
     return None
 
 
-def _drop_signed_records(database: Path) -> None:
-    """Drops buffered audit records, which would start the new audit trail with the old key."""
+def _restart_audit_trail(database: Path) -> None:
+    """Abandons the open audit segment, which cannot be continued without its files and its key."""
     with closing(Store(database)) as store:
         outbox = store.table("outbox", Piece)
         for number, piece in outbox.load().items():
             if piece.is_signed:
                 del outbox[number]
+        places = store.table("records", Place)
+        for number, place in places.load().items():
+            place.is_sealed = True
+            places[number] = place
         store.commit()
 
 
