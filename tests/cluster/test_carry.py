@@ -58,7 +58,7 @@ def test_results_with_symlinks_arrive(pair, tmp_path):
     assert waited.returncode == 0
     assert (tmp_path / "latest").read_text() == "result\n"
     for name in ("'data'", "'config'", "'pipe'"):
-        assert name in "".join(map(log_of, pair))
+        assert name in waited.stderr
 
 
 def test_virtual_environment_runs(pair, tmp_path):
@@ -79,7 +79,7 @@ def test_unexpected_exception_ends_only_that_job(pair, tmp_path, method):
         client.submit(["touch", "res"], name=name, cwd=tmp_path / name, carry=True)
     ended = client.process(name).wait()
     assert ended.outcome == ("finished" if method == "bring_back" else "lost")
-    assert "injected" in "".join(map(log_of, pair))
+    assert "injected" in f"{ended.reason} {ended.warnings}"
     assert client.submit(["true"], cwd=tmp_path, carry=True).wait().outcome == "finished"
 
 
@@ -93,7 +93,7 @@ def test_damaged_archive_ends_the_job(pair, tmp_path, damage):
     with suppress(MaxwellError):  # Raised if the job fails before `submit` returns.
         a.client.submit(["sh", "-c", script], name=name, cwd=tmp_path, carry=True, restart="always")
     assert a.client.process(name).wait().outcome == "lost"
-    assert "missing or corrupt" in log_of(pair[1])
+    assert "missing or corrupt" in a.client.process(name).why()
 
 
 @pytest.mark.parametrize("has_pins", [True, False], ids=["current", "upgraded"])

@@ -35,7 +35,7 @@ class Job:
 
     def start(self, setup=":"):
         sh(self.home, setup)
-        self.sent = self.folders.pack(self.home)
+        self.sent = self.folders.pack(self.home).digest
         self.work = self.folders.unpack(self.sent, "j.1")
 
     def finish(self, script=None):

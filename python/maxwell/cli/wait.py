@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.console import printable
+from maxwell.cli.console import print_warning, printable
 from maxwell.cli.remote import (
     connect,
     for_each,
@@ -42,6 +42,8 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
             if not json:
                 sys.stdout.write(f"{printable(ending_text(ending))}\n")
                 sys.stdout.flush()
+                for warning in ending.warnings:
+                    print_warning(f"{name}: {warning}")
             return ending
 
         endings, code = for_each(names, wait)

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 from nats.errors import Error as NatsError
 
-from maxwell.cluster.failures import as_job_error, log, log_errors
+from maxwell.cluster.failures import as_job_error, encodable, log, log_errors
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.serve.api import Submission
 from maxwell.serve.packing import BLOCK_BYTES
@@ -29,6 +29,8 @@ LOOK_S: Final = 0.5
 CLEANUP_S: Final = 60.0
 """Unused files are unpinned after this much uninterrupted cluster membership."""
 STALL_TIMEOUT_S: Final = 60.0
+WARNINGS_MAX: Final = 20
+"""A job's row keeps its most recent warnings."""
 UNREACHABLE: Final = "MX2031"
 PATH: Final = "/v1/cluster/files/"
 
@@ -105,9 +107,17 @@ class Files:
                 await self.send(others[0], digests_of(row))
 
     def warn(self, row: JobRow, warnings: list[str]) -> None:
-        """Reports problems with a job's files."""
+        """Reports problems with a job's files to the operator and the submitter."""
         for warning in warnings:
             log(f"job {row.name}: {warning}")
+        new = [encodable(f"node {self._member.name}: {warning}") for warning in warnings]
+
+        def append(row: JobRow) -> JobRow:
+            older = [warning for warning in row.warnings if warning not in new]
+            return replace(row, warnings=(*older, *new)[-WARNINGS_MAX:])
+
+        if new:
+            self._member.core.amend(row.name, row.id, append)
 
     async def retain(self) -> None:
         """Pins the files that jobs need, and periodically unpins the rest."""

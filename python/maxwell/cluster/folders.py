@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.archive import Skipped, is_larger_than, write_archive
 from maxwell.cluster.extract import extract_all, extract_changes
-from maxwell.cluster.failures import as_job_error, log
+from maxwell.cluster.failures import as_job_error
 from maxwell.cluster.tree import remove_tree
 from maxwell.errors import ConfigError, NodeError
 from maxwell.files import size_text
@@ -51,7 +51,7 @@ class Folders:
         self._undelivered = root / "undelivered"
         self._uploads = uploads
 
-    def pack(self, folder: Path) -> str:
+    def pack(self, folder: Path) -> Packed:
         """Archives a submitted directory.
 
         Raises:
@@ -68,9 +68,7 @@ class Folders:
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
             raise ConfigError(f"cannot pack {folder}: {error.strerror}", code=code) from error
-        for warning in skipped.warnings("not sent with the job"):
-            log(f"{folder}: {warning}")
-        return digest
+        return Packed(digest, skipped.warnings("not sent with the job"))
 
     def unpack(self, digest: str, name: str) -> Path:
         """Creates a fresh working directory for one attempt of a job.

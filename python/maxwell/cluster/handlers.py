@@ -14,7 +14,7 @@ from maxwell.cluster.ending import Ending
 from maxwell.cluster.funding import Funding
 from maxwell.cluster.records import NODES
 from maxwell.cluster.submitting import Submitting
-from maxwell.cluster.told import process_of, standing_of
+from maxwell.cluster.told import failure_of, process_of, standing_of
 from maxwell.cluster.whereabouts import GONE, Whereabouts
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.serve import api, verbs
@@ -108,7 +108,8 @@ class ClusterHandlers(LocalHandlers):
         """Returns a process of a node with the account that pays for it at its home."""
         row = self._member.jobs.get(process.name)
         if row is not None and (row.node, row.pid) == (node, process.pid):
-            return replace(process, node=node, account=row.account)
+            warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
+            return replace(process, node=node, account=row.account, warnings=warnings)
         return replace(process, node=node)
 
     async def _one(self, verb: verbs.Find | verbs.End | verbs.Give | verbs.Rebid) -> Response:
@@ -174,6 +175,8 @@ class ClusterHandlers(LocalHandlers):
         row = await self._where.away(request)
         if row is None:
             return await self._where.at_its_node(request, super().why)
+        if failure := failure_of(row):
+            return Response(f"{row.name} failed: {failure}\n", media_type="text/plain")
         is_lost = self._where.is_lost(row)
         if is_lost or row.state in ("waiting", "reserved"):
             return Response(standing_of(row, is_lost=is_lost), media_type="text/plain")

@@ -99,6 +99,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """as it was at first,"""
     folder_at: str = ""
     """and where it came from; empty when it is back."""
+    warnings: tuple[str, ...] = ()
+    """Files that were skipped when its directory was sent, saved or written back."""
     restart: Restart = "never"
     made_at: str = ""
     """In UTC, ISO 8601."""

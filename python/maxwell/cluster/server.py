@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, NodeError
 from maxwell.extras import extra_command
+from maxwell.files import put_file
 from maxwell.node.place import child_environment
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class LocalServer:
         for old in self._folder.glob("*.ports"):
             old.unlink()
         path = self._folder / "nats.conf"
-        path.write_text(self._configuration(), encoding="utf-8")
+        put_file(path, self._configuration().encode(), secret=True)
         with (self._folder / "nats.log").open("ab") as log:
             self._process = subprocess.Popen(  # noqa: S603 - checked, or the user's own
                 [sys.executable, "-P", "-m", __name__, str(os.getpid()), str(program), str(path)],

@@ -67,9 +67,9 @@ class Submitting:
         config = read.processes[0]
         await self._member.money.check(config.account)
         folder = folder_of(submission)
-        pack = ""
+        pack, warnings = "", list[str]()
         if folder is not None:
-            pack = await asyncio.to_thread(self._member.folders.pack, folder)
+            pack, warnings = await asyncio.to_thread(self._member.folders.pack, folder)
         id_ = work.id or secrets.token_hex(16)
         row = JobRow(
             name=config.name,
@@ -81,6 +81,7 @@ class Submitting:
             restart=config.restart,
             folder=pack,
             sent=pack,
+            warnings=tuple(warnings),
             folder_at="" if folder is None else str(folder),
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )

@@ -59,11 +59,20 @@ def refusal_of(text: str) -> MaxwellError:
     return error_of(error.code, error.message, hint=error.hint)
 
 
+def failure_of(row: JobRow) -> str | None:
+    """Returns the error that ended a job, if a node failed to start or supervise it."""
+    if row.state == "ended" and row.ending.startswith('{"code"'):
+        return refusal_of(row.ending).message
+    return None
+
+
 def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     """Returns a job as a process that no node has, or none that answers."""
     node = row.node or msgspec.UNSET
     if row.ending[:1] == "{" and '"name"' in row.ending:
-        return replace(_process.decode(row.ending), node=node, account=row.account)
+        ended = _process.decode(row.ending)
+        warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
+        return replace(ended, node=node, account=row.account, warnings=warnings)
     state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
     if is_lost:
         state = "unknown"
@@ -87,6 +96,8 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         bid_ppm=0,
         price_ppm=0,
         memory_bytes=0,
+        reason=failure_of(row),
+        warnings=row.warnings,
         outcome="lost" if row.state == "ended" else None,
         node=node,
         used_uj=row.usage.used_uj,

@@ -40,6 +40,7 @@ _OWN: Final = {
     *(SOCKET_FILE, CARD_FILE, f"{CARD_FILE}.new", LOCK_FILE, LOGS_FOLDER, RECORDS_FOLDER),
     *(BOOKS_FILE, f"{BOOKS_FILE}-wal", f"{BOOKS_FILE}-shm", FENCE_FILE),
     *("token", "tls.crt", "tls.key", "uploads", "cluster.key", "cluster.lives", "jobs"),
+    "uploads.pins",
 }
 SOCKET_PATH_BYTES_MAX: Final = 107
 """The system's limit for the name of a socket."""
