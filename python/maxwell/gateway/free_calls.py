@@ -19,6 +19,7 @@ from maxwell.gateway.refusal import Refusal
 if TYPE_CHECKING:
     from maxwell.gateway.upstream import Upstream
 
+_UPLOAD_URL: Final = "X-Goog-Upload-URL"
 _ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)?")
 
 
@@ -51,7 +52,12 @@ async def _send(
     try:
         async with await upstream.send(request, route.path, data or None) as answer:
             body = await read_answer(answer)
-            return web.Response(status=answer.status, body=body, headers=to_client(answer)), body
+            headers = to_client(answer)
+            if _UPLOAD_URL in headers:
+                # Gemini clients continue a resumable upload at this URL, without a key header.
+                url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"
+                headers[_UPLOAD_URL] = f"{url}?{headers[_UPLOAD_URL].partition('?')[2]}"
+            return web.Response(status=answer.status, body=body, headers=headers), body
     except (aiohttp.ClientError, TimeoutError) as error:
         text = f"{upstream.address}: {str(error) or type(error).__name__}"
         raise Refusal("unreachable", text) from error

@@ -46,6 +46,8 @@ def prefix_digests(asked: Asked, history_key: str) -> list[tuple[str, list[objec
     Each digest comes with the messages that it does not cover.
     """
     messages = as_list(asked.body.get(history_key))
+    if not history_key or not messages:
+        return []
     settings = {k: v for k, v in asked.body.items() if k != history_key and k not in asked.added}
     digest = sha256(msgspec.json.encode([asked.model, settings]))
     found: list[tuple[str, list[object]]] = []

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 OPENAI: Final = "openai"
 ANTHROPIC: Final = "anthropic"
@@ -13,7 +15,7 @@ OPENROUTER: Final = "openrouter"
 OLLAMA_PORT: Final = 11434
 
 
-class ProviderSpec(NamedTuple):
+class ProviderSpec(msgspec.Struct, frozen=True):
     """How to reach a provider, and how to redirect its clients to the gateway.
 
     Attributes:
@@ -51,13 +53,16 @@ class ProviderSpec(NamedTuple):
         return self.keys + self.tokens
 
 
-def _compatible(address: str, *prefixes: str, keys: tuple[str, ...] = ()) -> ProviderSpec:
+def _compatible(
+    address: str, *prefixes: str, keys: tuple[str, ...] = (), price_id: str = ""
+) -> ProviderSpec:
     """Describes an OpenAI-compatible provider with conventionally named variables."""
     return ProviderSpec(
         address,
         keys=(*(f"{prefix}_API_KEY" for prefix in prefixes), *keys),
         addresses={f"{p}_{kind}": "" for p in prefixes for kind in ("API_BASE", "BASE_URL")},
         mount="/v1",
+        price_id=price_id,
         url_in_code=True,
         max_tokens_only=True,
     )
@@ -117,9 +122,10 @@ PROVIDERS: Final = {
     ),
     OPENROUTER: _compatible("https://openrouter.ai/api/v1", "OPENROUTER", keys=("OR_API_KEY",)),
     "deepseek": _compatible("https://api.deepseek.com/v1", "DEEPSEEK"),
-    "mistral": _compatible("https://api.mistral.ai/v1", "MISTRAL"),
+    # LiteLLM takes the base URL for Mistral chat only from MISTRAL_AZURE_API_BASE.
+    "mistral": _compatible("https://api.mistral.ai/v1", "MISTRAL_AZURE", "MISTRAL"),
     "together": _compatible(
         "https://api.together.xyz/v1", "TOGETHER", "TOGETHER_AI", keys=("TOGETHERAI_API_KEY",)
     ),
-    "xai": _compatible("https://api.x.ai/v1", "XAI")._replace(price_id="x-ai"),
+    "xai": _compatible("https://api.x.ai/v1", "XAI", price_id="x-ai"),
 }

@@ -93,6 +93,7 @@ class Reserver:
         self._digests: list[tuple[str, list[object]]] = []
         if asked.input_tokens > _COUNT_FROM_TOKENS and not (asked.attempts or is_edited):
             self._digests = prefix_digests(asked, self._api.history_key)
+        self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
         self.digest = self._digests[0][0] if self._digests else ""
 
@@ -154,11 +155,14 @@ class Reserver:
         values = [value or self._account_default() or ""]
         if value is None:
             values += _PREMIUM_DEFAULTS.get(setting, ())
-        contexts = [asked.context | {setting: name} for name in values]
-        has_limit = self._api.has_limit
-        return CostBound(
-            asked, self._terms_of, self._input_tokens, contexts, self.at, has_limit=has_limit
-        )
+        tokens, has_limit = self._input_tokens, self._api.has_limit
+        key = (tokens, *values)
+        if key not in self._bounds:
+            contexts = [asked.context | {setting: name} for name in values]
+            self._bounds[key] = CostBound(
+                asked, self._terms_of, tokens, contexts, self.at, has_limit=has_limit
+            )
+        return self._bounds[key]
 
     async def _count_input(self) -> int | None:
         """Bounds the input with the provider's token-count endpoint."""

@@ -85,7 +85,7 @@ class Server:
             self._parts.join(key)
             return web.Response(status=204)
         if route.is_free:
-            return await forward_free(request, route, self._upstream(route))
+            return await forward_free(request, route._replace(key=key), self._upstream(route))
         data = b""
         try:
             data = await read_request(request)

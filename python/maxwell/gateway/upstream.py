@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from io import BytesIO
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0
+_INLINE_BYTES_MAX: Final = 1 << 20
+"""Larger bodies are written in pieces, so that they do not block the event loop."""
 _NEW_KEY: Final = ("max_completion_tokens",)
 _OLD_KEY: Final = ("max_tokens",)
 _REJECTS_OLD_KEY: Final = re.compile(r"(?:^|[/:])(?:o\d|gpt-(?:[5-9]|[12]\d))")
@@ -135,7 +138,7 @@ class Upstream:
             request.method,
             self.address + path.removeprefix(self._provider.replaced_prefix),
             params=[(name, value) for name, value in request.query.items() if name not in dropped],
-            data=data,
+            data=BytesIO(data) if data and len(data) > _INLINE_BYTES_MAX else data,
             headers=headers,
             proxy=self._proxy,
             allow_redirects=False,

@@ -16,7 +16,6 @@ class Generate(Api):
     """`POST /api/chat` and `POST /api/generate`."""
 
     has_limit = True
-    history_key = "messages"
 
     def inspect(self, asked: Asked) -> None:
         """A `num_predict` of 0, -1 or -2 means no limit."""
