@@ -179,9 +179,37 @@ test-whole: $(DEV_STAMP) build guests fleet test-system ## Follows the longer pa
 test-install: $(DEV_STAMP) build ## Installs the wheel and a git URL into fresh environments and runs them.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 tests/cli/test_installed.py
 
+# Agent frameworks have their own environment: their requirements conflict with Maxwell's pins.
+FRAMEWORKS := build/frameworks
+FRAMEWORKS_STAMP := build/stamps/frameworks-$(call pins,requirements/frameworks.txt)
+$(FRAMEWORKS_STAMP): | check-host
+	@rm -f build/stamps/frameworks-*
+	@echo "Installing agent frameworks into $(FRAMEWORKS)"
+	@$(HOST_PYTHON) -m venv --clear $(FRAMEWORKS)/venv
+	@$(FRAMEWORKS)/venv/bin/python -m pip install --quiet --requirement requirements/frameworks.txt
+	@mkdir -p $(@D) && touch $@
+
+$(FRAMEWORKS)/model.gguf: tests/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
+	HF_HUB_DISABLE_TELEMETRY=1 $(FRAMEWORKS)/venv/bin/python $< $@
+
+LLAMA_SERVER := $(or $(shell command -v llama-server),$(FRAMEWORKS)/llama/bin/llama-server)
+$(FRAMEWORKS)/llama/bin/llama-server:
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: llama-server is not on PATH\n\nhint: install llama.cpp, or micromamba to have it installed\n' >&2; exit 1; fi
+	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/llama' --channel conda-forge 'llama.cpp=9222=cpu*'
+
+PYTEST_ARGS ?=
+.PHONY: test-frameworks
+test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
+	@.ci/system-packages bwrap ip
+	PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(FRAMEWORKS)' \
+		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
+		$(PY) -m pytest -m slow tests/frameworks $(PYTEST_ARGS)
+
 test-slow: $(DEV_STAMP) build guests fleet test-system ## The slow tests, one of an hour (MAXWELL_HOSTILE_S=60 shortens it), a browser, installations.
 	@.ci/system-packages chromium ip faketime
-	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800
+	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks
+	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
 	cargo test -p maxwell-proofs --locked --quiet --lib --features scalar
 

@@ -1,0 +1,34 @@
+"""Fixtures for tests with real agent frameworks. Run them with `make test-frameworks`."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.provider import serving
+
+from frameworks.project import Project
+
+
+@pytest.fixture(scope="session")
+def installation():
+    """The directory that holds the frameworks' virtual environment, llama.cpp and its model."""
+    directory = os.environ.get("MAXWELL_TEST_FRAMEWORKS")
+    if not directory:
+        pytest.skip("run with `make test-frameworks`")
+    links = json.loads(subprocess.check_output(["ip", "-json", "link", "show", "up"]))
+    if [link["ifname"] for link in links if link] != ["lo"]:
+        pytest.fail("frameworks must run in a loopback-only network namespace")
+    return Path(directory)
+
+
+@pytest.fixture
+def project(installation, tmp_path):
+    return Project(installation / "venv", tmp_path)
+
+
+@pytest.fixture
+def provider():
+    with serving() as server:
+        yield server

@@ -1,0 +1,116 @@
+"""The README's agent command works with each framework's defaults and bills what was invoiced."""
+
+import pytest
+from support.provider import ANSWER, KEYS
+
+from command.walls import skip_if_refused
+from frameworks.project import NO_TELEMETRY, readme_arguments
+
+pytestmark = pytest.mark.slow
+
+LOAD_DOTENV = "import dotenv; assert dotenv.load_dotenv(override={})"
+VARIABLE_NAMES = {
+    "litellm": {
+        "AZURE_OPENAI_ENDPOINT": "AZURE_API_BASE",
+        "AZURE_OPENAI_API_KEY": "AZURE_API_KEY",
+    }
+}
+
+
+def settings(provider, service, model):
+    environ = {**provider.environ(service), "MODEL": model}
+    if service == "azure":
+        environ["OPENAI_API_VERSION"] = "2025-04-01-preview"
+    return environ
+
+
+def write_dotenv(project, environ):
+    lines = [f'{name}="{value}"\n' for name, value in environ.items()]
+    (project.directory / ".env").write_text("".join(lines))
+
+
+def assert_served_and_billed(run, provider):
+    assert run.code == 0, run.stderr
+    assert set(run.stdout.splitlines()) == {ANSWER}
+    lines = provider.invoice.lines
+    expected = {
+        "calls": len(lines),
+        "refused": 0,
+        "input_tokens": sum(line.input_tokens for line in lines),
+        "output_tokens": sum(line.output_tokens for line in lines),
+        "cost_microusd": provider.invoice.total_microusd,
+    }
+    assert {field: run.billed(field) for field in expected} == expected, run.stderr
+    assert not any(line.truncated for line in lines)
+    assert not any(key in run.stderr for key in KEYS.values())
+
+
+@pytest.mark.parametrize(
+    ("agent", "service", "model"),
+    [
+        ("openai_agents", "openai", "default"),
+        ("pydantic_ai", "anthropic", "anthropic:claude-sonnet-4-6"),
+        ("pydantic_ai", "openai", "openai:gpt-5"),
+        ("pydantic_ai", "gemini", "google:gemini-2.5-flash"),
+        ("langgraph", "anthropic", "claude-sonnet-4-6"),
+        ("langgraph", "openai", "gpt-4o"),
+        ("langgraph", "azure", "gpt-4o"),
+        ("litellm", "anthropic", "anthropic/claude-sonnet-4-5"),
+        ("litellm", "openai", "gpt-4o"),
+        ("litellm", "openrouter", "openrouter/openai/gpt-4o"),
+        ("litellm", "azure", "azure/gpt-4o"),
+        ("litellm", "gemini", "gemini/gemini-2.5-flash"),
+        ("google_genai", "gemini", "gemini-2.5-flash"),
+        ("openai", "azure", "gpt-4o"),
+        ("ollama", "ollama", "llama3.2"),
+    ],
+)
+def test_bill_equals_invoice(project, provider, agent, service, model):
+    names = VARIABLE_NAMES.get(agent, {})
+    environ = {names.get(k, k): v for k, v in settings(provider, service, model).items()}
+    assert_served_and_billed(project.run_agent(agent, environ), provider)
+
+
+@pytest.mark.parametrize(
+    ("service", "model"),
+    [("anthropic", "anthropic:claude-sonnet-4-6"), ("openai", "openai:gpt-4o")],
+)
+def test_endless_agent_spends_most_of_its_limit_and_no_more(project, provider, service, model):
+    assert "0.50USD" in readme_arguments()
+    run = project.run_agent("endless", settings(provider, service, model))
+    assert run.code != 0
+    assert 450_000 <= provider.invoice.total_microusd <= 500_000, run.stderr
+    assert run.billed("cost_microusd") == provider.invoice.total_microusd
+
+
+def test_keys_from_env_file_are_counted(project, provider):
+    write_dotenv(project, settings(provider, "openai", "gpt-4o"))
+    run = project.run_agent("openai", {}, "--env-file", ".env", prelude=LOAD_DOTENV.format(False))
+    assert_served_and_billed(run, provider)
+
+
+def test_unconfined_dotenv_override_is_warned_about(project, provider):
+    environ = settings(provider, "openai", "gpt-4o")
+    write_dotenv(project, environ)
+    run = project.run_agent("openai", environ, prelude=LOAD_DOTENV.format(True))
+    assert provider.invoice.lines
+    assert run.billed("calls") == 0
+    assert ".env sets OPENAI_API_KEY, OPENAI_BASE_URL" in run.stderr
+
+
+@pytest.mark.parametrize(
+    ("agent", "service", "model"),
+    [
+        ("langgraph", "anthropic", "claude-sonnet-4-6"),
+        ("litellm", "openrouter", "openrouter/openai/gpt-4o"),
+        ("google_genai", "gemini", "gemini-2.5-flash"),
+        ("openai", "azure", "gpt-4o"),
+        ("ollama", "ollama", "llama3.2"),
+    ],
+)
+def test_confined_dotenv_override_is_counted(project, provider, agent, service, model):
+    skip_if_refused()
+    write_dotenv(project, settings(provider, service, model) | NO_TELEMETRY)
+    options = ("--confine", "--env-file", ".env")
+    run = project.run_agent(agent, {}, *options, prelude=LOAD_DOTENV.format(True))
+    assert_served_and_billed(run, provider)
