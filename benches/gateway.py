@@ -1,7 +1,8 @@
 """What the gateway adds to a model call, beside the same call made directly.
 
 Goal: the gateway adds at most four times what the direct call takes to a provider that answers at
-once, and the first event of a stream is not held back.
+once, and the first event of a stream is not held back. It adds at most 5 ms to a call whose output
+maximum it has to lower, the slowest path that needs no token count.
 
 Method: a client, the owner of the purse, the gateway and a provider that answers at once, each a
 process of its own on this machine. Direct calls and calls through the gateway take turns on kept
@@ -39,6 +40,8 @@ HELD_S = 0.02
 WARM_CALLS = 20
 """The first ones open connections and load prices."""
 ADDED_TIMES_DIRECT = 4
+ADDED_MS_MAX = 5
+UNAFFORDABLE = {"max_completion_tokens": 10**10}
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -88,6 +91,10 @@ def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
         for number in range(calls + WARM_CALLS // 2):
             for way, (address, key) in ways.items():
                 headers = {"authorization": f"Bearer {key}"}
+                lowered = time.perf_counter()
+                client.post(
+                    address + PATH, json=body | UNAFFORDABLE, headers=headers
+                ).raise_for_status()
                 begin = time.perf_counter()
                 client.post(address + PATH, json=body, headers=headers).raise_for_status()
                 plain = time.perf_counter()
@@ -100,6 +107,7 @@ def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
                     for _ in events:
                         pass
                 if number >= WARM_CALLS // 2:
+                    found.setdefault(f"{way} lowered call", []).append((begin - lowered) * 1_000)
                     found.setdefault(f"{way} call", []).append((plain - begin) * 1_000)
                     found.setdefault(f"{way} first event", []).append((first - plain) * 1_000)
     told.send(found)
@@ -136,7 +144,8 @@ def main() -> None:
     assert bill.reserve_charged == 0
     cpu_ms = cpu_ns / 1e6 / max(1, bill.calls - warm[0])
     emit("gateway.cpu_per_call", cpu_ms, "ms", what="CPU time of the gateway for a call")
-    for what in ("call", "first event"):
+    relative = ADDED_TIMES_DIRECT
+    for what, times in (("call", relative), ("first event", relative), ("lowered call", None)):
         own, peer = sorted(found[f"gateway {what}"]), sorted(found[f"direct {what}"])
         for name, part in (("p50", 50), ("p99", 99)):
             there = percentile(peer, part)
@@ -145,7 +154,8 @@ def main() -> None:
                 percentile(own, part) - there,
                 "ms",
                 what=f"the gateway adds to a {what}, {name}",
-                times_peer=ADDED_TIMES_DIRECT if name == "p50" else None,
+                target=ADDED_MS_MAX if name == "p50" else None,
+                times_peer=times if name == "p50" else None,
                 peer="the same call made directly",
                 peer_value=there,
             )
