@@ -67,7 +67,7 @@ def _run(
 ) -> int:
     """Runs a command; `confined` is what the first line says about that, if it is."""
     for name, why in _REFUSED.items():
-        if options[name]:
+        if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(why)
     from maxwell.command.launch import Command, run_command
 

@@ -340,6 +340,9 @@ class Desk:
         self._accounts.require_funds(account, credits)
         self._engine.economy.ledger.lease(entry.pid, account, credits)
         self._engine.fund(entry, credits)
+        if room is None and entry.config.default_budget_uj is not None:
+            budget_uj = entry.config.default_budget_uj + credits
+            entry.config = replace(entry.config, default_budget_uj=budget_uj)
 
     def _rebid(self, verb: verbs.Rebid) -> verbs.Result:
         entry = self._living(verb.name)
