@@ -18,7 +18,7 @@ import pytest
 
 from maxwell.records.events import read_events
 from maxwell.records.view import NodeView
-from support.fleets import Run, process, run
+from support.fleets import Run, exited, process, run
 from support.guests import REPOSITORY, SLEEP_FOREVER, hostile_set, program, write
 from support.program import (
     HANG_S,
@@ -81,7 +81,8 @@ def lost_fleet(tmp_path: Path, killer: CellKiller, *, deterministic: bool) -> Ru
         ],
         cells=2,
         deterministic=deterministic,
-        duration="1 s",
+        duration="200 s",
+        until=exited("late"),
         on_view=killer,
         out=tmp_path / "run",
     )
@@ -240,7 +241,7 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
             "both started", lambda: count_events(tmp_path / "run", "started") == 2, while_runs=child
         )
         cells = cells_of(child.pid)
-        assert len(cells) == 2
+        assert len(cells) == min(2, len(os.sched_getaffinity(0)))
         child.kill()
         assert child.wait(HANG_S) == -signal.SIGKILL
         await_true("the cells are gone", lambda: not any(is_running(pid) for pid in cells))

@@ -165,6 +165,8 @@ def test_slices_are_long_until_somebody_wakes(tmp_path: Path) -> None:
     for others in ([], [waker]):
         spins = [process(name, "samples:spin.wasm", funds="900 J") for name in ("a", "b")]
         done = run([*spins, *others], deterministic=False, metering="timed", duration="1 s")
+        if not others and done["a"].cpu_ns + done["b"].cpu_ns < 400_000_000:
+            pytest.skip("slices grow with recent CPU time, and the host gave the cell too little")
         means.append(sum(done[name].cpu_ns / done[name].slices for name in ("a", "b")))
     assert means[0] > 3 * means[1]
 

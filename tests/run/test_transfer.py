@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from support.fleets import Run, process, run
+from support.fleets import Run, exited, process, run
 from support.guests import SLEEP_FOREVER, SPIN_FOREVER, program, write
 
 pytestmark = pytest.mark.native
@@ -53,7 +53,8 @@ def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None
         ],
         cells=cells,
         deterministic=deterministic,
-        duration="700 ms",
+        duration="200 s",
+        until=exited("taker"),
     )
     assert arrived(result, "taker", 20_000) == 40_000
     assert arrived(result, "giver", 100_000) == -40_000
@@ -168,7 +169,7 @@ def test_a_storm_of_transfers_conserves(tmp_path: Path, deterministic: bool) -> 
         )
         for number, a, b in ((1, 2, 3), (2, 3, 1), (3, 1, 77))
     ]
-    result = run(fleet, cells=2, deterministic=deterministic, duration="600 ms")
+    result = run(fleet, cells=2, deterministic=deterministic, duration="200 s", until=exited("p2"))
     sent = sum(arrived(result, f"p{number}", 400_000) for number in (1, 2, 3))
     assert sent == 0
     assert result["p2"].outcome == "finished"

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from maxwell.config import parse_fleet
+from maxwell.config.node import CELLS_MAX
 from maxwell.hypervisor import Report, run_fleet
 from maxwell.records.events import Event, read_events
 from maxwell.records.run import ProcessRecord
@@ -42,6 +43,11 @@ class Run:
 def process(name: str, module: str, **keys: object) -> dict[str, object]:
     """Writes a process table."""
     return {"name": name, "module": module, **keys}
+
+
+def exited(name: str) -> Callable[[NodeView], bool]:
+    """Returns an `until` condition; unlike a short duration, it holds on a loaded host too."""
+    return lambda view: any(p.name == name and p.outcome is not None for p in view.processes)
 
 
 def run(
@@ -103,7 +109,8 @@ def run(
 
     if out is not None:
         out.mkdir(parents=True, exist_ok=True)
-    fleet = parse_fleet(data, base or Path.cwd())
+    # A test gets the cells it asks for, even on a host with fewer cores.
+    fleet = parse_fleet(data, base or Path.cwd(), cpus=CELLS_MAX)
     report = run_fleet(fleet, out=out, on_view=keep_view, on_output=keep_output, until=until)
     if out is not None:
         report.save(out)
