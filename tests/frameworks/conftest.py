@@ -6,9 +6,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.provider import serving
 
 from frameworks.project import Project
+from support.provider import MODELS, serving
+from support.provider.billing import Model
 
 
 @pytest.fixture(scope="session")
@@ -29,6 +30,8 @@ def project(installation, tmp_path):
 
 
 @pytest.fixture
-def provider():
+def provider(monkeypatch):
+    # The default model of the pinned openai-agents, at the price in litellm's table.
+    monkeypatch.setitem(MODELS, "gpt-5.6-luna", Model(128_000, {"default": "0.2 0.02 1.2"}))
     with serving() as server:
         yield server

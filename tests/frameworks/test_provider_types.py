@@ -4,9 +4,9 @@ import json
 
 import pytest
 import urllib3
-from support.provider import KEYS
 
 from frameworks.project import PROGRAMS
+from support.provider import KEYS
 
 pytestmark = pytest.mark.slow
 

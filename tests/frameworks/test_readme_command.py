@@ -1,10 +1,10 @@
 """The README's agent command works with each framework's defaults and bills what was invoiced."""
 
 import pytest
-from support.provider import ANSWER, KEYS
 
 from command.walls import skip_if_refused
 from frameworks.project import NO_TELEMETRY, readme_arguments
+from support.provider import ANSWER, KEYS
 
 pytestmark = pytest.mark.slow
 
