@@ -104,10 +104,11 @@ def test_explicit_files_are_masked_if_visible_or_linked(place):
     assert [str(path) in view.words() for path in paths] == [True, True, False]
 
 
-def test_too_many_files_are_rejected(place):
-    for number in range(confine_env_files.MASKED_FILES_MAX + 1):
-        (place.work / f".env.{number}").write_text(CONTENT)
-    with pytest.raises(ConfigError, match=r"more than 256 \.env files"):
+@pytest.mark.parametrize(("limit", "content"), [(256, CONTENT), (2_000, "")])
+def test_too_many_files_are_rejected(place, limit, content):
+    for number in range(limit + 1):
+        (place.work / f".env.{number}").write_text(content)
+    with pytest.raises(ConfigError, match=rf"more than {limit:,} \.env files"):
         mask_env_files(View(place.work, {}), (), {})
 
 

@@ -12,7 +12,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.env_file import ENV_FILE_BYTES_MAX, find_assignments
+from maxwell.config.env_file import find_assignments
 from maxwell.errors import ConfigError
 from maxwell.gateway.bypass import (
     COMMON_ENV_FILES,
@@ -34,6 +34,9 @@ ENTRIES_MAX: Final = 50_000
 DIRECTORY_ENTRIES_MAX: Final = 10_000
 """Entries searched in one directory, so that a data set does not use up `ENTRIES_MAX`."""
 DIRECTORIES_MAX: Final = 2_000
+FILES_MAX: Final = 2_000
+SCAN_BYTES_MAX: Final = 256 << 10
+"""Total size of the files that are parsed, on a daemon's event loop. Further files are hidden."""
 MASKED_FILES_MAX: Final = 256
 """Each masked file takes a mount and, at startup, two file descriptors."""
 _SKIPPED: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
@@ -58,14 +61,17 @@ def mask_env_files(view: View, explicit: Sequence[str], gateway: Mapping[str, st
     """
     named = [Path(os.path.realpath(path)) for path in explicit]
     targets = dict.fromkeys(filter(view.sees, named))
-    for path in _find_env_files(view.cwd):
+    found = list(islice(_find_env_files(view.cwd), FILES_MAX + 1))
+    if len(found) > FILES_MAX:
+        raise _too_many(view.cwd, f"{FILES_MAX:,} .env files")
+    for path in found:
         real = Path(os.path.realpath(path))
         if view.sees(real):
             targets[real] = None
         elif real in named and view.sees(path):
             # Other links out of the sandbox stay dangling: an earlier run may have created them.
             targets[view.follow(path)] = None
-    remaining_bytes = ENV_FILE_BYTES_MAX
+    remaining_bytes = SCAN_BYTES_MAX
     for path in targets:
         if not os.path.exists(path) or os.path.isdir(path):
             continue
@@ -78,12 +84,15 @@ def mask_env_files(view: View, explicit: Sequence[str], gateway: Mapping[str, st
         if masked != data or not view.sees(path):
             view.replace(path, masked)
         if len(view.files) > MASKED_FILES_MAX:
-            raise ConfigError(
-                f"cannot confine code to {view.cwd}: more than {MASKED_FILES_MAX} .env files "
-                "would have to be masked",
-                code="MX1060",
-                hint="run the command from the subdirectory that it needs",
-            )
+            raise _too_many(view.cwd, f"{MASKED_FILES_MAX} .env files to mask")
+
+
+def _too_many(cwd: Path, files: str) -> ConfigError:
+    return ConfigError(
+        f"cannot confine code to {cwd}: it contains more than {files}",
+        code="MX1060",
+        hint="run the command from the subdirectory that it needs",
+    )
 
 
 def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
