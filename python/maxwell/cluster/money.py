@@ -92,6 +92,8 @@ class Money:
     async def _send(self, row: JobRow, life: Life, credits: int) -> None:
         relay, parts = self._member.relay, [(life.grant, row.funds)]
         parts += [(gift.grant, gift.credits) for gift in life.gifts]
+        # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
+        parts[0] = life.grant, max(row.funds, credits - sum(gift.credits for gift in life.gifts))
         try:
             for grant, held in parts:  # equal ones whenever it is sent: each is paid once
                 part = min(credits, held)

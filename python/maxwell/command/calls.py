@@ -252,8 +252,9 @@ def open_calls(context: CallContext, entry: Entry, environ: Mapping[str, str]) -
             raise ConfigError(
                 "no provider's key is set, so --spend-max would count nothing",
                 code="MX1050",
-                hint="export a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or pass "
-                "--env-file .env; calls with a key that the program finds itself are not counted",
+                hint="export a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, pass --env-file "
+                ".env, or set OLLAMA_HOST=127.0.0.1 for a local Ollama server; calls with a key "
+                "that the program finds itself are not counted",
             )
     except ConfigError as error:
         calls.gateway.close()

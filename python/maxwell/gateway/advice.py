@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def lacking(least: Amount, left: tuple[int | None, int | None]) -> str:
-    """Says what a call may need and what there was, for each ceiling that was in its way.
+    """Compares the cost of a call with the amount left, for each limit that it exceeds.
 
     >>> from maxwell.gateway.purse import Amount
     >>> lacking(Amount(264_000_000, 900), (9_000_000, None))

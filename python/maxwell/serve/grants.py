@@ -186,7 +186,7 @@ class Grants:
         self._dead[asked] = self._revoked[asked] = self._ledger.grants[name].expires_s or 0
         self._ledger.grants.revoke(name)
         self._close(name, row)
-        self._ledger.expire(row.payer, min(credits, record.left_uj))
+        self._ledger.expire(row.payer, min(credits, self._ledger.balance(row.payer)))
         return [record]
 
     # The holder's.
