@@ -8,12 +8,15 @@ import sys
 
 import pytest
 
+import maxwell
 from command.meters import METERS_HERE
 from maxwell.command.keeping import Keeping
+from maxwell.serve.state import read_card
 from support.guests import wasm, write
 from support.program import (
     CODE,
     HANG_S,
+    await_true,
     children_of,
     environment,
     is_running,
@@ -22,15 +25,7 @@ from support.program import (
 
 pytestmark = pytest.mark.native
 
-MAXWELL = [
-    "env",
-    "--block-signal",
-    "--ignore-signal",
-    "--default-signal=CHLD",
-    sys.executable,
-    "-c",
-    CODE,
-]
+MAXWELL = ["env", "--block-signal", "--ignore-signal", sys.executable, "-c", CODE]
 SHOW_SIGNALS = ["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]
 # Ends by itself, so that a missing preemption fails the test instead of hanging it.
 LONG_LOOP = """(local $n i64) (loop (br_if 0 (i64.ne (i64.const 20000000000)
@@ -121,3 +116,29 @@ def test_job_ends_with_its_supervisor_when_sigchld_is_ignored(meter, kill_watchd
         handle.close()
         signal.signal(signal.SIGCHLD, previous)
     assert not is_running(grandchild)
+
+
+def test_daemon_enforces_limits_and_stops_on_sigterm(tmp_path):
+    options = ["--state", tmp_path / "state", "--no-page", "--cells", "1", "--budget", "1kJ"]
+    with subprocess.Popen([*MAXWELL, "up", *options], env=environment()) as daemon:
+        try:
+            await_true("the daemon is up", lambda: read_card(tmp_path / "state"), while_runs=daemon)
+            with maxwell.connect_sync(tmp_path / "state") as node:
+                for job in (module(tmp_path, "loop", LONG_LOOP), ["sha256sum", "/dev/zero"]):
+                    assert node.submit(job, funds="200 mJ").wait().outcome == "bankrupt"
+            daemon.terminate()
+            assert daemon.wait(HANG_S) == 0
+        finally:
+            daemon.kill()
+
+
+def test_python_api_enforces_limits(tmp_path):
+    program = f"""
+import maxwell
+with maxwell.Hypervisor(budget="20 J", cells=1, progress=False) as hypervisor:
+    loop = hypervisor.spawn({module(tmp_path, "loop", LONG_LOOP)!r}, funds="200 mJ")
+    assert hypervisor.run().conservation_ok
+assert loop.outcome == "bankrupt"
+assert maxwell.run(["sha256sum", "/dev/zero"], budget="200 mJ").returncode == 120
+"""
+    subprocess.run([*MAXWELL[:-1], program], env=environment(), timeout=HANG_S, check=True)

@@ -42,6 +42,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 0
     try:
         from maxwell.cli.app import run_command_line
+        from maxwell.signals import reset_inherited_signals
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
+    reset_inherited_signals()
     return run_command_line(given)

@@ -57,7 +57,10 @@ def _succeeds(words: tuple[str, ...], environ: Mapping[str, str]) -> bool:
         pid = os.posix_spawnp(words[0], words, environ, file_actions=nothing)
     except OSError:
         return False
-    return os.waitpid(pid, 0)[1] == 0
+    try:
+        return os.waitpid(pid, 0)[1] == 0
+    except ChildProcessError:  # SIGCHLD is ignored; `_has_moved` verifies the result.
+        return True
 
 
 def _has_moved(name: str) -> bool:

@@ -245,7 +245,10 @@ class Cell:
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             flags = os.WEXITED | os.WNOWAIT | os.WNOHANG
-            if os.waitid(os.P_PID, self.pid, flags) is not None:
+            try:
+                if os.waitid(os.P_PID, self.pid, flags) is not None:
+                    return True
+            except ChildProcessError:  # The embedding program ignores SIGCHLD.
                 return True
             time.sleep(0.001)
         return False
