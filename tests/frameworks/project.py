@@ -41,7 +41,7 @@ class Run:
     def billed(self, field):
         """Sums a field of the report's model bills."""
         (process,) = report_of(self.directory)["processes"]
-        return sum(int(model[field]) for model in process["models"])
+        return sum(int(model[field]) for model in process.get("models", ()))
 
 
 class Project:
