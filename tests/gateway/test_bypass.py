@@ -41,8 +41,9 @@ def test_every_key_is_replaced_or_warned_about(tmp_path):
         for name in spec.credentials:
             assert is_provider_key(name)
             environ = {name: "s3cret"}
+            warnings = bypass_warnings(without_keys(environ), tmp_path, [])
             environ = without_keys(environ) | variables(1, new_key(), environ, [provider])
-            warnings = bypass_warnings(environ, tmp_path, [])
+            assert bypass_warnings(environ, tmp_path, []) == warnings
             is_warned = any(f"{name} are not counted or limited if" in text for text in warnings)
             assert is_warned == (environ[name] == "s3cret")
 

@@ -11,7 +11,13 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.environment import GATEWAY_VARIABLE, KEY_PREFIX, without_keys
+from maxwell.gateway.environment import (
+    GATEWAY_VARIABLE,
+    KEY_PREFIX,
+    SKIP_VARIABLE,
+    is_set_up,
+    without_keys,
+)
 from maxwell.gateway.providers import PROVIDERS
 
 if TYPE_CHECKING:
@@ -39,6 +45,9 @@ _OTHER_KEYS: Final = frozenset({
     "GOOGLE_API_KEY", "LAMBDA_API_KEY", "OR_API_KEY", "OVHCLOUD_API_KEY", "WX_API_KEY",
 })  # fmt: skip
 """Keys whose prefix is also used for credentials that have nothing to do with models."""
+_RETAINED_KEYS: Final = frozenset(
+    name for spec in PROVIDERS.values() if spec.url_in_code for name in spec.credentials
+)
 _NAME_LENGTH_MAX: Final = 80
 
 ENV_FILE_NAME: Final = re.compile(r"\.env(?:rc)?(?:[-._~].*)?|.+\.env|\.flaskenv", re.DOTALL)
@@ -130,20 +139,21 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
     Does a bounded amount of work, never raises, and never includes a variable's value.
 
     Args:
-        environ: the command's final environment, with the gateway's variables substituted.
+        environ: the command's environment after `without_keys`; may hold the gateway's variables.
         cwd: its working directory.
         argv: the command; `.env` files are also looked for next to the scripts that it names.
     """
     warnings: list[str] = []
-    retained = retained_keys(environ)
+    routed = gateway_variables(environ)
+    keys = {n for n in environ if is_provider_key(n) and environ[n].strip() and n not in routed}
+    skipped = {SKIP_VARIABLE: environ.get(SKIP_VARIABLE, "")}
+    retained = {name for name in keys & _RETAINED_KEYS if is_set_up({name: "set", **skipped})}
     if retained:
         warnings.append(
             f"model calls made with {_join(retained)} are not counted or limited if the client "
             "hard-codes its base URL; use --confine to block such calls"
         )
-    routed = gateway_variables(environ) | retained
-    keys = [n for n in environ if is_provider_key(n) and environ[n].strip() and n not in routed]
-    if keys:
+    if keys := keys - retained:
         warnings.append(
             f"model calls made with {_join(keys)} bypass the gateway and are not counted or "
             "limited; use --confine to block them"
