@@ -93,6 +93,13 @@ def test_every_routed_key_is_replaced_in_the_environment_and_the_file(place):
     assert [name for name in keys if done.stdout.count(f"{name}={KEY_PREFIX}") != 2] == []
 
 
+def test_env_file_does_not_pass_provider_keys_through_the_environment(place):
+    (place.work / "keys").write_text(CONTENT)
+    script = 'cat keys; echo "$COHERE_API_KEY,$DATABASE"'
+    done = place.confined("--env-file", "keys", "--", "sh", "-c", script)
+    assert done.stdout == f"{MASKED},hunter2\n"
+
+
 def test_explicit_files_are_masked_if_visible_or_linked(place):
     paths = [place.work / "keys.txt", place.home / "linked", place.home / "unlinked"]
     for path in paths:

@@ -21,7 +21,7 @@ from maxwell.command.confine_python import find_program
 from maxwell.command.confine_view import View
 from maxwell.command.wire import CONFINED
 from maxwell.errors import ConfigError, ModuleError
-from maxwell.gateway.bypass import gateway_variables, retained_keys
+from maxwell.gateway.bypass import gateway_variables, is_provider_key, retained_keys
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -117,7 +117,11 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
         names = {*VARIABLES, *self.env} - {FILES_VARIABLE}
-        found = {name: value for name, value in environ.items() if name in names} | dict(gateway)
+        found = {name: value for name, value in environ.items() if name in names}
+        if self.env_files:
+            # A key that is masked in the file must not arrive through the environment instead.
+            found |= dict.fromkeys(filter(is_provider_key, found), "")
+        found |= gateway
         folders = found.get("PATH", os.defpath).split(":")
         for program in programs:
             # A shim led to it, and is not there any more.
