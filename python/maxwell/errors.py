@@ -359,11 +359,10 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "another process with `trial`."
     ),
     "MX1050": (
-        "A variable that leads to a provider of models cannot be used: `OPENAI_BASE_URL` or "
-        "`ANTHROPIC_BASE_URL` is not an address, or a key has characters that HTTP cannot carry. "
-        "Maxwell's gateway takes both from the environment that it is started in. With "
-        "`--spend-max` it is also an error that no key is set, since the limit would hold for "
-        "nothing. Nothing was started."
+        "A model provider's variable is invalid: a base URL is malformed, a key has characters "
+        "that HTTP cannot carry, or `MAXWELL_GATEWAY_SKIP` names an unknown provider. With "
+        "`--spend-max` it is also an error to have no provider at all, because the limit would "
+        "count nothing: export a key or use `--env-file`. Nothing was started."
     ),
     "MX1060": (
         "A command cannot be confined to this folder, or its program is not in there. Confined "

@@ -370,7 +370,7 @@ class Gateway:
             if purse is not None and not must_wait:
                 funds = purse.reserve(asked.most)
                 # Output is only lowered when no other call holds funds that may come back.
-                must_wait = funds is None and self._will_fit(purse, asked.least)
+                must_wait = funds is None and self._will_fit(purse, asked)
                 if funds is None and not must_wait:
                     funds = purse.reserve(_scaled_down(asked, purse), least=asked.least)
             if must_wait and asked.mode != "immediate":
@@ -407,9 +407,10 @@ class Gateway:
         if self._on_step is not None:
             self._on_step(step)
 
-    def _will_fit(self, purse: Purse, least: Amount) -> bool:
+    def _will_fit(self, purse: Purse, asked: Reserve) -> bool:
         """Returns whether calls in flight hold funds that, set free, would be enough."""
-        others, elsewhere = self._held.values(), self._owner.held_elsewhere()
+        others, least = self._held.values(), asked.least
+        elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), asked, purse)
         energy_uj = elsewhere.energy_uj + sum(
             held.funds.amount.energy_uj
             for held in others
@@ -435,6 +436,21 @@ class _Held(NamedTuple):
     purse: Purse
     funds: Reservation
     call: CallRecord
+
+
+def _worth_waiting_for(elsewhere: Amount, asked: Reserve, purse: Purse) -> Amount:
+    """Selects the other processes' reservations that a call should wait for.
+
+    Busy neighbours may never all be idle at once. A call therefore waits only if it cannot run
+    without their funds, or if it is short and they hold most of the funds.
+    """
+    columns = astuple(elsewhere), _left(purse), astuple(asked.least), astuple(asked.most)
+    return Amount(
+        *(
+            held if room is not None and room < max(least, min(most, held)) else 0
+            for held, room, least, most in zip(*columns, strict=True)
+        )
+    )
 
 
 def _scaled_down(asked: Reserve, purse: Purse) -> Amount:

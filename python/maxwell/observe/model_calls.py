@@ -6,6 +6,7 @@ them without a word.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -38,7 +39,9 @@ def call_lines(process: ProcessRecord) -> list[str]:
     if not models:
         return []
     sums = total(models)
-    lines = ["no model call was allowed", *(f"  {_line(model)}" for model in models)]
+    names = Counter(model.model for model in models)
+    lines = ["no model call was allowed"]
+    lines += [f"  {f'{m.provider}/' if names[m.model] > 1 else ''}{_line(m)}" for m in models]
     if sums.calls:
         served = [model for model in models if model.calls]
         energy = _sum_text(
