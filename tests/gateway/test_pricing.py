@@ -70,6 +70,21 @@ def test_error_event_is_billed_by_reported_usage():
     assert s.billed_microusd == s.invoice.total_microusd
 
 
+def test_output_before_an_error_event_is_charged_as_unknown_usage(monkeypatch):
+    events = [
+        {"type": "message_start", "message": {"usage": {"input_tokens": 10, "output_tokens": 1}}},
+        {"type": "content_block_delta", "delta": {"type": "text_delta", "text": "a" * 3_000}},
+        {"type": "error", "error": {"type": "overloaded_error"}},
+    ]
+    stream = Stream([data_event(event) for event in events])
+    monkeypatch.setitem(anthropic_api.ROUTES, "/messages", lambda _: stream)
+    with session() as s:
+        s.call("messages", maximum=32_000, stream=True)
+    (record,) = s.records()
+    assert (record.failed, record.counted) == (True, False)
+    assert 3_000 * 15 <= s.billed_microusd < 4_000 * 15
+
+
 def test_error_event_without_usage_does_not_cost_the_reservation(monkeypatch):
     error = Stream([data_event({"type": "response.failed", "response": {"usage": None}})])
     monkeypatch.setitem(openai_api.ROUTES, "/responses", lambda _: error)

@@ -175,7 +175,7 @@ class Call:
         if self._is_settled:
             return
         usage = self._api.read_usage(self._asked, state.answer)
-        if usage is not None and (state.finished or state.failed):
+        if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             remember(self._upstream, self._asked, usage, self._reserver.digest)
             with suppress(ValueError):
                 record = price_usage(self._upstream, self._asked, usage, self._reserver.at)
@@ -185,7 +185,8 @@ class Call:
                     self._settle(replace(record, failed=state.failed, truncated=truncated))
                     return
         # After an error event the provider writes no more than it has sent.
-        self._settle_unknown(failed=state.failed, written=received_bytes if state.failed else None)
+        written = state.unreported_bytes or received_bytes
+        self._settle_unknown(failed=state.failed, written=written if state.failed else None)
 
     def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
         """Charges the most that the request, as it was sent, can have cost."""

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_S_MAX: Final = 30.0
+_KEEPALIVE_S: Final = 4.0
+"""Many servers close idle connections after 5 s, and a call lost to that has unknown usage."""
 _END_S_MAX: Final = 0.5
 
 
@@ -160,7 +162,7 @@ async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=_CONNECT_S_MAX, sock_read=setup.silence_s_max
     )
-    connector = aiohttp.TCPConnector(limit=0)
+    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S)
     async with aiohttp.ClientSession(
         connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
     ) as session:

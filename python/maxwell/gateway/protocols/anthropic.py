@@ -95,6 +95,11 @@ class Messages(Api):
                 if block.get("type") == "fallback":
                     answer["content"] = [*as_objects(answer.get("content")), block]
                     answer |= texts_of(as_object(block.get("to")), "model")
+            case "content_block_delta":
+                delta = as_object(event.get("delta"))
+                state.unreported_bytes += sum(
+                    len(str(delta[k]).encode()) for k in delta if k != "type"
+                )
             case "message_delta":
                 usage = {k: v for k, v in as_object(event.get("usage")).items() if v is not None}
                 answer |= as_object(event.get("delta"))

@@ -79,12 +79,14 @@ class StreamState(msgspec.Struct):
         finished: whether the model has stopped writing, so that reported usage is final.
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
+        unreported_bytes: output received since the usage was last reported.
     """
 
     answer: Json = {}
     finished: bool = False
     complete: bool = False
     failed: bool = False
+    unreported_bytes: int = 0
 
 
 class Api(ABC):
