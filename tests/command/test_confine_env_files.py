@@ -142,3 +142,9 @@ def test_all_gateway_variables_pass_and_arguments_hold_no_secret(place):
     assert routed.items() <= environ.items()
     assert not {"HF_TOKEN", "OTHER"} & environ.keys()
     assert not [secret for secret in (SECRET, key, "hunter2") if secret in " ".join(argv)]
+
+
+def test_key_inside_another_value_is_masked():
+    key = b"sk-0123456789abcdef0123"
+    masked = mask(b'OPENAI_API_KEY=%s\nAUTH="Bearer %s"\n' % (key, key), {"OPENAI_API_KEY": "g"})
+    assert masked == b'OPENAI_API_KEY=g\nAUTH="Bearer g"\n'

@@ -232,13 +232,15 @@ def command(
             from maxwell.command.program import check_program
 
             check_program(words[0], environ, folder)
-            if terms["confine"] and not carry:
+            if terms["confine"]:
+                # Relative paths also apply to the copy of a carried directory.
+                base = os.path.realpath(folder or ".")
+                terms["masked_files"] = [os.path.relpath(p, base) for p in files_to_mask(env_files)]
+            if terms["confine"] and not carry and (spend_max or energy_max):
                 from maxwell.gateway.environment import with_providers
 
-                terms["env_files"] = files_to_mask(env_files)
-                if spend_max or energy_max:
-                    # The gateway needs the submitter's keys; the sandbox gets substitutes.
-                    terms["env"] = with_providers(named, environ)
+                # The gateway needs the submitter's keys; the sandbox gets substitutes.
+                terms["env"] = with_providers(named, environ)
         work = submission(words, terms, is_away=is_away)
     elif confine:
         raise click.UsageError("--confine is for a command: modules always are in a sandbox")

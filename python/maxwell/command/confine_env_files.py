@@ -44,6 +44,8 @@ _UNCHECKED: Final = b"# Hidden by maxwell --confine: too large, or not a readabl
 _ADDRESS: Final = re.compile(r"_(?:URL|BASE|ENDPOINT|HOST)$")
 _ROLE: Final = re.compile(r"(?:_(?:API|AUTH|BASE))?_(?:KEY|TOKEN|URL|BASE|ENDPOINT|HOST)$")
 _REFERENCE: Final = re.compile(r"\$\{?(\w+)")
+_EMBEDDED_SECRETS_MAX: Final = 100
+"""Keys searched for inside other values; each search scans the whole file."""
 _SECRET_LENGTH_MIN: Final = 16
 """A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
 
@@ -106,7 +108,7 @@ def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
     if "\0" in text:
         return _UNCHECKED
     lines = list(find_assignments(text))
-    replacements = _replacements(lines, gateway)
+    replacements, secrets = _replacements(lines, gateway)
     parts: list[str] = []
     position = 0
     for line in lines:
@@ -117,11 +119,17 @@ def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
             value = "" if line.is_comment else replacements[line.name]
             parts += text[position:start], value, " " if text.startswith("#", end) else ""
         position = max(position, end)
-    return "".join([*parts, text[position:]]).encode(encoding, errors)
+    masked = "".join([*parts, text[position:]])
+    # A key may also be part of another value, such as a header or a URL.
+    for secret in sorted(secrets, key=len, reverse=True)[:_EMBEDDED_SECRETS_MAX]:
+        masked = masked.replace(secret, secrets[secret])
+    return masked.encode(encoding, errors)
 
 
-def _replacements(lines: Sequence[Assignment], gateway: Mapping[str, str]) -> dict[str, str]:
-    """Returns new values for provider variables, and for variables that a key is copied from."""
+def _replacements(
+    lines: Sequence[Assignment], gateway: Mapping[str, str]
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Returns new values by variable name (provider variables and copies of keys), and by key."""
     values: dict[str, list[str]] = {}
     for line in lines:
         values.setdefault(line.name, []).append(line.value)
@@ -141,7 +149,7 @@ def _replacements(lines: Sequence[Assignment], gateway: Mapping[str, str]) -> di
                     replacements[source] = replacements[name]
                     keys.append(source)
     copies = {line.name: secrets[line.value] for line in lines if line.value in secrets}
-    return copies | replacements
+    return copies | replacements, secrets
 
 
 def _purpose(name: str) -> tuple[str, bool]:

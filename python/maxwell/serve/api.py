@@ -40,6 +40,9 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Whether the client writes the standard input of the process."""
     carry: bool = False
     """Whether a command's folder goes along when another node of a cluster runs it."""
+    masked_files: list[str] = []
+    """Files, besides `.env`, whose provider keys a confined command must not see. Relative paths
+    start from the command's directory."""
 
 
 class Upload(msgspec.Struct, kw_only=True, frozen=True):

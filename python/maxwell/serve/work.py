@@ -55,8 +55,8 @@ class Terms(TypedDict, total=False):
     """Lifetime limit on the cost of a command's model calls, such as `0.50 USD`."""
     energy_max: str | None
     """Lifetime limit on everything the job pays for, model calls included, such as `100 kJ`."""
-    env_files: Sequence[str]
-    """Files of variables on the node's machine; `env` overrides them."""
+    masked_files: Sequence[str]
+    """Files, besides `.env`, whose keys a confined command must not see."""
     top_up: bool
     """Whether its account refills its purse."""
     restart: Literal["never", "lost", "always"] | None
@@ -111,7 +111,6 @@ def submission(
         "memory_max": terms.get("memory_max"),
         "spend_max": terms.get("spend_max"),
         "energy_max": terms.get("energy_max"),
-        "env_file": list(terms.get("env_files", ())) or None,
         "deadline": terms.get("deadline"),
         "top_up": terms.get("top_up") or None,
         "restart": terms.get("restart"),
@@ -127,6 +126,7 @@ def submission(
         folder=folder,
         attach=stdin == PIPE,
         carry=bool(terms.get("carry")),
+        masked_files=list(terms.get("masked_files", ())),
     )
 
 

@@ -174,7 +174,7 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         )
     return Submit(
         id=asked.id,
-        processes=fleet.processes,
+        processes=tuple(_with_masks(p, asked.masked_files) for p in fleet.processes),
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
@@ -186,6 +186,15 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         is_named=is_named,
         warnings=warnings,
     )
+
+
+def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
+    if not names or process.folder is None:
+        return process
+    if any("\0" in name for name in names):
+        raise ConfigError("masked_files: a path contains a NUL character", code="MX1006")
+    paths = (str(process.folder / name) for name in names)
+    return msgspec.structs.replace(process, env_files=(*process.env_files, *paths))
 
 
 def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
