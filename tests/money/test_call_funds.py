@@ -98,7 +98,7 @@ def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
                 job.fund(job.entry, job.ledger.reward(1, "s", draw.randint(0, 30)))
             case _:
                 job.settle(job.entry)
-                for credits in top_ups.refill([job.entry], {}).values():
+                for credits in top_ups.refill([job.entry], {}, 0).values():
                     job.fund(job.entry, credits)
         job.ledger.check({1: job.slot})
         assert limit is None or job.slot.burned + invoice + job.energy.reserved <= limit
@@ -112,6 +112,16 @@ def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
     assert books.requests == job.entry.request_credits == (invoice if is_paid else 0)
     assert books.leased + books.rewards == books.burned + books.requests + books.returned
     assert job.ledger.basic_income(["a"]) == 0
+
+
+@pytest.mark.parametrize(("start_after_ns", "refilled"), [(0, 10), (10**12, 20)])
+def test_node_keeps_funds_only_for_jobs_that_are_due(start_after_ns, refilled):
+    job = Job(100, funds_uj=20, top_up=True)
+    job.burn(20)
+    job.settle(job.entry)
+    later = ProcessConfig(name="q", account="a", funds_uj=70, start_after_ns=start_after_ns)
+    entries = [job.entry, Entry(2, later, job.entry.admitted)]
+    assert TopUps(job.ledger, accepts_jobs=True).refill(entries, {}, 0) == {1: refilled}
 
 
 def test_account_pays_before_the_purse():

@@ -140,6 +140,11 @@ class ModelCalls(PurseOwner):
         """The exit reason after an overrun; empty without one."""
         return overrun_text(self._purse.overrun)
 
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether a call overran a limit, or was refused with less than a tenth of it left."""
+        return self._stop_at_ns is not None
+
     def stop_reason(self, now_ns: int) -> str:
         """Returns the exit reason if the command has outlived its limit for calls."""
         if self._stop_at_ns is None or now_ns < self._stop_at_ns:
@@ -204,7 +209,11 @@ class ModelCalls(PurseOwner):
         self.refusal = refused_call(self._entry, step, *rooms, self._context.mode)
         for needed, left, ceiling in (
             (step.amount.energy_uj, step.left[0], self.energy.ceiling),
-            (step.amount.cost_microusd, step.left[1], self.dollars.ceiling),
+            (
+                step.amount.cost_microusd,
+                step.left[1],
+                self._entry.config.spend_max_microusd or self.dollars.ceiling,
+            ),
         ):
             if left is not None and needed > left and left * SHUTDOWN_DIVISOR <= (ceiling or 0):
                 self._stop_soon()

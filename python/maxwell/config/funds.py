@@ -79,7 +79,9 @@ def settle_funds(
             by_default.append(draft.config.name)
         config = draft.config
         if share is not None:
-            config = msgspec.structs.replace(config, funds_uj=share, default_budget_uj=None)
+            # Its share is all that the account has for it, unless the account has an income.
+            budget_uj = config.default_budget_uj if account and account.income_share_ppm else None
+            config = msgspec.structs.replace(config, funds_uj=share, default_budget_uj=budget_uj)
         processes.append(config)
     sums: Counter[str] = Counter()
     for process in processes:
@@ -140,21 +142,26 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     refilled = [p for p in fleet.processes if p.default_budget_uj and p.account not in with_income]
     if not refilled:
         return fleet
-    share_uj = None
+    spare_uj = None
     if node.budget_uj is not None:
-        spare_uj = node.budget_uj - fleet.opening_uj - settle_prices(fleet, {}).escrows_uj
-        # Rewards that a trial has yet to price keep one share for their escrows.
-        share_uj = max(0, spare_uj) // (len(refilled) + (not fleet.is_priced))
+        spare_uj = max(0, node.budget_uj - fleet.opening_uj - settle_prices(fleet, {}).escrows_uj)
     more: Counter[str] = Counter()
-    for process in refilled:
-        whole_uj = (process.default_budget_uj or 0) - process.funds_uj
-        more[process.account] += whole_uj if share_uj is None else share_uj
+    # The smallest limits come first, so that the others share what those cannot use.
+    refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))
+    for index, process in enumerate(refilled):
+        share_uj = (process.default_budget_uj or 0) - process.funds_uj
+        if spare_uj is not None:
+            # Rewards that a trial has yet to price keep one share for their escrows.
+            equal_uj = spare_uj // (len(refilled) - index + (not fleet.is_priced))
+            share_uj = equal_uj if process.energy_max_uj is None else min(share_uj, equal_uj)
+            spare_uj -= share_uj
+        more[process.account] += share_uj
     replace = msgspec.structs.replace
     return replace(
         fleet,
         accounts=tuple(replace(a, funds_uj=a.funds_uj + more[a.name]) for a in fleet.accounts),
         processes=tuple(
-            replace(p, has_unpaid_calls=True) if p.default_budget_uj and share_uj is None else p
+            replace(p, has_unpaid_calls=True) if p.default_budget_uj and spare_uj is None else p
             for p in fleet.processes
         ),
     )

@@ -54,5 +54,7 @@ class Income(Part):
         for account, credits in by_account.items():
             host.journal.event("income", host.clock.elapsed_ns, account=account, credits=credits)
         entries = self._living.current.values()
-        for pid, credits in self._top_ups.refill(entries, by_account).items():
+        for pid, credits in self._top_ups.refill(
+            entries, by_account, host.clock.elapsed_ns
+        ).items():
             host.fund(self._living.known[pid], credits)

@@ -106,7 +106,9 @@ def apply_limits(ledger: Ledger, entry: Entry, death: Death) -> Death:
     entry.limit_reached = bool(overrun or energy_exhausted(entry))
     if death.outcome not in {"finished", "bankrupt"}:
         return death
-    entry.limit_reached |= refusal is not None and refusal.is_final
+    if calls is not None and refusal is not None and refusal.is_final:
+        # A job that handled one oversized call may still have most of its limit.
+        entry.limit_reached |= bool(death.exit_code) or calls.is_exhausted
     if overrun:
         reason = overrun
     elif refusal is not None and (death.exit_code or death.reason == refusal.reason):

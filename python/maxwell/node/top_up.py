@@ -33,12 +33,15 @@ class TopUps:
         self._spent_uj: dict[int, int] = {}
         """Each refilled process's charges at the previous epoch, by pid."""
 
-    def refill(self, entries: Collection[Entry], income: Mapping[str, int]) -> dict[int, int]:
+    def refill(
+        self, entries: Collection[Entry], income: Mapping[str, int], now_ns: int
+    ) -> dict[int, int]:
         """Moves credits from accounts to leases; returns them by pid.
 
         Args:
             entries: the running and pending processes.
             income: what each account received in this epoch.
+            now_ns: the node's clock.
         """
         takers: dict[str, list[Entry]] = {}
         for entry in entries:
@@ -50,7 +53,9 @@ class TopUps:
             account = entry.config.account
             if self._accepts_jobs or _needs_account(entry):
                 shared.add(account)
-            if account in takers and not entry.placed:
+            # A fleet file has set funds aside for its later processes; a node has not.
+            is_due = not self._accepts_jobs or entry.config.start_after_ns <= now_ns
+            if account in takers and not entry.placed and is_due:
                 pending[account] += entry.funds_credits
         topped: dict[int, int] = {}
         for account, group in takers.items():
