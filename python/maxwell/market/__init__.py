@@ -1,6 +1,6 @@
-"""Money: the ledger, the mint, the commons, and rewards for verified results.
+"""Credit accounting: the ledger, the mint, the commons and rewards for verified results.
 
-Names are loaded when they are first used.
+Exported names are imported lazily.
 """
 
 from __future__ import annotations

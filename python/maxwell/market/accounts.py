@@ -1,4 +1,4 @@
-"""What the ledger says of credits and processes: totals, statements, and its notes of a lease."""
+"""Ledger data types: credit totals, per-process statements and leases."""
 
 from __future__ import annotations
 
@@ -6,100 +6,103 @@ import msgspec
 
 
 class Credits(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the credits are: minted = held + leased + escrowed + burned + commons + expired."""
+    """Credit totals: minted = held + leased + escrowed + burned + commons + expired."""
 
     minted: int
     held: int
-    """Accounts and treasury."""
+    """Credits in accounts and the treasury."""
     leased: int
-    """Purses, and what is on its way to or from one."""
+    """Credits in purses, or in transit to or from a purse."""
     escrowed: int
-    """Slice escrows, burial bonds, stakes and sponsors' escrows."""
+    """Credits in slice escrows, burial bonds, stakes and sponsor escrows."""
     burned: int
-    """Process joules collected."""
+    """Credits spent on process energy."""
     commons: int
     """Premium, rent, erasure tax and admission, less the basic income paid."""
     expired: int
-    """Income that nobody spent in time; only a node that stays up has any."""
+    """Income that expired unspent. Only a daemon expires income."""
 
     @property
     def conserved(self) -> bool:
-        """Whether the parts sum to what was minted, none of them below zero."""
+        """Whether all balances are non-negative and sum to `minted`."""
         parts = (self.held, self.leased, self.escrowed, self.burned, self.commons, self.expired)
         return min(parts) >= 0 and sum(parts) == self.minted
 
 
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
-    """One process's account by the books, cumulative; leased + rewards + received is the rest."""
+    """The cumulative ledger totals of one process, in credits.
+
+    `leased + rewards + received` equals the sum of the other fields.
+    """
 
     leased: int
-    """From its account."""
+    """Credits drawn from the process's account."""
     rewards: int
     received: int
-    """From other processes."""
+    """Credits received from other processes."""
     admission: int
     burned: int
     premium: int
     rent: int
     tax: int
     sent: int
-    """To other processes."""
+    """Credits sent to other processes."""
     returned: int
-    """Back to its account, at the end."""
+    """Credits returned to the account on exit."""
     requests: int
-    """For outbound requests."""
+    """Credits paid for outbound requests."""
     stakes_lost: int
-    """To sponsors."""
+    """Stakes forfeited to sponsors."""
     balance: int
-    """What it holds: slice escrow, bond, stakes, requests in advance, and what is on its way."""
+    """Unspent credits, including slice escrow, bond, stakes, reserved and in-transit credits."""
 
 
 class Sums(msgspec.Struct):
-    """What a ledger has counted since it was made, besides its balances."""
+    """Cumulative ledger counters, stored alongside the balances."""
 
     minted: int = 0
     minted_by_line: dict[str, int] = {}
     commons_inflow: int = 0
-    """What ever flowed into the commons."""
+    """Total credits paid into the commons."""
     income_paid_up_to: int = 0
-    """Of it, what basic income was paid from, plus model calls, which yield none."""
+    """Inflow that is already counted toward basic income, or exempt from it (model calls)."""
     income_paid: int = 0
     cap_uj: int = 0
-    """What the power cap allowed in all the time that was minted for, idle power included."""
+    """Total energy that the power cap has allowed so far, including idle power."""
 
 
 class Lease(msgspec.Struct, array_like=True):
-    """What the ledger has booked of one process; every field only grows, except `is_open`.
+    """The ledger's running totals for one process.
 
-    Nodes keep it on disk by the order of its fields: new ones go to the end.
+    Leases are serialized by field position, so new fields must be appended.
     """
 
     account: str
     granted: int = 0
-    """Credits handed to the process, admission deducted; at least the slot's `funded`."""
+    """Credits given to the process, net of admission; at least the slot's `funded`."""
     burned: int = 0
     premium: int = 0
     rent: int = 0
     tax: int = 0
     sent: int = 0
-    """Booked transfers."""
+    """Outgoing transfers posted to the ledger."""
     leased: int = 0
     rewards: int = 0
     received: int = 0
     admission: int = 0
     given_back: int = 0
-    """Credits that went back to the account when it was closed."""
+    """Credits returned to the account when the lease closed."""
     requests_held: int = 0
-    """Of `sent`, what was taken in advance for outbound requests."""
+    """The portion of `sent` that was reserved for outbound requests."""
     requests_open: int = 0
-    """Of it, what is not settled."""
+    """The portion of `requests_held` that is not yet settled."""
     requests_paid: int = 0
     host_burned: int = 0
-    """Burned by the host on the process's behalf: inferences and proofs."""
+    """Credits burned by the host on inferences and proofs for this process."""
     host_premium: int = 0
     stakes_lost: int = 0
     staked: int = 0
-    """Booked stakes; what was not lost of them was granted again."""
+    """Stakes posted to the ledger. The portion not forfeited is added back to `granted`."""
     returned: int = 0
     funded_seen: int = 0
     sent_seen: int = 0

@@ -1,12 +1,12 @@
-"""How much of each grant is drawn: of the whole, and of every part that somebody narrowed.
+"""Tracks usage against the limits of grants and their sub-grants.
 
-A grant is an account: its energy was set apart when it was made. Its parts are limits on that one
-balance, and may together allow more than there is. Whoever draws is counted in the part that pays,
-and in all that it is a part of: no part spends more than its limit, and all together no more than
-the grant. What comes back is taken off again.
+A grant is an account whose energy is reserved at creation. Sub-grants are limits on that single
+balance and may oversubscribe it. Each withdrawal counts against the paying sub-grant and all its
+ancestors, so no sub-grant exceeds its limit and the total never exceeds the grant. Refunds reduce
+the recorded usage.
 
-Money for model calls has no balance. It is counted as soon as it is reserved, so that a node that
-is killed has never counted too little.
+Dollar spend on model calls has no balance. It is counted at reservation time, so a crash cannot
+cause undercounting.
 """
 
 from __future__ import annotations
@@ -23,44 +23,44 @@ if TYPE_CHECKING:
 
 
 class Allowance(msgspec.Struct):
-    """A grant, or a part of one."""
+    """The limits and usage of a grant or sub-grant."""
 
     parent: str = ""
-    """What it is a part of; a grant is a part of nothing."""
+    """Name of the parent allowance; empty for a root grant."""
     energy_uj: int | None = None
-    """The most that may be drawn; None is as much as its parent allows."""
+    """The energy limit; None if only the parent's limit applies."""
     cost_microusd: int | None = None
     drawn_uj: int = 0
-    """What is spent, and what processes hold."""
+    """Energy spent or currently held by processes."""
     spent_microusd: int = 0
-    """What model calls did cost, and those in flight may."""
+    """Cost of completed model calls, plus reservations for calls in flight."""
     expires_s: int | None = None
-    """When it ends, in seconds since 1970."""
+    """Expiry time, as a Unix timestamp."""
     is_revoked: bool = False
 
 
 class Allowances:
-    """All of them, by the name of their account.
+    """The allowances of all grants and sub-grants, indexed by account name.
 
     Attributes:
-        changed: names of those that have changed since somebody emptied this.
+        changed: names of the allowances modified since the last `take_changes`.
     """
 
     def __init__(self) -> None:
         self._all: dict[str, Allowance] = {}
         self._of: dict[str, dict[str, None]] = {}
-        """The names of each grant and all its parts, in the order in which they came."""
+        """Maps each root grant to its own name and its sub-grants' names, in creation order."""
         self.changed: set[str] = set()
 
     def restore(self, rows: Mapping[str, Allowance]) -> None:
-        """Takes over those of another life."""
+        """Replaces all allowances with those persisted by a previous boot."""
         self._all = dict(rows)
         self._of = {}
         for name in self._all:
             self._of.setdefault(self.purse(name), {})[name] = None
 
     def take_changes(self) -> dict[str, Allowance | None]:
-        """Returns what has changed since the last call; None where one is no more."""
+        """Returns the allowances modified since the last call; None marks a deletion."""
         changed, self.changed = self.changed, set()
         return {name: self._all.get(name) for name in changed}
 
@@ -68,10 +68,10 @@ class Allowances:
         return name in self._all
 
     def __getitem__(self, name: str) -> Allowance:
-        """Returns one.
+        """Looks up an allowance by account name.
 
         Raises:
-            LedgerError: MX1300 when there is none of this name.
+            LedgerError: MX1300 if it does not exist.
         """
         found = self._all.get(name)
         if found is None:
@@ -79,10 +79,10 @@ class Allowances:
         return found
 
     def open(self, name: str, allowance: Allowance) -> None:
-        """Takes one in; its parent is here.
+        """Adds an allowance.
 
         Raises:
-            LedgerError: MX1300 when there is one of this name, or no such parent.
+            LedgerError: MX1300 if the name is taken or the parent does not exist.
         """
         if name in self._all or (allowance.parent and allowance.parent not in self._all):
             raise LedgerError(f"{name!r} exists, or {allowance.parent!r} does not")
@@ -91,55 +91,55 @@ class Allowances:
         self.changed.add(name)
 
     def close(self, grant: str) -> None:
-        """Drops a grant with all its parts."""
+        """Removes a grant and all its sub-grants."""
         for name in self._of.pop(grant):
             del self._all[name]
             self.changed.add(name)
 
     def drop(self, name: str) -> None:
-        """Drops a part that nothing was drawn from, and that has no parts."""
+        """Removes a sub-grant, which must have no usage and no children."""
         del self._of[self.purse(name)][name], self._all[name]
         self.changed.add(name)
 
     def unused(self, grant: str, used: Iterable[str]) -> list[str]:
-        """Returns the parts of a grant that say nothing: as they were when they were opened.
+        """Returns the allowances under `grant` whose subtree has no usage or revocation.
 
         Args:
-            grant: of which.
-            used: accounts that are about to draw.
+            grant: name of the root grant.
+            used: accounts that are about to be charged, and therefore count as used.
         """
         kept = {name for account in used for name in self.line(account)}
         for name in self.parts_of(grant):
             one = self._all[name]
             if one.drawn_uj or one.spent_microusd or one.is_revoked:
                 kept.update(self.line(name))
-        # The last that were opened come first: nobody loses the part that it is a part of.
+        # Newest first, so that the caller removes children before their parents.
         return [name for name in reversed(self.parts_of(grant)) if name not in kept]
 
     def parts_of(self, name: str) -> list[str]:
-        """Returns an allowance and everything below it."""
+        """Returns the names of an allowance and all its descendants."""
         return [one for one in self._of.get(self.purse(name), ()) if name in self.line(one)]
 
     def line(self, name: str) -> Iterator[str]:
-        """Yields an allowance and whatever it is a part of, up to the grant."""
+        """Yields the names of an allowance and its ancestors, ending with the root grant."""
         while name in self._all:
             yield name
             name = self._all[name].parent
 
     def purse(self, account: str) -> str:
-        """Returns the account whose balance pays: the grant of a part, else itself."""
+        """Returns the account that holds the balance: a sub-grant's root, else `account`."""
         name = account
-        for name in self.line(account):  # noqa: B007 - the last one counts
+        for name in self.line(account):  # noqa: B007 - only the last value is used
             pass
         return name
 
     def revoke(self, name: str) -> None:
-        """Notes that an allowance, and with it all below it, is good for nothing any more."""
+        """Revokes an allowance, which also invalidates its descendants."""
         self[name].is_revoked = True
         self.changed.add(name)
 
     def why_over(self, account: str, now_s: float) -> str:
-        """Returns why nothing may be drawn any more; empty when it may."""
+        """Returns why a grant is unusable (revoked or expired), or an empty string."""
         line = [self._all[name] for name in self.line(account)]
         if any(one.is_revoked for one in line):
             return "was revoked"
@@ -148,21 +148,21 @@ class Allowances:
         return ""
 
     def _least(self, account: str, left: Callable[[Allowance], int | None]) -> int | None:
-        """Returns the least that is left in a part and all that it is a part of."""
+        """Returns the smallest remaining amount across an allowance and its ancestors."""
         found = (left(self._all[name]) for name in self.line(account))
         return min((units for units in found if units is not None), default=None)
 
     # Energy.
 
     def room(self, account: str) -> int | None:
-        """Returns how much may still be drawn; None for an account that is no grant."""
+        """Returns the energy still available in µJ, or None if the account is not a grant."""
         return self._least(account, lambda one: _left(one.energy_uj, one.drawn_uj))
 
     def draw(self, account: str, credits: int) -> None:
-        """Counts what is taken out of an account, before it is.
+        """Counts a withdrawal against the grant's limits. Call before moving the credits.
 
         Raises:
-            InsufficientEnergy: MX1301 when a limit does not allow it; nothing is counted.
+            InsufficientEnergy: MX1301 if it would exceed a limit; usage is unchanged.
         """
         room = self.room(account)
         if room is not None and room < credits:
@@ -176,7 +176,7 @@ class Allowances:
             self.changed.add(name)
 
     def put_back(self, account: str, credits: int) -> None:
-        """Takes off what came back of what was drawn."""
+        """Subtracts refunded credits from the usage of an allowance and its ancestors."""
         for name in self.line(account):
             one = self._all[name]
             one.drawn_uj -= credits
@@ -184,17 +184,17 @@ class Allowances:
             if one.drawn_uj < 0:
                 raise InternalError(f"{name}: more came back than was drawn", code="MX1302")
 
-    # Money.
+    # Dollar spend.
 
     def cost_room(self, account: str) -> int | None:
-        """Returns what model calls may still cost; None when nothing limits it."""
+        """Returns the remaining model call budget in microdollars, or None if unlimited."""
         return self._least(account, lambda one: _left(one.cost_microusd, one.spent_microusd))
 
     def reserve_cost(self, account: str, microusd: int) -> None:
-        """Counts what a model call may cost.
+        """Reserves the maximum cost of a model call.
 
         Raises:
-            InsufficientEnergy: MX1301 when a limit does not allow it; nothing is counted.
+            InsufficientEnergy: MX1301 if it would exceed a limit; usage is unchanged.
         """
         room = self.cost_room(account)
         if room is not None and room < microusd:
@@ -204,7 +204,7 @@ class Allowances:
         self.free_cost(account, -microusd)
 
     def free_cost(self, account: str, microusd: int) -> None:
-        """Takes off what a model call did not cost."""
+        """Releases the unused portion of a model call's reservation."""
         for name in self.line(account):
             self._all[name].spent_microusd -= microusd
             self.changed.add(name)

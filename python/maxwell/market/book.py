@@ -1,7 +1,7 @@
-"""The core of double entry: balances, entries between them, and two assertions on every entry.
+"""Double-entry bookkeeping: every entry conserves credits and leaves no negative balance.
 
-A balance has a class and a name. The book keeps the sum of each class as it goes, so that
-conservation can be asserted on every entry in constant time; `check` recounts everything.
+Each balance has a class and a name. Running totals per class make the conservation check O(1) per
+entry; `check` does a full recount.
 """
 
 from __future__ import annotations
@@ -22,27 +22,29 @@ Key: TypeAlias = tuple[Class, int | str]
 """Class and name of a balance."""
 
 TREASURY: Final[Key] = ("treasury", "")
-"""Minted and not yet handed out."""
+"""Credits minted but not yet distributed."""
 FIRE: Final[Key] = ("fire", "")
-"""Burned: spent on process joules, never to come back."""
+"""Burned credits: permanently spent on process energy."""
 REQUESTS: Final[Key] = ("request", "")
-"""Prices taken in advance of outbound requests that are not answered yet."""
+"""Credits reserved for outbound requests in flight."""
 COMMONS: Final[Key] = ("commons", "")
-"""Premium, rent, erasure tax and admission; basic income leaves from here."""
+"""Collects premium, rent, erasure tax and admission fees, and funds basic income."""
 
 EXPIRED: Final[Key] = ("expired", "")
-"""Income that nobody spent in time."""
+"""Income that expired unspent."""
 SINGLE: Final[tuple[Key, ...]] = (TREASURY, FIRE, COMMONS, REQUESTS, EXPIRED)
-"""Balances that are always there."""
+"""Built-in balances, which always exist."""
 ROUTINE: Final = frozenset(
     ("burn", "premium", "rent", "tax", "fund account", "basic income", "expire")
 )
-"""Kinds of entries that settle what was spent, or pay income: the last second of them may be lost
-in a power cut."""
+"""Entry kinds that settle usage or pay income, and need no immediate commit.
+
+A power failure may lose the last second of these entries.
+"""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One booked entry: `credits` moved from `source` to `target`; source None is the mint."""
+    """A transfer of `credits` from `source` to `target`. A `source` of None is the mint."""
 
     kind: str
     source: Key | None
@@ -51,15 +53,16 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Book:
-    """Balances that only entries change. Not thread-safe; deterministic.
+    """A set of balances updated by double-entry transfers. Deterministic; not thread-safe.
 
     Args:
-        journal: called with each entry after it is booked.
+        journal: called with each entry after it is posted.
 
     Attributes:
-        changed: balances that have changed since somebody emptied this; None keeps no account.
-        is_binding: whether one of these changes gave somebody more than it had, or is an answer
-            to somebody: who is told of it must find it again after a crash.
+        changed: keys of the balances modified since the owner last reset this set. None disables
+            change tracking.
+        is_binding: whether the changes include a non-`ROUTINE` entry, which must be durable before
+            it is acknowledged.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
@@ -81,14 +84,14 @@ class Book:
 
     @property
     def minted(self) -> int:
-        """Credits ever minted."""
+        """Total credits minted."""
         return self._minted
 
     def open(self, key: Key) -> None:
-        """Opens a balance of zero.
+        """Creates a balance of zero.
 
         Raises:
-            LedgerError: MX1300 when it is open already.
+            LedgerError: MX1300 if it already exists.
         """
         if key in self._balances:
             raise LedgerError(f"{key[0]} {key[1]!r} exists already")
@@ -97,10 +100,10 @@ class Book:
             self.changed.add(key)
 
     def close(self, key: Key) -> None:
-        """Drops a balance of zero.
+        """Removes an empty balance.
 
         Raises:
-            LedgerError: MX1300 when it holds something, or there is none of this name.
+            LedgerError: MX1300 if it is non-zero or does not exist.
         """
         if self.balance(key):
             raise LedgerError(f"{key[0]} {key[1]!r} holds {self.balance(key)} credits")
@@ -112,7 +115,7 @@ class Book:
         """Returns a balance.
 
         Raises:
-            LedgerError: MX1300 when there is none of this name.
+            LedgerError: MX1300 if it does not exist.
         """
         balance = self._balances.get(key)
         if balance is None:
@@ -120,11 +123,11 @@ class Book:
         return balance
 
     def total(self, kind: Class) -> int:
-        """Returns the sum over one class."""
+        """Returns the sum of all balances of one class."""
         return self._totals[kind]
 
     def mint(self, credits: int, *, kind: str) -> None:
-        """Makes credits, into the treasury: the one entry with a single side."""
+        """Creates credits in the treasury. This is the only single-sided entry."""
         _check_amount(credits)
         self._minted += credits
         self._balances[TREASURY] += credits
@@ -136,12 +139,12 @@ class Book:
             self._journal(Entry(kind=kind, source=None, target=TREASURY, credits=credits))
 
     def post(self, source: Key, target: Key, credits: int, *, kind: str) -> None:
-        """Moves credits. Moving zero is allowed and leaves no trace in the journal.
+        """Transfers credits between balances. A zero transfer is allowed but not journaled.
 
         Raises:
-            InsufficientEnergy: MX1301 when the source holds less; nothing is booked.
-            LedgerError: MX1300 when a side does not exist; nothing is booked.
-            InternalError: MX1900 when the amount is not a non-negative integer.
+            InsufficientEnergy: MX1301 if the source has too few credits; nothing is posted.
+            LedgerError: MX1300 if either balance does not exist; nothing is posted.
+            InternalError: MX1900 if the amount is not a non-negative integer.
         """
         if type(credits) is not int or credits < 0:
             _check_amount(credits)
@@ -173,10 +176,10 @@ class Book:
             self._journal(Entry(kind=kind, source=source, target=target, credits=credits))
 
     def restore(self, balances: Mapping[Key, int], *, minted: int) -> None:
-        """Takes over what another book held, in place of what stands here.
+        """Replaces all balances with persisted values.
 
         Raises:
-            InternalError: MX1302 when it does not add up.
+            InternalError: MX1302 if they do not sum to `minted`.
         """
         self._balances = {**dict.fromkeys(SINGLE, 0), **balances}
         self._minted = minted
@@ -186,15 +189,14 @@ class Book:
         self.check()
 
     def get(self, key: Key) -> int | None:
-        """Returns a balance; None when there is none of this name."""
         return self._balances.get(key)
 
     def check(self) -> None:
-        """Recounts every balance.
+        """Verifies the running totals by recounting every balance.
 
         Raises:
-            InternalError: MX1302 when a class's sum is off, a balance is negative, or the sum over
-                all is not what was minted.
+            InternalError: MX1302 if a class total is wrong, a balance is negative, or the balances
+                do not sum to the minted total.
         """
         recount = dict.fromkeys(self._totals, 0)
         for (kind, name), balance in self._balances.items():

@@ -1,7 +1,7 @@
-"""Importing a sponsor's Python function by `python:module:function`.
+"""Imports a sponsor's Python function from a `python:module:function` reference.
 
-A module that lies in the fleet file's folder is loaded from there, whatever else bears its name;
-its own imports of neighbours work while it loads. Any other module is imported as usual.
+A module in the fleet file's directory takes precedence over any other of the same name, and can
+import its siblings while it loads. Other modules are imported normally.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 
 def split_reference(reference: str, *, what: str) -> tuple[str, str]:
-    """Returns module and function of `python:module:function`.
+    """Splits `python:module:function` into the module and function names.
 
     Raises:
-        ConfigError: MX1012 when it is not of this form.
+        ConfigError: MX1012 if the reference is malformed.
     """
     parts = reference.split(":")
     if (
@@ -81,7 +81,7 @@ def _import(name: str, base_dir: Path | None) -> ModuleType:
 
 
 def _load(file: Path, name: str) -> ModuleType:
-    """Loads a file under a name of its own, so that two fleets' modules do not meet."""
+    """Imports a file under a unique name, so that modules of different fleets cannot collide."""
     digest = hashlib.sha256(str(file.resolve()).encode()).hexdigest()[:12]
     own = f"maxwell_resolver_{digest}_{name.replace('.', '_')}"
     spec = importlib.util.spec_from_file_location(own, file)

@@ -1,8 +1,8 @@
-"""Information in integers: logarithms, probabilities and public beliefs in units of 2^-32.
+"""Fixed-point information arithmetic: logarithms and probabilities in units of 2^-32.
 
-The kernel scores streams as it feeds them (`crates/kernel/src/questions`); the same arithmetic
-stands here for predicates, which the parent resolves, and for whoever checks a run afterwards from
-its events and must not need the kernel for it. docs/decisions/0012-information.md has the rules.
+The kernel scores streams as it delivers them (`crates/kernel/src/questions`). This module mirrors
+that arithmetic for predicates, which the parent process resolves, and for verifying a run from its
+events without the kernel. See docs/decisions/0012-information.md.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Final
 
 FRACTION_BITS: Final = 32
 ONE: Final = 1 << FRACTION_BITS
-"""Probability one, and one bit."""
+"""The fixed-point value 1: a probability of one, or one bit."""
 FLOOR: Final = 1 << 16
-"""The least probability that counts: 2^-16."""
+"""The minimum probability, 2^-16."""
 SYMBOL_BITS_MAX: Final = 16
-"""What one outcome can win or lose at most."""
+"""Maximum number of bits gained or lost on one outcome."""
 
 _MANTISSA_BITS: Final = 63
 _LOGARITHMS: Final = Context(prec=40, rounding=ROUND_FLOOR)
@@ -27,9 +27,9 @@ _LOGARITHMS: Final = Context(prec=40, rounding=ROUND_FLOOR)
 def log2_q32(number: int) -> int:
     """Returns log2 of a number from 1 to 2^32 - 1 in units of 2^-32, rounded down.
 
-    Digit by digit: each squaring of the mantissa gives one more binary digit. Never above the
-    logarithm, and less than 2^-32 + 2^-61 below it; powers of two are exact. The kernel does the
-    same operations on the same widths, so that both give equal integers.
+    Each squaring of the mantissa yields one binary digit. The result never exceeds the true
+    logarithm and is less than 2^-32 + 2^-61 below it; powers of two are exact. The kernel uses the
+    same operations and integer widths, so the results are identical.
 
     >>> log2_q32(1 << 20) == 20 << 32, log2_q32(3)
     (True, 6807362105)
@@ -47,12 +47,12 @@ def log2_q32(number: int) -> int:
 
 
 def bits_q32(own: int, public: int) -> int:
-    """Returns what an outcome is worth: log2 of the ratio of two probabilities, in 2^-32 bit."""
+    """Returns the log score of an outcome, log2(own / public), in units of 2^-32 bit."""
     return log2_q32(own) - log2_q32(public)
 
 
 def gain_credits(kappa: int, bits: int) -> int:
-    """Returns what positive bits earn at kappa credits a bit, rounded down; 0 for negative ones.
+    """Returns the reward at `kappa` credits per bit, rounded down; 0 if `bits` is negative.
 
     >>> gain_credits(20, ONE // 2), gain_credits(20, -ONE)
     (10, 0)
@@ -61,7 +61,7 @@ def gain_credits(kappa: int, bits: int) -> int:
 
 
 def loss_credits(kappa: int, bits: int) -> int:
-    """Returns what negative bits cost at kappa credits a bit, rounded up; 0 for positive ones.
+    """Returns the loss at `kappa` credits per bit, rounded up; 0 if `bits` is positive.
 
     >>> loss_credits(20, -1), loss_credits(20, -ONE)
     (1, 20)
@@ -70,12 +70,12 @@ def loss_credits(kappa: int, bits: int) -> int:
 
 
 def stake_credits(kappa: int) -> int:
-    """Returns the stake of one outcome: what it can lose at most."""
+    """Returns the stake required for one outcome, which is the maximum possible loss."""
     return SYMBOL_BITS_MAX * kappa
 
 
 def clip(probability: int) -> int:
-    """Returns a probability of two outcomes, within 2^-16 and 1 - 2^-16, in units of 2^-32.
+    """Clamps a probability, given in units of 2^-32, to [2^-16, 1 - 2^-16].
 
     >>> clip(0), clip(ONE) == ONE - FLOOR
     (65536, True)
@@ -84,10 +84,10 @@ def clip(probability: int) -> int:
 
 
 def prime_prior(number: int) -> int:
-    """Returns the public belief that a number is prime: 1 / ln n, clipped, rounded down.
+    """Returns the prior probability that n is prime: 1 / ln n, clamped and rounded down.
 
-    The density of primes near n (prime number theorem). Computed with 40 decimal digits, so that it
-    does not depend on the machine.
+    This is the density of primes near n (prime number theorem). It is computed with 40 decimal
+    digits so that the result is platform-independent.
 
     >>> prime_prior(1_000_003) / ONE
     0.0723822...
@@ -99,13 +99,14 @@ def prime_prior(number: int) -> int:
 
 
 class PublicBelief:
-    """The public belief of a stream: an adaptive model of order 0 over an alphabet.
+    """An adaptive order-0 model: the baseline that stream predictions are scored against.
 
-    After N symbols, symbol s of n has `2^16 + (2^32 - n 2^16) (2 count(s) + 1) // (2 N + n)`: the
-    estimator of Krichevsky and Trofimov (1981), mixed with the uniform so that none is below 2^-16.
+    After N symbols from an alphabet of size n, symbol s has probability `2^16 + (2^32 - n 2^16) (2
+    count(s) + 1) // (2 N + n)`. This is the Krichevsky-Trofimov estimator (1981), mixed with the
+    uniform distribution so that no probability is below 2^-16.
 
     Args:
-        outcomes: symbols of the alphabet, 2 to 256.
+        outcomes: alphabet size, 2 to 256.
     """
 
     def __init__(self, outcomes: int) -> None:
@@ -119,6 +120,6 @@ class PublicBelief:
         return FLOOR + room * (2 * self._counts[outcome] + 1) // (2 * self._total + outcomes)
 
     def see(self, outcome: int) -> None:
-        """Counts an outcome that was revealed."""
+        """Updates the model with an observed outcome."""
         self._counts[outcome] += 1
         self._total += 1

@@ -1,15 +1,15 @@
-"""Whose lines are judged when: a bound on the time that one process's results take.
+"""Schedules result verification under per-process and per-node CPU budgets.
 
-Lines are judged in the parent, between the messages of all cells. A process whose lines are dear
-to judge (a pattern that backtracks, numbers of 25 digits, a flood of them) waits for its own lines,
-not the others: each process has a budget of time an epoch, and the node has one for all together.
-What does not fit waits in order, and is judged in the epochs to come; what does not fit there is
-dropped and refused. An overrun, which is at most one line, is paid back in the epochs that follow.
+The parent process verifies output lines between handling cell messages. Each process has a time
+budget per epoch, as does the node, so expensive lines (regex backtracking, 25-digit numbers, a
+flood of output) delay only the process that wrote them. Lines over budget are queued in order for
+later epochs, or rejected if the queue is full. A budget can be overrun by at most one line, and the
+overrun is deducted from later epochs.
 
-At worst 50 ms of CPU time in each 100 ms go to judging, and 512 KiB a process wait.
+In the worst case, verification uses 50 ms of CPU time per 100 ms and queues 512 KiB per process.
 
-In deterministic mode there is no budget: lines are judged at once, at the barrier, since what is
-paid may not depend on how fast this machine is.
+Deterministic mode has no budget. Lines are verified immediately, at the barrier, because payouts
+must not depend on machine speed.
 """
 
 from __future__ import annotations
@@ -25,37 +25,37 @@ if TYPE_CHECKING:
     from maxwell.market.resolvers import Stream
 
 PROCESS_NS: Final = 20_000_000
-"""Of each epoch, for the lines of one process: about 1,000 primes of 18 digits."""
+"""Verification budget per process and epoch; enough for about 1,000 18-digit primes."""
 NODE_NS: Final = 50_000_000
-"""Of each epoch, for all lines: half an epoch, so that epochs do not fall behind."""
+"""Verification budget per epoch for the node: half an epoch, so that epochs stay on schedule."""
 LAST_NS: Final = 50_000_000
-"""For the lines that wait when a process ends."""
+"""Verification budget for the lines still queued when a process exits."""
 BACKLOG_BYTES_MAX: Final = 512 << 10
-"""Bytes of a process that wait: the output of one epoch, both streams at their bound."""
+"""Queue limit per process: one epoch of output with both streams at their limit."""
 LINE_COST_BYTES: Final = 64
-"""A waiting chunk counts as so much more, so that empty lines cannot fill the memory."""
+"""Overhead counted per queued chunk, so that empty lines cannot exhaust memory."""
 
 
 class _Queue:
-    """What waits of one process: its stream, its cost in bytes, and its lines, not cut yet."""
+    """One process's backlog of (stream, cost in bytes, lazy line iterator) chunks."""
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[Stream, int, Iterator[str]]] = deque()
         self.bytes = 0
         self.debt_ns = 0
-        """Time used and not yet given by an epoch."""
+        """CPU time used that epoch budgets have not yet covered."""
         self.served = 0
-        """When it had its last turn."""
+        """Sequence number of the process's last turn, for round-robin ordering."""
 
 
 class JudgingQueue:
-    """Waiting lines by process, and the time that each has used.
+    """Queues lines for verification and tracks the CPU time spent on each process.
 
     Args:
-        judge: judges one line; called with the process, the stream and the line.
-        bounded: False in deterministic mode.
-        clock_ns: CPU time of this thread, so that other work on the machine counts against nobody.
-            A sponsor's function that waits is not counted: it is trusted not to.
+        judge: verifies one line; called with the process, the stream and the line.
+        bounded: whether budgets are enforced; False in deterministic mode.
+        clock_ns: returns this thread's CPU time, so that unrelated load is not charged to
+            processes. Blocking is not counted either: sponsor functions are trusted not to block.
     """
 
     def __init__(
@@ -73,16 +73,12 @@ class JudgingQueue:
         self._turns = 0
 
     def add(self, process: ProcessId, stream: Stream, size: int, lines: Iterator[str]) -> bool:
-        """Takes lines; judges what there is time for, in the order of arrival.
+        """Enqueues a chunk of `size` bytes, then verifies lines in order while budget remains.
 
-        Args:
-            process: whose they are.
-            stream: where they came from.
-            size: their bytes.
-            lines: cut when they are judged.
+        `lines` is consumed lazily.
 
         Returns:
-            Whether there was room. When there was none, nothing was taken.
+            False if the queue is full, in which case nothing is enqueued.
         """
         queue = self._queues.get(process)
         if queue is None:
@@ -96,7 +92,7 @@ class JudgingQueue:
         return True
 
     def epoch(self) -> None:
-        """Gives every process its time and judges what waits, in turn."""
+        """Replenishes the budgets and verifies queued lines, least recently served first."""
         self._node_debt_ns = max(0, self._node_debt_ns - NODE_NS)
         for queue in self._queues.values():
             queue.debt_ns = max(0, queue.debt_ns - PROCESS_NS)
@@ -105,7 +101,7 @@ class JudgingQueue:
             self._serve(process, queue, PROCESS_NS)
 
     def finish(self, process: ProcessId) -> int:
-        """Judges what a process leaves behind, for at most `LAST_NS`; returns chunks left over."""
+        """Drains an exited process's queue for up to `LAST_NS`; returns the chunks left over."""
         queue = self._queues.pop(process, None)
         if queue is None:
             return 0

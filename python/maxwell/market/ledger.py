@@ -1,12 +1,12 @@
-"""The ledger of a node: credits between accounts, leases, sponsors, the commons and the fire.
+"""A node's ledger: tracks credits across accounts, leases, sponsors and the commons.
 
-One credit is the right to draw one microjoule. All amounts are integers. Every entry moves credits
-from one balance to another (`maxwell.market.book`), so that nothing is made or lost except by
-`mint`, and every entry asserts conservation and that no balance is negative.
+One credit pays for one microjoule, and all amounts are integers. Every entry transfers credits
+between two balances (`maxwell.market.book`), so only `mint` changes the total. Every entry asserts
+that credits are conserved and that no balance is negative.
 
-A **lease** is what the ledger lent to a process that lives in a cell. The cell's slot in shared
-memory says what became of it; `settle` books what the slot says beyond the last call. Settlement
-is monotone and idempotent: the same slot twice books nothing, and a slot that goes backwards is an
+A **lease** holds the credits lent to a running process. Its cell reports usage through a
+shared-memory slot, and `settle` posts the change since the previous call. Settlement is monotonic
+and idempotent: settling an unchanged slot posts nothing, and a decreasing counter raises
 `InternalError`.
 """
 
@@ -36,17 +36,17 @@ MintLine: TypeAlias = Literal["opening", "budget", "power"]
 
 BASIC_INCOME_NUMERATOR: Final = 3
 BASIC_INCOME_DENOMINATOR: Final = 10
-"""Three tenths of the commons' inflow of an epoch are paid out."""
+"""Basic income pays out 3/10 of the commons' inflow in each epoch."""
 
 
 class Ledger:
-    """Double entry over one node's credits. Not thread-safe; deterministic; O(1) an entry.
+    """A node's double-entry credit ledger. Deterministic, O(1) per entry, not thread-safe.
 
     Args:
-        journal: called with every entry after it is booked, for an audit file or a test.
+        journal: called with every entry after it is posted, for auditing or tests.
 
     Attributes:
-        grants: how much of each is drawn, and of its parts.
+        grants: the limits and usage of grants and sub-grants.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
@@ -56,7 +56,7 @@ class Ledger:
         self._promised: dict[str, int] = {}
         self._sums = Sums()
 
-    # What outlives it.
+    # Persistence.
 
     def restore(
         self,
@@ -65,10 +65,10 @@ class Ledger:
         sums: Sums,
         grants: Mapping[str, Allowance] | None = None,
     ) -> None:
-        """Takes over the books of another ledger, in place of its own.
+        """Replaces the ledger's state with persisted state.
 
         Raises:
-            InternalError: MX1302 when they do not add up.
+            InternalError: MX1302 if the balances do not sum to the minted total.
         """
         self._leases = dict(leases)
         self._sums = sums
@@ -76,27 +76,27 @@ class Ledger:
         self._book.restore(balances, minted=sums.minted)
 
     def track(self) -> None:
-        """Notes from now on which balances change."""
+        """Starts tracking balance changes for `take_changes`."""
         self._book.changed = set()
 
     @property
     def is_binding(self) -> bool:
-        """Whether what changed must be on disk before anybody hears of it, and not just soon."""
+        """Whether the pending changes must be durable before they are acknowledged."""
         return self._book.is_binding
 
     def take_changes(self) -> dict[Key, int | None]:
-        """Returns the balances that have changed since the last call; None where one is closed."""
+        """Returns the balances modified since the last call; None marks a closed balance."""
         changed = self._book.changed or set()
         self._book.changed, self._book.is_binding = set(), False
         return {key: self._book.get(key) for key in changed}
 
     @property
     def sums(self) -> Sums:
-        """What was counted so far."""
+        """The ledger's cumulative counters."""
         return self._sums
 
     def open_lease(self, process: ProcessId) -> Lease | None:
-        """Returns what is booked of a process that has a lease; None when it has none."""
+        """Returns the process's lease if it is open, otherwise None."""
         lease = self._leases.get(process)
         return lease if lease is not None and lease.is_open else None
 
@@ -106,15 +106,16 @@ class Ledger:
         """Mints credits into the treasury.
 
         Args:
-            credits: how many, not negative.
-            line: why: `opening` funds under a power cap, the `budget`, or an epoch's `power`.
+            credits: a non-negative amount.
+            line: the category: `opening` funds under a power cap, the `budget`, or an epoch's
+                `power` income.
         """
         self._book.mint(credits, kind=f"mint {line}")
         self._sums.minted = self._book.minted
         self._sums.minted_by_line[line] = self.minted(line) + credits
 
     def minted(self, line: MintLine) -> int:
-        """Returns what was minted under one line so far."""
+        """Returns the total credits minted in one category."""
         return self._sums.minted_by_line.get(line, 0)
 
     def open_account(self, name: str) -> None:
@@ -126,10 +127,10 @@ class Ledger:
         self._book.open(("account", name))
 
     def close_account(self, name: str) -> None:
-        """Drops an account whose balance is zero.
+        """Removes an empty account.
 
         Raises:
-            LedgerError: MX1300 when it holds something, or does not exist.
+            LedgerError: MX1300 if it is not empty or does not exist.
         """
         self._book.close(("account", name))
 
@@ -145,8 +146,8 @@ class Ledger:
         """Moves credits from the treasury to an account.
 
         Raises:
-            InsufficientEnergy: MX1301 when the treasury holds less.
-            LedgerError: MX1300 when there is no such account.
+            InsufficientEnergy: MX1301 if the treasury has too few credits.
+            LedgerError: MX1300 if the account does not exist.
         """
         self._book.post(TREASURY, ("account", name), credits, kind="fund account")
 
@@ -154,19 +155,19 @@ class Ledger:
         """Moves credits from the treasury to a sponsor's escrow.
 
         Raises:
-            InsufficientEnergy: MX1301 when the treasury holds less.
-            LedgerError: MX1300 when there is no such sponsor.
+            InsufficientEnergy: MX1301 if the treasury has too few credits.
+            LedgerError: MX1300 if the sponsor does not exist.
         """
         self._book.post(TREASURY, ("sponsor", name), credits, kind="fund sponsor")
 
-    # Grants: accounts whose parts are limits on one balance.
+    # Grants. A grant is an account, and its sub-grants are limits on that account's balance.
 
     def open_grant(self, name: str, payer: str, allowance: Allowance) -> None:
-        """Sets the energy of a grant apart, out of an account.
+        """Creates a grant and funds it from the `payer` account.
 
         Raises:
-            InsufficientEnergy: MX1301 when that holds less.
-            LedgerError: MX1300 when there is no such account, or a grant of this name.
+            InsufficientEnergy: MX1301 if the payer has too few credits.
+            LedgerError: MX1300 if the payer does not exist or the grant name is taken.
         """
         credits = allowance.energy_uj or 0
         if self._book.balance(("account", payer)) < credits:
@@ -179,10 +180,10 @@ class Ledger:
         self._book.post(("account", payer), ("account", name), credits, kind="grant")
 
     def close_grant(self, name: str, payer: str) -> int | None:
-        """Gives an account back what is left of a grant, and drops it.
+        """Refunds a grant's remaining credits to `payer` and removes the grant.
 
         Returns:
-            What was left; None when somebody still holds a part of it, and it stays.
+            The credits refunded, or None if the grant stays open because a lease refers to it.
         """
         if any(self.grants.purse(lease.account) == name for lease in self._leases.values()):
             return None
@@ -193,17 +194,18 @@ class Ledger:
         return left
 
     def _draw(self, account: str, target: Key, credits: int, *, kind: str) -> None:
-        """Takes credits out of an account, or out of a grant within all limits of its part."""
+        """Withdraws credits from an account, enforcing any grant and sub-grant limits."""
         purse = self.grants.purse(account)
         held = self._book.balance(("account", purse))
-        if held >= credits:  # else the book says why nothing is booked
+        if held >= credits:  # otherwise `post` raises the error
             self.grants.draw(account, credits)
         self._book.post(("account", purse), target, credits, kind=kind)
 
     def _put_back(self, source: Key, lease: Lease, credits: int, *, kind: str) -> None:
-        """Returns credits of a lease to where they came from.
+        """Refunds a lease's credits to its account.
 
-        What a process got from others besides stays with the grant and is not drawn again.
+        Credits beyond the amount leased (rewards and transfers) go to the grant's balance, but do
+        not increase the amount that can be drawn from it.
         """
         self._book.post(source, ("account", self.grants.purse(lease.account)), credits, kind=kind)
         before = min(lease.given_back, lease.leased)
@@ -214,74 +216,73 @@ class Ledger:
         """Moves credits from one account to another.
 
         Raises:
-            InsufficientEnergy: MX1301 when the first holds less.
-            LedgerError: MX1300 when one of them does not exist.
+            InsufficientEnergy: MX1301 if the source has too few credits.
+            LedgerError: MX1300 if either account does not exist.
         """
         self._book.post(("account", source), ("account", target), credits, kind="move")
 
     def endow(self, account: str, sponsor: str, credits: int) -> None:
-        """Moves credits from an account to a sponsor's escrow; negative ones back.
+        """Moves credits from an account to a sponsor's escrow, or back if negative.
 
         Raises:
-            InsufficientEnergy: MX1301 when one holds less.
-            LedgerError: MX1300 when one of them does not exist.
+            InsufficientEnergy: MX1301 if the paying side has too few credits.
+            LedgerError: MX1300 if the account or sponsor does not exist.
         """
         sides: tuple[Key, Key] = (("account", account), ("sponsor", sponsor))
         source, target = sides if credits >= 0 else reversed(sides)
         self._book.post(source, target, abs(credits), kind="endow")
 
     def expire(self, account: str, credits: int) -> None:
-        """Takes credits that an account did not spend in time out of the market.
+        """Removes an account's expired credits from circulation.
 
         Raises:
-            InsufficientEnergy: MX1301 when it holds less.
-            LedgerError: MX1300 when there is no such account.
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist.
         """
         self._book.post(("account", account), EXPIRED, credits, kind="expire")
 
     def close_sponsor(self, name: str) -> None:
-        """Drops a sponsor whose escrow is empty.
+        """Removes a sponsor whose escrow is empty.
 
         Raises:
-            LedgerError: MX1300 when it holds something, or does not exist.
+            LedgerError: MX1300 if the escrow is not empty or the sponsor does not exist.
         """
         self._book.close(("sponsor", name))
         self._promised.pop(name, None)
 
-    # Reading.
+    # Queries.
 
     def balance(self, name: str) -> int:
-        """Returns the balance of an account; of a grant, or a part of one, what may be drawn.
+        """Returns an account's available credits, capped by any grant limits.
 
         Raises:
-            LedgerError: MX1300 when there is no such account.
+            LedgerError: MX1300 if the account does not exist.
         """
         held = self._book.balance(("account", self.grants.purse(name)))
         room = self.grants.room(name)
         return held if room is None else min(held, room)
 
     def sponsor_balance(self, name: str) -> int:
-        """Returns what is left in a sponsor's escrow.
+        """Returns a sponsor's escrow balance.
 
         Raises:
-            LedgerError: MX1300 when there is no such sponsor.
+            LedgerError: MX1300 if the sponsor does not exist.
         """
         return self._book.balance(("sponsor", name))
 
     def has_sponsor(self, name: str) -> bool:
-        """Returns whether there is a sponsor of this name."""
         return self._book.get(("sponsor", name)) is not None
 
     def free_balance(self, name: str) -> int:
-        """Returns what is left in a sponsor's escrow and not promised to anybody.
+        """Returns a sponsor's escrow balance, minus the credits reserved by `promise`.
 
         Raises:
-            LedgerError: MX1300 when there is no such sponsor.
+            LedgerError: MX1300 if the sponsor does not exist.
         """
         return self.sponsor_balance(name) - self._promised.get(name, 0)
 
     def treasury(self) -> int:
-        """Returns what was minted and not handed out."""
+        """Returns the credits minted but not yet distributed."""
         return self._book.balance(TREASURY)
 
     def commons(self) -> int:
@@ -289,20 +290,20 @@ class Ledger:
         return self._book.balance(COMMONS)
 
     def commons_inflow(self) -> int:
-        """Returns what ever flowed into the commons: premium, rent, tax and admission."""
+        """Returns the total paid into the commons: premium, rent, tax, admission and requests."""
         return self._sums.commons_inflow
 
     def income_paid(self) -> int:
-        """Returns what ever flowed out of the commons as basic income."""
+        """Returns the total basic income paid from the commons."""
         return self._sums.income_paid
 
     def lease_balance(self, process: ProcessId) -> int:
-        """Returns what a process holds by the books: what was granted and is not yet spent.
+        """Returns a process's unspent credits according to the ledger.
 
-        Before the first settlement this is what its purse is to be filled with.
+        Before the first settlement, this is the amount to fund its purse with.
 
         Raises:
-            LedgerError: MX1300 when the process has no lease.
+            LedgerError: MX1300 if the process has no lease.
         """
         return self._book.balance(("lease", process))
 
@@ -312,10 +313,10 @@ class Ledger:
         return lease is not None and lease.is_open
 
     def statement(self, process: ProcessId) -> Statement:
-        """Returns a process's account by the books, whether its lease is open or closed. O(1).
+        """Returns a process's cumulative totals, for an open or closed lease. O(1).
 
         Raises:
-            LedgerError: MX1300 when the process never had a lease.
+            LedgerError: MX1300 if the process has no lease.
         """
         lease = self._leases.get(process)
         if lease is None:
@@ -339,12 +340,12 @@ class Ledger:
     # Leases.
 
     def lease(self, process: ProcessId, account: str, credits: int) -> None:
-        """Moves credits from an account to a process; opens its lease the first time.
+        """Moves credits from an account to a process, opening its lease on first use.
 
         Raises:
-            InsufficientEnergy: MX1301 when the account holds less.
-            LedgerError: MX1300 when there is no such account, the lease is closed, or it belongs
-                to another account.
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist, or the lease is closed or belongs to
+                another account.
         """
         known = self._leases.get(process)
         if known is not None and (not known.is_open or known.account != account):
@@ -364,20 +365,20 @@ class Ledger:
         known.leased += credits
 
     def promise(self, sponsor: str, credits: int) -> None:
-        """Keeps credits of a sponsor's escrow for `reward(…, promised=True)`; nothing moves.
+        """Reserves escrow credits for `reward(…, promised=True)` without moving them.
 
         Raises:
-            LedgerError: MX1300 when the sponsor does not exist or has less that is not promised.
+            LedgerError: MX1300 if the sponsor does not exist or has too few unreserved credits.
         """
         if not 0 <= credits <= self.free_balance(sponsor):
             raise LedgerError(f"sponsor {sponsor!r} cannot promise {credits} credits")
         self._promised[sponsor] = self._promised.get(sponsor, 0) + credits
 
     def release(self, sponsor: str, credits: int) -> None:
-        """Takes a promise back.
+        """Releases credits reserved by `promise`.
 
         Raises:
-            LedgerError: MX1300 when less is promised.
+            LedgerError: MX1300 if `credits` exceeds the reserved amount.
         """
         if not 0 <= credits <= self._promised.get(sponsor, 0):
             raise LedgerError(f"sponsor {sponsor!r} has not promised {credits} credits")
@@ -386,20 +387,16 @@ class Ledger:
     def reward(
         self, process: ProcessId, sponsor: str, credits: int, *, promised: bool = False
     ) -> int:
-        """Pays a process from a sponsor's escrow, as far as what is free there reaches.
+        """Pays a process from a sponsor's escrow, up to the unreserved balance.
 
-        Args:
-            process: whom.
-            sponsor: who pays.
-            credits: how much.
-            promised: whether these were promised; they are paid in full then, and no more promised.
+        With `promised`, the payment consumes a reservation made by `promise` and is paid in full.
 
         Returns:
-            Credits paid: `credits`, less when less is free, 0 when nothing is.
+            The credits paid, from 0 to `credits`.
 
         Raises:
-            LedgerError: MX1300 when the sponsor does not exist, the lease is not open, or less was
-                promised.
+            LedgerError: MX1300 if the sponsor does not exist, the lease is not open, or the
+                reservation is too small.
         """
         lease = self._open(process)
         if promised:
@@ -411,11 +408,11 @@ class Ledger:
         return paid
 
     def admission(self, process: ProcessId, credits: int) -> None:
-        """Takes the price of admission from a lease, before its purse is filled.
+        """Charges the admission fee to a lease. Call before funding the purse.
 
         Raises:
-            InsufficientEnergy: MX1301 when the lease holds less.
-            LedgerError: MX1300 when the lease is not open or its purse is filled already.
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open or the purse is already funded.
         """
         lease = self._open(process)
         if lease.funded_seen:
@@ -431,11 +428,11 @@ class Ledger:
         lease.admission += credits
 
     def transfer(self, process_from: ProcessId, process_to: ProcessId, credits: int) -> None:
-        """Moves credits that a process sent to another, after its slot's `sent` says so.
+        """Posts a transfer between processes. The sender's `slot.sent` must already include it.
 
         Raises:
-            InsufficientEnergy: MX1301 when the sender's lease holds less.
-            LedgerError: MX1300 when either lease is not open.
+            InsufficientEnergy: MX1301 if the sender's lease has too few credits.
+            LedgerError: MX1300 if either lease is not open.
         """
         sender, receiver = self._open(process_from), self._open(process_to)
         self._book.post(("lease", process_from), ("lease", process_to), credits, kind="transfer")
@@ -444,11 +441,11 @@ class Ledger:
         receiver.received += credits
 
     def hold_request(self, process: ProcessId, credits: int) -> None:
-        """Sets the price in advance of an outbound request apart, after its slot's `sent` says so.
+        """Reserves credits for an outbound request. `slot.sent` must already include them.
 
         Raises:
-            InsufficientEnergy: MX1301 when the lease holds less.
-            LedgerError: MX1300 when the lease is not open.
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open.
         """
         lease = self._open(process)
         self._book.post(("lease", process), REQUESTS, credits, kind="request held")
@@ -457,19 +454,19 @@ class Ledger:
         lease.requests_open += credits
 
     def settle_request(self, process: ProcessId, held: int, price: int) -> bool:
-        """Pays the commons for an outbound request and gives the rest back.
+        """Pays the commons for an outbound request and refunds the unused reservation.
 
         Args:
-            process: who asked.
-            held: what `hold_request` set apart.
-            price: of it, what the request costs; at most `held`.
+            process: the process that made the request.
+            held: credits reserved by `hold_request`.
+            price: the actual cost; at most `held`.
 
         Returns:
-            Whether the rest went into the lease, and its purse must be told; else the process is
-            no more and its account has it.
+            True if the refund went to the lease, so the caller must credit the purse. False if the
+                process has exited and the refund went to its account.
 
         Raises:
-            LedgerError: MX1300 when it never had a lease or the price is above what was held.
+            LedgerError: MX1300 if the process has no lease or `price` exceeds `held`.
         """
         lease = self._leases.get(process)
         if lease is None or not 0 <= price <= held:
@@ -487,23 +484,23 @@ class Ledger:
         return lease.is_open
 
     def hold_call(self, account: str, credits: int) -> None:
-        """Reserves credits of an account for a model call.
+        """Reserves an account's credits for a model call.
 
         Raises:
-            InsufficientEnergy: MX1301 when it holds less.
-            LedgerError: MX1300 when there is no such account.
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist.
         """
         self._draw(account, REQUESTS, credits, kind="request held")
 
     def settle_call(
         self, account: str, held: int, price: int, *, process: ProcessId | None = None
     ) -> None:
-        """Pays for a model call from what `hold_call` reserved; the account gets the rest back.
+        """Pays for a model call from a `hold_call` reservation and refunds the remainder.
 
         With `process`, the price passes through its lease, so that its receipts include the call.
 
         Raises:
-            LedgerError: MX1300 when the price is above what was held, or the lease is not open.
+            LedgerError: MX1300 if `price` exceeds `held`, or the lease is not open.
         """
         if not 0 <= price <= held:
             raise LedgerError(f"call of account {account!r}: {price} of {held} credits")
@@ -521,21 +518,21 @@ class Ledger:
         self.grants.put_back(account, held - price)
 
     def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:
-        """Pays for a model call from what `hold_request` reserved; see `settle_request`."""
+        """Pays for a model call from a `hold_request` reservation; see `settle_request`."""
         self.settle_request(process, held, price)
         self._exclude_from_income(price)
 
     def _exclude_from_income(self, credits: int) -> None:
-        """Keeps credits out of the basic income: the energy they paid for was drawn elsewhere."""
+        """Excludes credits from basic income, because they paid for energy used off the node."""
         self._sums.income_paid_up_to += credits
 
     def charge_lost(self) -> int:
-        """Pays the commons for all that was set apart and is in flight no more; returns it.
+        """Charges all outstanding reservations in full after a crash; returns the total.
 
-        A node that was killed does not know what its requests and model calls did cost.
+        The actual cost of the requests and model calls that were in flight is unknown.
 
         Raises:
-            LedgerError: MX1300 when a lease is open: close them first.
+            LedgerError: MX1300 if any lease is still open.
         """
         for lease in self._leases.values():
             if lease.is_open:
@@ -549,19 +546,19 @@ class Ledger:
         return credits
 
     def settle_inference(self, process: ProcessId, held: int, *, burned: int, premium: int) -> bool:
-        """Burns what the host spent on a process's inference and gives the rest back.
+        """Charges a process for an inference run by the host and refunds the remainder.
 
         Args:
-            process: who asked.
-            held: what `hold_request` set apart.
-            burned: of it, metered joules.
-            premium: of it, what was charged above cost price.
+            process: the process that requested the inference.
+            held: credits reserved by `hold_request`.
+            burned: credits charged for metered energy.
+            premium: credits charged above cost price.
 
         Returns:
-            As `settle_request`.
+            Whether the refund went to the lease; see `settle_request`.
 
         Raises:
-            LedgerError: MX1300 when it never had a lease, or more is charged than was held.
+            LedgerError: MX1300 if the process has no lease or the charge exceeds `held`.
         """
         lease = self._leases.get(process)
         if lease is None or min(burned, premium) < 0 or burned + premium > held:
@@ -583,14 +580,14 @@ class Ledger:
         return lease.is_open
 
     def take_stake(self, process: ProcessId, credits: int) -> None:
-        """Books a stake that a process handed over, after its slot's `staked` says so.
+        """Records a stake placed by a process. `slot.staked` must already include it.
 
-        The credits stay in the lease and are granted again: tell the purse of what `forfeit` does
-        not take.
+        The credits stay in the lease. The caller must credit the purse with the portion that
+        `forfeit` does not take.
 
         Raises:
-            InsufficientEnergy: MX1301 when the lease holds less.
-            LedgerError: MX1300 when the lease is not open.
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open.
         """
         lease = self._open(process)
         if self.lease_balance(process) < credits:
@@ -599,11 +596,11 @@ class Ledger:
         lease.granted += credits
 
     def forfeit(self, process: ProcessId, sponsor: str, credits: int) -> None:
-        """Moves what was lost of a stake that `take_stake` booked to the sponsor's escrow.
+        """Moves the lost portion of a stake to the sponsor's escrow. Call after `take_stake`.
 
         Raises:
-            InsufficientEnergy: MX1301 when the lease holds less.
-            LedgerError: MX1300 when the sponsor does not exist or the lease is not open.
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the sponsor does not exist or the lease is not open.
         """
         lease = self._open(process)
         self._book.post(("lease", process), ("sponsor", sponsor), credits, kind="stake")
@@ -616,14 +613,14 @@ class Ledger:
             )
 
     def settle(self, process: ProcessId, slot: SlotLike) -> None:
-        """Books what the slot says since the last call: burned, premium, rent and tax.
+        """Posts the energy, premium, rent and tax that a slot accrued since the last call.
 
-        Idempotent: the same slot again books nothing. Credits in `sent` are booked by `transfer`.
+        Idempotent: an unchanged slot posts nothing. Credits in `sent` are posted by `transfer`.
 
         Raises:
-            InternalError: MX1303 when the slot breaks its invariant, MX1304 when it goes
-                backwards or holds credits that were never granted. Nothing is booked.
-            LedgerError: MX1300 when the lease is not open.
+            InternalError: MX1303 if the slot violates its invariant; MX1304 if a counter decreased
+                or the slot holds credits that were never granted. Nothing is posted.
+            LedgerError: MX1300 if the lease is not open.
         """
         lease = self._open(process)
         check_slot(process, slot)
@@ -632,7 +629,7 @@ class Ledger:
         premium = slot.premium - lease.premium
         rent = slot.rent - lease.rent
         tax = slot.tax - lease.tax
-        # Most of them are nothing most of the time, and a thousand processes are settled at once.
+        # Skip zero deltas: they are the common case, and an epoch may settle 1,000 processes.
         if burned:
             self._book.post(("lease", process), FIRE, burned, kind="burn")
         if premium:
@@ -655,22 +652,22 @@ class Ledger:
             )
 
     def close(self, process: ProcessId, slot: SlotLike | None) -> int:
-        """Settles a last time and gives what is left of the lease back to its account.
+        """Settles a lease for the last time and refunds its balance to the account.
 
-        That includes credits still in the purse, escrow or bond of a cell that was killed, and
-        credits that were granted and never reached the purse. A `sent` that was not booked by
-        `transfer` before goes back too, and so does a `staked` without `take_stake`.
+        The refund includes credits left in the purse, escrow or bond when a cell was killed, and
+        credits that were granted but never reached the purse. It also includes `sent` and `staked`
+        amounts that were never posted by `transfer` or `take_stake`.
 
         Args:
-            process: whose lease.
-            slot: its slot, or None for a process that never got one.
+            process: the owner of the lease.
+            slot: the process's slot, or None if it never had one.
 
         Returns:
-            Credits given back.
+            The credits refunded.
 
         Raises:
-            InternalError: as `settle`.
-            LedgerError: MX1300 when the lease is not open.
+            InternalError: see `settle`.
+            LedgerError: MX1300 if the lease is not open.
         """
         lease = self._open(process)
         if slot is not None:
@@ -686,10 +683,10 @@ class Ledger:
         return left
 
     def forget(self, process: ProcessId) -> None:
-        """Drops what is kept of a process whose lease is closed; its last receipt is made.
+        """Deletes a closed lease. Call after issuing the process's final receipt.
 
         Raises:
-            LedgerError: MX1300 when its lease is open, or it still waits for an answer.
+            LedgerError: MX1300 if the lease is open or has a request in flight.
         """
         lease = self._leases.get(process)
         if lease is None:
@@ -702,19 +699,19 @@ class Ledger:
     # The commons.
 
     def basic_income(self, accounts: Sequence[str]) -> int:
-        """Pays three tenths of the commons' inflow since the last call, equally.
+        """Splits 3/10 of the commons' inflow since the last call equally among accounts.
 
-        Floor division twice; what does not divide stays in the commons. Called once an epoch. With
-        no accounts nothing is paid, and that epoch's inflow stays in the commons for good.
+        Call once per epoch. Both divisions round down, and the remainder stays in the commons. If
+        `accounts` is empty, the epoch's inflow stays in the commons permanently.
 
         Args:
-            accounts: names, each once: the non-sponsor accounts with a live process.
+            accounts: unique names of the non-sponsor accounts with a live process.
 
         Returns:
-            Credits that each account received.
+            The credits paid to each account.
 
         Raises:
-            LedgerError: MX1300 when an account does not exist or is named twice. Nothing is paid.
+            LedgerError: MX1300 if an account is unknown or duplicated. Nothing is paid.
         """
         if len(set(accounts)) != len(accounts):
             raise LedgerError(f"basic income: an account is named twice: {list(accounts)}")
@@ -739,14 +736,14 @@ class Ledger:
     # Conservation.
 
     def totals(self, slots: Slots) -> Credits:
-        """Returns where all credits are, reading open leases through their slots.
+        """Returns the node's credit totals, reading open leases from their slots.
 
-        What a slot has spent since the last `settle` still counts as leased. A process without a
-        slot here counts its whole lease as leased; slots of closed leases are ignored.
+        Credits spent since the last `settle` still count as leased, as does the entire lease of a
+        process that is missing from `slots`. Slots of closed leases are ignored.
 
         Raises:
-            InternalError: MX1303 when a slot breaks its invariant, MX1304 when it holds credits
-                that were never granted to it.
+            InternalError: MX1303 if a slot violates its invariant; MX1304 if it holds credits that
+                were never granted.
         """
         escrowed = self._book.total("sponsor") + self._book.total("request")
         leased = 0
@@ -793,14 +790,13 @@ class Ledger:
         )
 
     def check(self, slots: Slots) -> None:
-        """Checks conservation over the books and the slots together. O(all balances).
+        """Verifies that credits are conserved across the ledger and the slots. O(balances).
 
-        `totals` counts leases through the slots, not through the books, so that this compares two
-        independent counts.
+        `totals` reads leases from the slots, so this compares two independent counts.
 
         Raises:
-            InternalError: MX1302 when the parts do not sum to what was minted or a promise is not
-                covered, MX1303 or MX1304 as `totals`.
+            InternalError: MX1302 if the balances do not sum to the minted total or a sponsor cannot
+                cover its reservations; MX1303 or MX1304 as in `totals`.
         """
         self._book.check()
         self._check_promises()

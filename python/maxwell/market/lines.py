@@ -1,7 +1,7 @@
-"""Joining chunks of a stream into lines, with a bound on memory.
+"""Splits a chunked byte stream into lines, using bounded memory.
 
-A line that is longer than 4 KiB is dropped as a whole, whatever follows on it, and counted: it
-cannot pay. Invalid UTF-8 becomes U+FFFD, one for each bad sequence.
+Lines longer than 4 KiB are counted and discarded entirely, so they earn no reward. Each invalid
+UTF-8 sequence becomes U+FFFD.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ if TYPE_CHECKING:
 
 
 class LineJoiner:
-    """The lines of one stream of one process. At most 4 KiB is kept between calls."""
+    """Reassembles the lines of one output stream. Buffers at most 4 KiB between calls."""
 
     def __init__(self) -> None:
         self._partial = bytearray()
         self._overflowed = False
         self.too_long = 0
-        """Lines that were dropped for their length."""
+        """Number of lines discarded for exceeding the length limit."""
 
     def feed(self, data: bytes) -> list[str]:
         """Returns the lines that `data` completes, without line ends. O(len(data))."""
         return list(self.cut(data))
 
     def cut(self, data: bytes, *, after_gap: bool = False) -> Iterator[str]:
-        """Yields the same lines one by one, so that whoever judges them can stop in between.
+        """Lazily yields the lines that `data` completes, so the caller can pause between them.
 
-        A chunk must be cut to its end before the next one is.
+        Exhaust the iterator before consuming the next chunk.
 
         Args:
             data: a chunk of the stream.
-            after_gap: a part of the stream before it was dropped; the line across is no line.
+            after_gap: whether preceding data was dropped. The line spanning the gap is discarded.
         """
         if after_gap:
             self._overflowed = True
@@ -47,7 +47,7 @@ class LineJoiner:
         self._append(data[start:])
 
     def finish(self) -> list[str]:
-        """Returns the last line when it had no line end; the stream is over."""
+        """Returns the unterminated last line, if any. Call at the end of the stream."""
         return self._take() if self._partial or self._overflowed else []
 
     def _append(self, piece: bytes) -> None:

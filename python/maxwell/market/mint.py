@@ -1,8 +1,7 @@
-"""The mint: where credits come from, under a power cap or an energy budget.
+"""Creates credits under a power cap or an energy budget.
 
-A mint works in cumulative terms: it computes what should have been minted since the start, and
-mints the difference. Nothing is rounded twice, remainders carry over by themselves, and a lost
-epoch is made up by the next.
+Each epoch, a mint computes the total due since the start and mints the difference. Rounding errors
+therefore do not accumulate, and the next epoch makes up for a missed one.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ _PJ_PER_UJ: Final = 1_000_000
 
 
 class Mint(Protocol):
-    """What mints, called once an epoch."""
+    """A source of new credits, called once per epoch."""
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
-        """Mints what is due and funds accounts with it; returns the credits by account."""
+        """Mints the credits due and funds the accounts; returns the amount per account."""
         ...
 
     @property
     def net_mw(self) -> int:
-        """What may be minted in a second, in millijoules."""
+        """The maximum minting rate, in milliwatts."""
         ...
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Sets who gets how much from now on, in ppm."""
+        """Sets each account's share of future income, in ppm."""
         ...
 
     def set_cap(self, ppm: int) -> None:
@@ -44,22 +43,23 @@ class Mint(Protocol):
         ...
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Sets what the node draws without work from now on, in milliwatts."""
+        """Updates the node's idle power for future epochs."""
         ...
 
 
 class PowerMint:
-    """Mints (P − idle)·t − system, split by income share; what nobody claims is not minted.
+    """Mints (power cap − idle power) × time − system energy, split by income share.
 
-    While the system draws more than the cap leaves, nothing is minted until it is made up for.
+    Unassigned shares are not minted. If system energy exceeds the amount allowed by the cap,
+    minting pauses until the deficit is recovered.
 
     Args:
-        power_mw: the operator's cap in milliwatts.
-        idle_power_mw: what the node draws without work, in milliwatts.
-        shares_ppm: income share by account, in ppm, at most 1,000,000 in all.
+        power_mw: the operator's power cap.
+        idle_power_mw: the node's idle power.
+        shares_ppm: income share by account; the sum is at most 1,000,000.
 
     Raises:
-        ConfigError: MX1013 when the cap is not above idle, MX1014 when the shares exceed 1.
+        ConfigError: MX1013 if the cap is not above idle power, MX1014 if the shares exceed 1.
     """
 
     def __init__(self, power_mw: int, idle_power_mw: int, shares_ppm: Mapping[str, int]) -> None:
@@ -81,22 +81,22 @@ class PowerMint:
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
         self._minted = dict.fromkeys(self._shares_ppm, 0)
         self._base_pj = 0
-        """What was there to be shared when shares were set; they hold from there on."""
+        """Distributable energy when the shares were last set; they apply to energy beyond it."""
         self._minted_before = 0
         self._elapsed_ns = 0
         self._system_uj = 0
         self._cap_ppm = _PPM
         self._cap_pj = 0
-        """Of what the cap allowed, less than a microjoule."""
+        """Sub-microjoule remainder of the energy allowed by the cap."""
         self._granted_pj = 0
 
     @property
     def net_mw(self) -> int:
-        """What may be minted in a second, in millijoules."""
+        """The maximum minting rate: the power cap minus idle power."""
         return self._net_mw
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Sets who gets how much of what is minted from the last epoch's end on."""
+        """Sets the accounts' income shares, effective from the end of the last epoch."""
         assert sum(shares_ppm.values()) <= _PPM, "at most all of it"
         self._base_pj = max(self._base_pj, self._granted_pj - self._system_uj * _PJ_PER_UJ)
         self._minted_before += sum(self._minted.values())
@@ -104,28 +104,28 @@ class PowerMint:
         self._minted = dict.fromkeys(self._shares_ppm, 0)
 
     def set_cap(self, ppm: int) -> None:
-        """Sets the share of the cap that is minted from the last epoch's end on."""
+        """Sets the fraction of the power cap to mint, effective from the end of the last epoch."""
         assert 0 <= ppm <= _PPM, "a share"
         self._cap_ppm = ppm
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Sets idle power from the last epoch's end on; one above the cap mints nothing."""
+        """Sets idle power from the end of the last epoch. A value above the cap stops minting."""
         self._net_mw = max(0, self._power_mw - idle_power_mw)
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
-        """Mints what is due since the last call and funds the accounts.
+        """Mints the credits due since the last call and funds the accounts.
 
         Args:
-            ledger: has the accounts open.
-            elapsed_ns: time since the start of the run, not of the epoch.
-            system_uj: energy of the system since the start of the run. An estimate may sink; the
-                largest so far counts, so that nothing is minted for what was only thought spent.
+            ledger: a ledger in which the accounts are open.
+            elapsed_ns: time since the start of the run.
+            system_uj: system energy since the start of the run. The highest estimate so far is
+                used, so a downward revision mints nothing.
 
         Returns:
-            Credits minted now by account; accounts that receive nothing are left out.
+            The credits minted per account, omitting accounts that received none.
 
         Raises:
-            InternalError: MX1900 when time goes backwards.
+            InternalError: MX1900 if `elapsed_ns` decreased.
         """
         if elapsed_ns < self._elapsed_ns:
             raise InternalError(f"mint: time went from {self._elapsed_ns} to {elapsed_ns} ns")
@@ -156,52 +156,46 @@ class PowerMint:
 
 
 class BudgetMint:
-    """Mints nothing after the start: the budget was minted by `open_books`."""
+    """A no-op mint for fixed budgets, which `open_books` mints in full at startup."""
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
-        """Returns no income."""
         del ledger, elapsed_ns, system_uj
         return {}
 
     @property
     def net_mw(self) -> int:
-        """Nothing."""
         return 0
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Changes nothing: there is no income."""
         del shares_ppm
 
     def set_cap(self, ppm: int) -> None:
-        """Changes nothing: what is to come was minted already."""
         del ppm
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Changes nothing either."""
         del idle_power_mw
 
 
 def open_books(
     fleet: FleetConfig, ledger: Ledger, *, idle_power_mw: int, idle_is_sure: bool = False
 ) -> Mint:
-    """Opens a fleet's accounts and sponsors, mints and hands out their opening funds.
+    """Opens a fleet's accounts and sponsors, then mints and distributes their initial funds.
 
-    Under a budget all of it is minted once, and what the opening funds and escrows leave stays in
-    the treasury. Under a power cap exactly the opening funds and escrows are minted, as a line of
-    their own.
+    A budget is minted in full, and any surplus stays in the treasury. Under a power cap, only the
+    initial funds and escrows are minted, in the `opening` category.
 
     Args:
-        fleet: checked, see `maxwell.config.check_fleet`.
-        ledger: empty.
-        idle_power_mw: the node's idle power by its energy model.
-        idle_is_sure: as for `make_mint`.
+        fleet: a configuration validated by `maxwell.config.check_fleet`.
+        ledger: an empty ledger.
+        idle_power_mw: the node's idle power according to its energy model.
+        idle_is_sure: see `make_mint`.
 
     Returns:
-        The mint for the epochs to come.
+        The mint to use for subsequent epochs.
 
     Raises:
-        ConfigError: MX1010 when the budget does not cover opening funds and escrows, MX1013 when
-            the power cap is not above idle. Nothing is minted then.
+        ConfigError: MX1010 if the budget does not cover the initial funds and escrows, MX1013 if
+            the power cap is not above idle power. Nothing is minted in either case.
     """
     needed = fleet.opening_uj + fleet.escrows_uj
     mint = make_mint(fleet, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure)
@@ -229,16 +223,16 @@ def open_books(
 
 
 def make_mint(fleet: FleetConfig, *, idle_power_mw: int, idle_is_sure: bool = False) -> Mint:
-    """Returns what mints from now on.
+    """Creates the mint for a fleet's power cap or budget.
 
     Args:
-        fleet: says what it is told of power, and who has which share.
-        idle_power_mw: the node's idle power by its energy model.
-        idle_is_sure: whether nobody else worked while it was measured. What others may have drawn
-            refuses no run: nothing is minted until it has gone, see `Mint.set_idle`.
+        fleet: provides the power cap and the income shares.
+        idle_power_mw: the node's idle power according to its energy model.
+        idle_is_sure: whether idle power was measured without other load. If not, a reading above
+            the cap does not fail the run; minting pauses until `Mint.set_idle` lowers it.
 
     Raises:
-        ConfigError: MX1013 when the power cap is not above idle.
+        ConfigError: MX1013 if the power cap is not above idle power.
     """
     node = fleet.node
     if node.power_mw is None:

@@ -1,7 +1,7 @@
-"""Novelty: whether what a program prints adds to what it has printed before.
+"""Detects whether a program's output repeats its earlier output.
 
-Measured by what deflate needs for it, given the program's last 32 KiB. It tells repetition, not
-worth: noise is always new. So it may lower a weight and never raise one.
+Novelty is the DEFLATE-compressed size of new output, with the previous 32 KiB as the dictionary.
+Random noise always looks novel, so this signal may only lower a weight, never raise it.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ import zlib
 from typing import Final
 
 PAST_BYTES: Final = 32 << 10
-"""Deflate looks no further back."""
+"""The DEFLATE window size."""
 BLOCK_BYTES: Final = 64
-"""So much is judged at a time, at least: a few bytes always look new."""
+"""Minimum block size to evaluate, because very short output always looks novel."""
 BLOCK_BYTES_MAX: Final = 4 << 10
-"""And so much at most; of a flood between two looks the rest is left out. 50 us of CPU time."""
+"""Maximum block size (50 µs of CPU time). Further output between evaluations is ignored."""
 _NEW_RATIO: Final = 8
 
 
 class Novelty:
-    r"""What one program has said.
+    r"""Detects repetition in one program's output.
 
     >>> said = Novelty()
     >>> said.hear(b"the same line, again and again, as it was the first time, and the next\n")
@@ -35,11 +35,11 @@ class Novelty:
         self._waiting = b""
 
     def hear(self, data: bytes) -> None:
-        """Takes output."""
+        """Buffers output for the next evaluation."""
         self._waiting += data[: BLOCK_BYTES_MAX - len(self._waiting)]
 
     def look(self) -> bool | None:
-        """Judges what came since the last look; None when it is too little to tell."""
+        """Returns whether the buffered output is novel, or None if it is too short to evaluate."""
         if len(self._waiting) < BLOCK_BYTES:
             return None
         block, self._waiting = self._waiting, b""

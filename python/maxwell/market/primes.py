@@ -11,15 +11,12 @@ from __future__ import annotations
 from typing import Final
 
 PRIME_BOUND: Final = 3_317_044_064_679_887_385_961_981
-"""ψ_13: the smallest composite that passes all thirteen bases. Numbers below it are decided."""
+"""ψ_13, the smallest composite that passes all thirteen bases. The test is exact below it."""
 _BASES: Final = (2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41)
 
 
 def is_prime(n: int) -> bool:
-    """Returns whether `n` is prime. Deterministic and without error.
-
-    Args:
-        n: below `PRIME_BOUND`.
+    """Returns whether `n` is prime. The result is exact; `n` must be below `PRIME_BOUND`.
 
     >>> is_prime(1_000_000_007), is_prime(3215031751)
     (True, False)

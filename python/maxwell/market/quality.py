@@ -1,17 +1,16 @@
-"""Quality: what an account's verified bits per joule make of its bids.
+"""Computes an account's quality: a bid multiplier based on verified bits per joule.
 
-A score in the auction is bid times quality. Quality is a squashed ratio of information per joule
-over an account's last joules to a reference; it depends on settled figures only, never on a bid:
+An auction score is bid times quality. Quality depends only on settled usage, never on a bid:
 
     q = clip(sqrt((I + I0) / (J + J0) / reference), 1/8, 8)
 
-with the bits I (negative ones count as none) of the last J joules, at most `WINDOW_UJ`. The prior
-of J0 joules at a quarter of the reference makes a newcomer's quality 1/2, so that a new name is
-worth less than an average one. Bounds and squashing (the exponent 1/2) are those of the design;
-docs/decisions/0012-information.md says when to use it.
+I is the number of bits gained (at least zero) over the last J joules, up to `WINDOW_UJ`. The prior
+is J0 joules at a quarter of the reference rate. It gives a new account a quality of 1/2, so a fresh
+identity ranks below an average one. docs/decisions/0012-information.md explains when to use
+quality.
 
-Who works for no sponsor has no bits to show. Its joules count from the last time that it printed
-something new (`maxwell.market.novelty`), so that it stays a newcomer until it repeats itself.
+An account that works for no sponsor has no verified bits. Its window restarts whenever it prints
+novel output (`maxwell.market.novelty`), so it keeps the initial quality until it repeats itself.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ QUALITY_PPM_MIN: Final = QUALITY_ONE_PPM // 8
 QUALITY_PPM_MAX: Final = QUALITY_ONE_PPM * 8
 QUALITY_NEW_PPM: Final = QUALITY_ONE_PPM // 2
 WINDOW_UJ: Final = 2_000_000
-"""Bits are remembered for two joules of own consumption, whatever time they took."""
+"""Size of the sliding window: two joules of the account's own usage, regardless of time."""
 PRIOR_UJ: Final = 200_000
 _STEP_UJ: Final = WINDOW_UJ // 64
-"""Figures are kept this far apart: at most 66 of an account."""
+"""Minimum spacing between samples, which limits the history to 66 samples per account."""
 _UJ_PER_J: Final = 1_000_000
 _NEW_DIVISOR: Final = 4
-"""The square of a newcomer's quality, inverted."""
+"""1 / q² for a new account's quality q."""
 
 
 class Quality:
-    """The quality of one account.
+    """Tracks one account's bid multiplier from its recent verified bits per joule.
 
     Args:
-        reference: bits per joule of quality one, at least 1.
+        reference: the bits per joule that yield a quality of 1; at least 1.
     """
 
     def __init__(self, reference: int) -> None:
@@ -51,16 +50,16 @@ class Quality:
         self.ppm = QUALITY_NEW_PPM
 
     def renew(self) -> None:
-        """Begins anew, as a newcomer: for who is not asked for bits and says something new."""
+        """Resets the window. Called when an account without a sponsor prints novel output."""
         self._past.clear()
         self._past.append(self._last)
 
     def settle(self, *, bits_q32: int, energy_uj: int) -> bool:
-        """Takes an account's figures as of a settlement; returns whether its quality changed.
+        """Updates the quality from settled totals; returns whether it changed.
 
         Args:
-            bits_q32: all bits of the account so far, in units of 2^-32.
-            energy_uj: all energy of its processes so far.
+            bits_q32: the account's cumulative bits, in units of 2^-32.
+            energy_uj: the cumulative energy of the account's processes.
         """
         past = self._past
         assert energy_uj >= past[-1][0]

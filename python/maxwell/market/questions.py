@@ -1,14 +1,14 @@
-"""Questions: paying processes by the bit for what they knew before it was revealed.
+"""Prediction rewards ("questions"), which pay processes per bit of information.
 
-Two kinds. A **stream** is resolved by the kernel, which feeds it symbol by symbol and reports
-blocks of bits; a **predicate** is resolved here, when a process claims something of a number. Both
-are scored against a public belief in units of 2^-32 bit, earn kappa credits a bit out of the
-sponsor's escrow, and lose their stake, never more, to the same escrow.
+For a **stream**, the kernel reveals a text symbol by symbol and reports scores per block. For a
+**predicate**, this module checks a process's claim about a number. Both are scored against a public
+baseline in units of 2^-32 bit. Positive scores earn kappa credits per bit from the sponsor's
+escrow; negative scores forfeit at most the stake to that escrow.
 
-A sponsor buys each bit once. Of a block of a stream it pays a process what the block's bits are
-worth beyond what it has paid for that block already; of a predicate it pays the first claim. So all
-payments for a question stay below kappa · log2(1 / p0(outcome)), whoever takes part.
-docs/decisions/0012-information.md says why. Deterministic: equal calls give equal payments.
+A sponsor pays for each bit once. A stream block pays only its value beyond earlier payments for the
+same block, and a predicate pays only the first claim about a number. Total payments therefore stay
+below kappa · log2(1 / p0(outcome)) for any set of participants, and are deterministic. See
+docs/decisions/0012-information.md.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
 
 TEXT_BYTES_MAX: Final = 64 << 20
-"""A text is held once by the parent and once by each cell."""
+"""Maximum size of a stream's text. The parent process and each cell hold a copy."""
 RESOLVED_MAX: Final = 1 << 20
-"""Numbers that one predicate remembers to pay each only once."""
+"""Maximum count of resolved numbers that a predicate stores to prevent duplicate payments."""
 
 _CLAIM: Final = re.compile(r"([0-9]{1,25})(?:[ \t]+(\S{1,64}))?")
 _EXPONENT_MAX: Final = 400
 
 
 class Stream(msgspec.Struct, frozen=True, kw_only=True):
-    """A stream and what it pays."""
+    """A question that pays for predicting the next symbol of a text."""
 
     name: str
     sponsor: str
@@ -71,7 +71,7 @@ class Stream(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Predicate(msgspec.Struct, frozen=True, kw_only=True):
-    """A predicate and what it pays."""
+    """A question that pays for predicting whether a number is prime."""
 
     name: str
     sponsor: str
@@ -80,33 +80,33 @@ class Predicate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True):
-    """What a block of a stream, or a claim, was worth."""
+    """The score and payment for one stream block or claim."""
 
     question: str
     bits: int
-    """In units of 2^-32 bit."""
+    """The score, in units of 2^-32 bit."""
     due_credits: int
-    """What the bits are worth beyond what was paid for them before."""
+    """The value of the bits, minus earlier payments for them."""
     paid_credits: int
-    """`due_credits`, or what the escrow still held."""
+    """`due_credits`, capped by the available escrow."""
     lost_credits: int
-    """Stake that went to the sponsor."""
+    """Stake forfeited to the sponsor."""
 
 
 class Claim(msgspec.Struct, frozen=True, kw_only=True):
-    """A claim about a number that was resolved."""
+    """A resolved claim about a number."""
 
     number: int
     own: int
-    """The claimed probability of what turned out to hold, after clipping, in 1/2^32."""
+    """The process's clamped probability for the actual outcome, in units of 2^-32."""
     public: int
-    """The public one."""
+    """The baseline probability for the actual outcome, in units of 2^-32."""
     holds: bool
     score: Score
 
 
 class RefusedClaim(msgspec.Struct, frozen=True, kw_only=True):
-    """A line that was no claim, or came too late; its stake goes back."""
+    """A rejected claim, such as a malformed or late one. Its stake is refunded."""
 
     question: str
     line: str
@@ -114,15 +114,15 @@ class RefusedClaim(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Refused(Exception):
-    """Why a claim is none; never leaves this module."""
+    """Carries the reason for rejecting a claim. Always caught within this module."""
 
 
 class Sold(Memory):
-    """What a sponsor has bought of one question.
+    """The payment history of one question, used to prevent duplicate payments.
 
     Attributes:
-        credits: paid for each block of a stream, by its start; of a predicate the numbers that were
-            resolved, whatever was paid for them.
+        credits: for a stream, the credits paid per block, keyed by start offset. For a predicate,
+            the keys are the resolved numbers and the values are unused.
     """
 
     def __init__(self) -> None:
@@ -130,26 +130,25 @@ class Sold(Memory):
         self.credits: dict[int, int] = {}
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over what was bought."""
         self.credits.update({int(key): int(value) for key, value in known.items()})
 
     def note(self, key: int, credits: int) -> None:
-        """Notes what was paid in all for a block, or that a number is resolved."""
+        """Records the total paid for a block, or marks a number as resolved."""
         self.credits[key] = credits
         self._note(key, credits)
 
 
 class QuestionBook:
-    """The questions of a fleet, who is asked, what was paid and what was lost.
+    """Assigns a fleet's prediction questions to processes and settles payments and stakes.
 
     Args:
-        rewards: the fleet's rewards; those that pay for results are left out.
-        ledger: pays; the sponsors are open there.
-        base_dir: folder that the texts' paths start from.
+        rewards: the fleet's rewards; those that are not questions are ignored.
+        ledger: a ledger in which the sponsors are open.
+        base_dir: base directory for the paths of stream texts.
 
     Raises:
-        ConfigError: MX1012 when a text cannot be read, is empty, too long, or has a symbol that is
-            not in its alphabet.
+        ConfigError: MX1012 if a text is unreadable, empty or too long, or contains a symbol outside
+            its alphabet.
     """
 
     def __init__(
@@ -166,7 +165,7 @@ class QuestionBook:
         self._sold = {name: Sold() for name in self._questions}
 
     def memories(self) -> Iterator[tuple[str, Memory]]:
-        """Yields what must outlive this book, by reward."""
+        """Yields each question's name and the state to persist across restarts."""
         yield from self._sold.items()
 
     @property
@@ -185,7 +184,7 @@ class QuestionBook:
         return tuple(q for q in self._questions.values() if isinstance(q, Predicate))
 
     def ask(self, process: int, reward_names: Sequence[str]) -> None:
-        """Asks a process; a question's number is its place in the process's `rewards`, from 0."""
+        """Subscribes a process to questions, numbered by their index in `reward_names`."""
         self._asked[process] = {
             number: self._questions[name]
             for number, name in enumerate(reward_names)
@@ -193,17 +192,17 @@ class QuestionBook:
         }
 
     def forget(self, process: int) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards the state of an exited process."""
         for number in self._asked.pop(process, ()):
             self._closed.discard((process, number))
 
     def asked(self, process: int) -> list[tuple[int, Stream]]:
-        """Returns the streams that a process is fed, with their numbers."""
+        """Returns the streams that a process subscribes to, with their question numbers."""
         items = self._asked.get(process, {}).items()
         return [(number, q) for number, q in items if isinstance(q, Stream)]
 
     def report_stake_credits(self, process: int) -> int:
-        """Returns the stake that each report of a process comes with."""
+        """Returns the stake that a process must attach to each report."""
         return sum(stake_credits(predicate.kappa) for predicate in self._listening(process))
 
     def hears_reports(self, process: int) -> bool:
@@ -211,7 +210,7 @@ class QuestionBook:
         return any(self._can_pay(predicate) for predicate in self._listening(process))
 
     def can_pay(self, question: Stream | Predicate) -> bool:
-        """Returns whether the sponsor's escrow holds anything."""
+        """Returns whether the question's sponsor has unreserved credits."""
         return self._can_pay(question)
 
     def empty(self) -> frozenset[str]:
@@ -219,7 +218,7 @@ class QuestionBook:
         return frozenset(name for name, q in self._questions.items() if not self._can_pay(q))
 
     def close_empty(self, process: int) -> list[int]:
-        """Returns the numbers of the process's streams whose escrow is empty, each once."""
+        """Closes the process's streams whose escrow is empty; returns the newly closed numbers."""
         closing = [
             number
             for number, stream in self.asked(process)
@@ -229,23 +228,23 @@ class QuestionBook:
         return closing
 
     def name_of(self, process: int, number: int | None) -> str:
-        """Returns the name of a process's question; empty when it has none of this number."""
+        """Returns the name for a process's question number, or an empty string if unknown."""
         question = None if number is None else self._asked.get(process, {}).get(number)
         return "" if question is None else question.name
 
     def on_block(self, process: int, number: int, *, start: int, bits: int, lost: int) -> Score:
-        """Books a block that the kernel has scored.
+        """Settles a stream block that the kernel has scored.
 
         Args:
-            process: whose.
-            number: the question's number for the process.
-            start: position of the block in the stream.
-            bits: won or lost, in units of 2^-32 bit.
-            lost: stake that left the purse for it, credits.
+            process: the process that made the predictions.
+            number: the question's index in the process's rewards.
+            start: offset of the block in the stream.
+            bits: the signed score, in units of 2^-32 bit.
+            lost: credits of stake deducted from the purse.
 
         Raises:
-            KeyError: the process is not asked this question.
-            LedgerError: its lease is closed, or does not hold the stake.
+            KeyError: the process does not subscribe to this question.
+            LedgerError: the lease is closed or cannot cover the stake.
         """
         stream = self._asked[process][number]
         self._ledger.take_stake(process, lost)
@@ -263,19 +262,19 @@ class QuestionBook:
     def on_report(
         self, process: int, line: bytes, *, staked: int, now_ns: int
     ) -> tuple[list[Claim | RefusedClaim], int]:
-        """Judges a report as a claim about a number by every predicate of the process.
+        """Scores a reported claim against each predicate that the process subscribes to.
 
-        A claim is a number and the probability that the predicate holds of it, `1000003 0.9`; a
-        number alone claims that it holds.
+        A claim is a number followed by the probability that it satisfies the predicate, such as
+        `1000003 0.9`. The probability defaults to 1.
 
         Args:
-            process: who claims.
-            line: what it handed in.
-            staked: credits that left the purse with it.
-            now_ns: the run's clock.
+            process: the reporting process.
+            line: the reported line.
+            staked: credits deducted from the purse as the stake.
+            now_ns: the current time on the run's clock.
 
         Returns:
-            The claims, and the credits of the stake that go back into the purse.
+            One outcome per predicate, and the credits of stake to refund to the purse.
         """
         if not self._ledger.is_leased(process):
             return [], 0
@@ -338,7 +337,7 @@ class QuestionBook:
 
 
 def _parse_claim(text: str) -> tuple[int, int]:
-    """Returns a number and the clipped probability, in 1/2^32, that the predicate holds of it."""
+    """Parses a claim into its number and clamped probability, in units of 2^-32."""
     match = _CLAIM.fullmatch(text)
     if match is None or not text.isascii():
         raise _Refused("not a number, or a number and a probability")

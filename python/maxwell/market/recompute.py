@@ -1,9 +1,8 @@
-"""Recomputing bits, dues and lost stakes from a run's events, without the kernel and the text.
+"""Recomputes scores, payments due and lost stakes from a run's event log alone.
 
-`events.jsonl` holds, for every block of a stream that a process believed something of, the two
-probabilities of each symbol that came; for every claim, and for every result and the tries before
-it, those of what turned out to hold. Whoever has the text can check the public ones too:
-`check_public`.
+`events.jsonl` records the process's probability and the baseline probability of each actual
+outcome: every symbol in a predicted block, every claim, and every result with the attempts before
+it. Given the stream's text, `check_public` also verifies the baseline probabilities.
 """
 
 from __future__ import annotations
@@ -33,33 +32,33 @@ if TYPE_CHECKING:
 
 
 class Recomputed(msgspec.Struct, kw_only=True):
-    """What a process's beliefs and results were worth, by the events alone."""
+    """A process's scores and payments, recomputed from the event log."""
 
     bits_q32: int = 0
-    """In units of 2^-32 bit."""
+    """The total score, in units of 2^-32 bit."""
     beliefs: int = 0
-    """Symbols and claims with a belief."""
+    """Number of symbols and claims for which the process made a prediction."""
     due_credits: int = 0
-    """What its bits were worth beyond what the sponsor had bought before."""
+    """The value of the bits, minus the sponsor's earlier payments for them."""
     paid_credits: int = 0
-    """What the events say was paid: `due_credits`, less where an escrow was empty."""
+    """Logged payments. Less than `due_credits` if an escrow ran out."""
     lost_credits: int = 0
     results: int = 0
-    """Results with bits."""
+    """Number of results that were scored in bits."""
 
 
 def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
     """Recomputes every process's bits from the events of a run.
 
     Args:
-        events: those of `maxwell.records.events.read_events`, in their order.
+        events: the output of `maxwell.records.events.read_events`, in order.
 
     Returns:
-        By process name; processes without a resolved belief or a result with bits are left out.
+        Totals by process name, omitting processes without a scored prediction or result.
 
     Raises:
-        ConfigError: MX1002 when an event names an unknown question, holds no probabilities, or
-            says that more was paid than was due.
+        ConfigError: MX1002 if an event names an unknown question, lacks probabilities, or records
+            an overpayment.
     """
     kappas: dict[str, int] = {}
     bought: dict[tuple[str, object], int] = {}
@@ -96,15 +95,12 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
 
 
 def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
-    """Checks the public probabilities of a `belief` event against the text that was fed.
+    """Returns whether an event's baseline probabilities match the order-0 model of `text`.
 
     Args:
         event: a `belief` event.
-        text: the stream, whose digest the `question` event names.
-        alphabet: its symbols; empty for all bytes.
-
-    Returns:
-        Whether they are those of the adaptive model of order 0.
+        text: the stream's text, whose digest is in the `question` event.
+        alphabet: the stream's symbols; empty for all byte values.
     """
     symbols = alphabet or bytes(range(256))
     start = event.integer("start")
@@ -121,7 +117,7 @@ def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
 
 
 def _result_bits(event: Event) -> int:
-    """Returns the bits of a result; those that a sponsor's function said stand as they are."""
+    """Recomputes a result's bits. Values returned by a sponsor's function are trusted."""
     own, public = _probabilities(event)
     said = event.integer("bits_q32")
     bits = sum(map(bits_q32, own, public)) if own else said

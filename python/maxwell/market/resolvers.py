@@ -1,17 +1,15 @@
-"""Resolvers: who says whether a line that a guest wrote is a result worth paying for.
+"""Resolvers, which decide whether a line of guest output earns a reward.
 
-The host checks results; it never takes a guest's word for their worth. What each resolver proves:
+The host verifies results and never trusts a guest's own valuation. Each resolver guarantees:
 
-- `prime`: the line is a prime in the sponsor's range that nobody was paid for yet. A proof.
-- `regex`: the line has the sponsor's form, and its number improves on the process's own best. The
-  form and the direction are checked, not the truth of the number: use it for programs that the
-  sponsor chose, such as a placer that prints its wire length.
-- `python:module:function`: whatever the sponsor's own function checks.
+- `prime`: the line is provably a prime in the sponsor's range that has not been paid for yet.
+- `regex`: the line matches the sponsor's pattern, and its number improves on the process's best.
+  The number itself is not verified, so use this only for programs that the sponsor chose, such as a
+  placer that prints its wire length.
+- `python:module:function`: the sponsor's function accepts the line.
 
-Each also says what a result was worth in bits, where it knows how likely one was
-(`maxwell.market.worth`).
-
-A resolver only judges. Money, escrows and who may earn are `maxwell.market.rewards`.
+A resolver that knows a result's prior probability also scores it in bits (`maxwell.market.worth`).
+Payments, escrows and eligibility are handled by `maxwell.market.rewards`.
 """
 
 from __future__ import annotations
@@ -38,22 +36,24 @@ if TYPE_CHECKING:
     import regex
 
 Stream: TypeAlias = Literal["report", "stdout", "stderr"]
-"""Where a line came from: the guest's `maxwell.report`, or one of its output streams."""
+"""The source of a line: a `maxwell.report` call or one of the guest's output streams."""
 
 RESOLVERS: Final = ("prime", "regex", "python:module:function", *QUESTION_RESOLVERS, PROOF_RESOLVER)
-"""Everything that a reward may name."""
+"""The resolver names that a reward can use."""
 LINE_BYTES_MAX: Final = 4_096
-"""A longer line cannot pay: the same limit as `maxwell.report`."""
+"""Maximum length of a result line; the same limit as for `maxwell.report`."""
 DISTINCT_MAX: Final = 1 << 20
-"""Results that one reward remembers to pay each only once: 1 Mi × ~100 bytes is 100 MB at worst.
-A reward that has paid that many is closed."""
+"""Maximum number of results stored per reward for deduplication (about 100 MB).
+
+A reward stops paying when it reaches this limit.
+"""
 REGEX_SECONDS_MAX: Final = 0.05
-"""Bound of one search: a pattern that backtracks longer on 4 KiB is at fault, and pays nothing."""
+"""Timeout for one regex search. A line that times out earns nothing."""
 REGEX_SECONDS_DETERMINISTIC: Final = 5.0
-"""Bound of one search in deterministic mode, beyond which the run ends with an error."""
+"""Timeout for one regex search in deterministic mode, where a timeout fails the run."""
 _DIGITS_MAX: Final = 25
 _RESULT_LENGTH_MAX: Final = 64
-"""A longer one is remembered by its hash."""
+"""Results longer than this are deduplicated by hash."""
 _NUMBER_LENGTH_MAX: Final = 64
 _EXPONENT_MAX: Final = 400
 
@@ -66,19 +66,19 @@ _STREAMS: Final[dict[str, frozenset[Stream]]] = {
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What a resolver says about a line.
+    """A resolver's decision about one line.
 
-    `accepted`: pay it. Otherwise `why` says why not; with `silent` the line was no attempt at a
-    result at all (an ordinary line of output), and nobody needs to hear of it.
+    An `accepted` line is paid; otherwise `why` gives the reason. `silent` marks ordinary output
+    that was not meant as a result, so no rejection is logged.
     """
 
     accepted: bool
     why: str = ""
     silent: bool = False
     unjudged: bool = False
-    """Whether there was no time to tell; the line may have been worth paying."""
+    """Whether verification timed out, so the line may have been valid."""
     worth: Worth | None = None
-    """What an accepted line told the sponsor; None where nobody knows how likely it was."""
+    """The information value of an accepted line; None if its prior probability is unknown."""
 
 
 ACCEPTED: Final = Verdict(accepted=True)
@@ -86,33 +86,33 @@ _NO_RESULT: Final = Verdict(accepted=False, why="not a result", silent=True)
 
 
 class Resolver(Protocol):
-    """Judges lines. Stateful: a result that was accepted once is not accepted again."""
+    """Verifies result lines. Stateful: each result is accepted only once."""
 
     @property
     def streams(self) -> frozenset[Stream]:
-        """Where the lines that it wants come from."""
+        """The streams that this resolver reads."""
         ...
 
     def judge(self, process: int | str, line: str) -> Verdict:
-        """Judges one line, of at most `LINE_BYTES_MAX` bytes, without its line end."""
+        """Verifies one line of at most `LINE_BYTES_MAX` bytes, without its terminator."""
         ...
 
 
 class Memory:
-    """What a resolver must not forget: results that were paid, and whose best was which.
+    """Base class for persistent resolver state, such as paid results and best values.
 
-    A node that stays up writes it down, and tells the resolver of its next life.
+    The daemon stores this state and restores it after a restart.
     """
 
     def __init__(self) -> None:
         self._news: dict[str, str | None] | None = None
 
     def track(self) -> None:
-        """Notes from now on what changes."""
+        """Starts tracking changes for `take_news`."""
         self._news = {}
 
     def take_news(self) -> dict[str, str | None]:
-        """Returns what has changed since the last call; None where it is forgotten."""
+        """Returns the entries modified since the last call; None marks a deletion."""
         news, self._news = self._news or {}, {}
         return news
 
@@ -121,26 +121,26 @@ class Memory:
             self._news[str(key)] = None if value is None else str(value)
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over what an earlier one knew."""
+        """Restores persisted state."""
         raise NotImplementedError
 
     def keep_only(self, processes: Collection[int]) -> None:
-        """Drops what is known of all other processes."""
+        """Discards the state of every process that is not in `processes`."""
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        """A process lives on as another: what it was paid for is paid."""
+        """Transfers state to a restarted process, so that its results are not paid twice."""
 
     def forget(self, process: int | str) -> None:
-        """A process has ended for good."""
+        """Discards the state of a process that will not restart."""
 
 
 class PrimeResolver(Memory):
-    """Pays each prime of a range once, whoever finds it first.
+    """Accepts each prime in a range once, from the first process that reports it.
 
-    Options: `from` (default 2) and `to` (inclusive, default and at most 3.3 · 10^24), integers or
-    decimal texts; `stream` (default `report`).
+    Options: `from` (default 2) and `to` (inclusive; default and maximum 3.3 · 10^24), as integers
+    or decimal strings; `stream` (default `report`).
 
-    Bits: against the density of primes in the middle of the range, 1 / ln n.
+    Results are scored in bits against 1 / ln n, the density of primes at the middle of the range.
     """
 
     def __init__(self, options: Mapping[str, object], *, what: str) -> None:
@@ -160,15 +160,13 @@ class PrimeResolver(Memory):
         self._records = Records()
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over primes that were paid."""
+        """Restores the set of primes that were already paid for."""
         self._paid.update(map(int, known))
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        """Hands a process's record on."""
         self._records.succeed(process, successor)
 
     def forget(self, process: int | str) -> None:
-        """Drops its record."""
         self._records.forget(process)
 
     def judge(self, process: int | str, line: str) -> Verdict:
@@ -194,22 +192,24 @@ class PrimeResolver(Memory):
 
 
 class RegexResolver(Memory):
-    """Pays each line whose number improves on the best of the same process.
+    """Accepts lines containing a number that improves on the process's previous best.
 
-    Options: `pattern` (exactly one capture group, whose text is a decimal number; searched, not
-    anchored), `direction` (`down` or `up`), `stream` (`both` output streams by default, since
-    compilers and solvers log to either; `stdout`, `stderr` or `report`), `first` (`pays` by
-    default: the first number is an improvement on nothing; `baseline`: it sets the mark and earns
-    nothing), `min_step` (the least improvement that counts; any by default).
+    The options are:
 
-    The `regex` module is used instead of `re` for its time limit: a search is given up after
-    50 ms, pays nothing, and is reported. That is time on the wall, so that a busy machine may give
-    up what an idle one finds. In deterministic mode no verdict depends on it: a search that takes
-    longer than 5 s ends the run with an error instead.
+    - `pattern`: an unanchored regex with exactly one group, which captures a decimal number.
+    - `direction`: `down` or `up`.
+    - `stream`: `stdout`, `stderr`, `report` or `both`. The default is both output streams, because
+      compilers and solvers log to either.
+    - `first`: `pays` (default) rewards the first number; `baseline` only records it.
+    - `min_step`: the minimum improvement; by default any improvement counts.
 
-    Bits: of n numbers in any order, the last is the best with a chance of 1 in n. So a number that
-    beats all that this reward has seen, whoever printed them, counts against 1 / n; one that beats
-    only the process's own best is paid and tells the sponsor nothing.
+    This uses `regex` instead of `re` for its timeout support. A search that exceeds 50 ms pays
+    nothing and is reported. The timeout is wall-clock time, so it depends on machine load. In
+    deterministic mode the timeout is 5 s and fails the run, so that no verdict depends on load.
+
+    The last of n randomly ordered numbers is the best with probability 1 / n, so a new best across
+    all processes is scored in bits against 1 / n. A number that beats only the process's own best
+    is paid but scores no bits.
     """
 
     def __init__(
@@ -237,30 +237,28 @@ class RegexResolver(Memory):
         super().__init__()
         self._best: dict[int | str, Fraction] = {}
         self._seen = 0
-        """Numbers, of all processes."""
+        """Count of numbers seen across all processes."""
         self._best_of_all: Fraction | None = None
         self._records = Records()
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over the best of processes, by their numbers."""
+        """Restores the best value of each process, keyed by process ID."""
         for process, best in known.items():
             self._best[int(process)] = Fraction(best)
             self._see(int(process), Fraction(best), is_result=False)
 
     def keep_only(self, processes: Collection[int]) -> None:
-        """Drops the best of all others."""
         for process in set(self._best).difference(processes):
             self.forget(process)
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        """Holds a process to the best of its last life."""
+        """Carries a process's best value and success rate over to its restarted successor."""
         self._records.succeed(process, successor)
         best = self._best.get(process)
         if best is not None:
             self._mark(successor, best)
 
     def forget(self, process: int | str) -> None:
-        """Drops its best."""
         self._records.forget(process)
         if self._best.pop(process, None) is not None:
             self._note(process, None)
@@ -274,12 +272,12 @@ class RegexResolver(Memory):
         return gain > 0 and gain >= self._min_step
 
     def _see(self, process: int | str, value: Fraction, *, is_result: bool) -> Worth | None:
-        """Counts a number; returns what it is worth as a result that is the best of all."""
+        """Records a value; returns its score if it is a result and a new overall best."""
         self._seen += 1
         best, public = self._best_of_all, ONE // self._seen
         if best is None:
             self._best_of_all = value
-            return None  # the first of all is the best of all
+            return None  # the first value is trivially the best
         if not self._improves(value, best):
             self._records.missed(process, public)
             return None
@@ -316,20 +314,19 @@ class RegexResolver(Memory):
 
 
 class CallableResolver(Memory):
-    """Pays each distinct line that a Python function accepts.
+    """Accepts each distinct line that a sponsor's Python function approves.
 
-    The function gets the line as text and returns True or False, or how many bits the line told
-    the sponsor: a number above 0 is a result. What it raises is a refusal with the exception as
-    its reason, never the end of the run. It runs inside the control plane and is trusted: it must
-    return in well under an epoch, and nothing stops it. In deterministic mode it must depend on
-    nothing but the lines.
+    The function takes the line and returns a bool, or the line's value in bits (accepted if
+    positive). An exception rejects the line, with the exception as the reason, and never fails the
+    run. The function is trusted and runs in the control plane without a timeout, so it must return
+    in well under an epoch. In deterministic mode it must depend only on the lines.
 
     Args:
-        function: the check.
-        streams: where lines come from; `report` by default.
-        base_rate: what share of tries the sponsor expects to pass, in 1/2^32. True is then worth
-            bits, and False costs some; without it True is worth none.
-        once_a_task: the first word of a line names a task, and each task is paid once.
+        function: verifies one line.
+        streams: the streams to read; `report` by default.
+        base_rate: the expected pass rate, in units of 2^-32. If set, True gains bits and False
+            loses bits; otherwise True scores none.
+        once_a_task: treat the first word of a line as a task ID, and pay each task once.
     """
 
     def __init__(
@@ -349,7 +346,7 @@ class CallableResolver(Memory):
         self._records = Records()
 
     def fresh(self) -> CallableResolver:
-        """Returns the same check without what it has paid."""
+        """Returns a copy of this resolver with an empty payment history."""
         return CallableResolver(
             self._function,
             streams=self.streams,
@@ -358,15 +355,13 @@ class CallableResolver(Memory):
         )
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over results that were paid."""
+        """Restores the set of results that were already paid for."""
         self._paid.update(known)
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        """Hands a process's record on."""
         self._records.succeed(process, successor)
 
     def forget(self, process: int | str) -> None:
-        """Drops its record."""
         self._records.forget(process)
 
     def judge(self, process: int | str, line: str) -> Verdict:
@@ -382,7 +377,7 @@ class CallableResolver(Memory):
         try:
             answer = self._function(line)
         except Exception as error:
-            # The sponsor's function is foreign code: whatever it raises is its answer "no".
+            # The sponsor's function may raise anything; treat that as a rejection.
             return self._refuse(process, _shorten(f"{type(error).__name__}: {error}"))
         if isinstance(answer, bool):
             said = None
@@ -409,15 +404,15 @@ class CallableResolver(Memory):
 
 
 def check_resolver(resolver: str, options: Mapping[str, object], *, what: str) -> None:
-    """Checks a reward's resolver and options without importing anything.
+    """Validates a reward's resolver and options without importing sponsor code.
 
     Args:
         resolver: `prime`, `regex` or `python:module:function`.
-        options: the resolver's own keys.
-        what: the reward's name for messages.
+        options: resolver-specific options.
+        what: names the reward in error messages.
 
     Raises:
-        ConfigError: MX1012 when they do not fit, MX1001 for an unknown option.
+        ConfigError: MX1012 for an invalid resolver or value, MX1001 for an unknown option.
     """
     kind = resolver.partition(":")[0]
     if kind == "python":
@@ -435,17 +430,17 @@ def build_resolver(
     base_dir: Path | None = None,
     deterministic: bool = False,
 ) -> Resolver:
-    """Returns the resolver of a reward; for `python:` imports its function.
+    """Creates a reward's resolver, importing the function of a `python:` reference.
 
     Args:
         resolver: `prime`, `regex` or `python:module:function`.
-        options: the resolver's own keys.
-        what: the reward's name for messages.
-        base_dir: folder whose Python modules may be named; the fleet file's.
-        deterministic: no verdict may depend on how fast this machine is.
+        options: resolver-specific options.
+        what: names the reward in error messages.
+        base_dir: the fleet file's directory, which is searched for Python modules.
+        deterministic: whether verdicts must be independent of machine speed.
 
     Raises:
-        ConfigError: MX1012 when they do not fit or the function cannot be imported, MX1001 for an
+        ConfigError: MX1012 for an invalid resolver or value or a failed import, MX1001 for an
             unknown option.
     """
     if resolver.partition(":")[0] != "python":
@@ -458,10 +453,10 @@ def build_resolver(
 def function_resolver(
     function: Callable[[str], object], options: Mapping[str, object], *, what: str
 ) -> CallableResolver:
-    """Returns the resolver of a function with the keys that its reward may have.
+    """Wraps a function in a resolver configured from a reward's options.
 
     Raises:
-        ConfigError: MX1012 when they do not fit, MX1001 for an unknown one.
+        ConfigError: MX1012 for an invalid value, MX1001 for an unknown option.
     """
     _check_options(options, ("stream", "base_rate", "once_a_task"), kind="python", what=what)
     return CallableResolver(

@@ -1,9 +1,10 @@
-"""Rewards: paying guests, from a sponsor's escrow, for results that the host has verified.
+"""Pays guests from a sponsor's escrow for results that the host has verified.
 
-Each distinct result is paid once, to the process that reported it first. A reward is open while
-its sponsor's escrow holds anything; the last payment is what is left. In deterministic mode the
-outcome depends on the order of calls only. Otherwise lines wait when judging them takes long
-(`maxwell.market.judging`), and a `regex` search is given up after its time limit.
+Each distinct result is paid once, to the first process that reports it. A reward stays open until
+its sponsor's escrow is empty, so the last payment may be partial.
+
+In deterministic mode the outcome depends only on call order. Otherwise lines are queued when
+verification is slow (`maxwell.market.judging`), and `regex` searches can time out.
 """
 
 from __future__ import annotations
@@ -30,29 +31,29 @@ if TYPE_CHECKING:
 
 STREAMS: Final[tuple[Stream, ...]] = ("stdout", "stderr", "report")
 REFUSALS_MAX: Final = 1_024
-"""Refusals kept between two calls of `take_refusals`: 1,024 lines of 4 KiB are 4 MiB."""
+"""Maximum rejections buffered between `take_refusals` calls (4 MiB at 4 KiB per line)."""
 REFUSALS_EACH: Final = 128
-"""Of one process, so that one that floods does not hide what others were refused."""
+"""Maximum rejections buffered per process, so that one process cannot crowd out the rest."""
 
 
 _BEHIND: Final = "its earlier lines still wait to be judged, and this one did not fit"
 
 
 class Payout(msgspec.Struct, frozen=True, kw_only=True):
-    """A result that was paid."""
+    """A payment for an accepted result."""
 
     process: ProcessId
     reward: str
     sponsor: str
     credits: int
-    """What was paid: the reward's price, or what the escrow still held."""
+    """The amount paid: the reward's price, capped by the available escrow."""
     line: str
     worth: Worth | None = None
-    """What it told the sponsor, where that is known."""
+    """The result's information value, if known."""
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
-    """A result that was not paid, and why."""
+    """A rejected result and the reason for rejecting it."""
 
     process: ProcessId
     reward: str
@@ -66,18 +67,18 @@ class _Reward(msgspec.Struct, frozen=True):
 
 
 class RewardBook:
-    """The rewards of a fleet, who works for them, and what was paid.
+    """Manages a fleet's rewards: subscriptions, result verification and payouts.
 
     Args:
         rewards: the fleet's rewards.
-        ledger: pays; the sponsors are open there.
-        base_dir: folder that `python:` modules may lie in; the fleet file's.
-        resolvers: resolvers by reward name, in place of what the configuration names; for programs
-            that hand in a function of their own (`CallableResolver`).
-        deterministic: judge everything at once, however long it takes (`maxwell.market.judging`).
+        ledger: a ledger in which the sponsors are open.
+        base_dir: the fleet file's directory, which is searched for `python:` modules.
+        resolvers: overrides the configured resolvers by reward name, for callers that supply their
+            own function (`CallableResolver`).
+        deterministic: verify lines immediately, without a time budget (`maxwell.market.judging`).
 
     Raises:
-        ConfigError: MX1012 when a resolver cannot be made.
+        ConfigError: MX1012 if a resolver cannot be created.
     """
 
     def __init__(
@@ -100,7 +101,7 @@ class RewardBook:
         self._earned: dict[ProcessId, int] = {}
         self._refusals: list[Refusal] = []
         self._refused: Counter[ProcessId] = Counter()
-        """How many of them are whose."""
+        """Number of buffered rejections per process."""
         self._refusals_lost = 0
         self._unjudged: dict[ProcessId, int] = {}
         self._gaps: set[tuple[ProcessId, Stream]] = set()
@@ -109,7 +110,7 @@ class RewardBook:
         self._queue = JudgingQueue(self._judge, bounded=not deterministic)
 
     def track(self) -> None:
-        """Has all rewards note what must outlive this book, see `memories`."""
+        """Enables change tracking in all resolvers, for persistence; see `memories`."""
         self._is_tracked = True
         for _, memory in self.memories():
             memory.track()
@@ -121,7 +122,7 @@ class RewardBook:
         base_dir: Path | None = None,
         resolvers: Mapping[str, Resolver] | None = None,
     ) -> None:
-        """Takes more rewards; arguments and errors are those of the class."""
+        """Registers more rewards. Arguments and errors are the same as for the constructor."""
         own = resolvers or {}
         for config in rewards:
             resolver = own.get(config.name) or build_resolver(
@@ -137,26 +138,26 @@ class RewardBook:
             self._rewards[config.name] = _Reward(config, resolver)
 
     def remove(self, names: Iterable[str]) -> None:
-        """Drops rewards for which nobody works any more."""
+        """Removes rewards that no longer have subscribers."""
         for name in names:
             self._rewards.pop(name, None)
 
     def memories(self) -> Iterator[tuple[str, Memory]]:
-        """Yields what must outlive this book, by reward."""
+        """Yields each reward's name and the resolver state to persist across restarts."""
         for name, reward in self._rewards.items():
             if isinstance(reward.resolver, Memory):
                 yield name, reward.resolver
 
     def hand_over(self, process: ProcessId, successor: ProcessId, rewards: Iterable[str]) -> None:
-        """Tells some rewards that a process which ended lives on as another."""
+        """Transfers an exited process's state in `rewards` to its restarted successor."""
         for name in rewards:
-            reward = self._rewards.get(name)  # questions and inferences are elsewhere
+            reward = self._rewards.get(name)  # None for question and inference rewards
             if reward is not None and isinstance(reward.resolver, Memory):
                 reward.resolver.succeed(process, successor)
                 reward.resolver.forget(process)
 
     def forget(self, process: ProcessId) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards the state of an exited process."""
         for reward in self._subscriptions.get(process, ()):
             if isinstance(reward.resolver, Memory):
                 reward.resolver.forget(process)
@@ -166,10 +167,10 @@ class RewardBook:
             self._gaps.discard((process, stream))
 
     def subscribe(self, process: ProcessId, reward_names: Sequence[str]) -> None:
-        """Lets a process work for rewards; their order is the order of judgement.
+        """Subscribes a process to rewards, which are evaluated in the given order.
 
         Raises:
-            ConfigError: MX1008 when there is no such reward.
+            ConfigError: MX1008 if a reward does not exist.
         """
         for name in reward_names:
             if name not in self._rewards:
@@ -181,11 +182,12 @@ class RewardBook:
         self._subscriptions[process] = tuple(self._rewards[n] for n in dict.fromkeys(reward_names))
 
     def on_report(self, process: ProcessId, line: bytes) -> list[Payout]:
-        """Judges a line that a guest handed in through `maxwell.report`, and pays it.
+        """Verifies and pays a line that a guest submitted through `maxwell.report`.
+
+        Lines over the time budget are deferred to `epoch`. Use `take_refusals` for rejections.
 
         Returns:
-            What was paid now, at most one payout a reward a line, those of earlier lines included;
-            refusals are in `take_refusals`. A line whose turn has not come is judged by `epoch`.
+            The new payouts, including those for queued lines; at most one per reward and line.
         """
         text = decode_line(line[: LINE_BYTES_MAX + 1].removesuffix(b"\n").removesuffix(b"\r"))
         if len(line) > LINE_BYTES_MAX + 1:
@@ -199,9 +201,9 @@ class RewardBook:
     def on_output(
         self, process: ProcessId, stream: Literal["stdout", "stderr"], data: bytes
     ) -> list[Payout]:
-        """Judges the lines that a chunk of output completes, and pays them.
+        """Verifies and pays the lines that a chunk of output completes.
 
-        Lines may be split over chunks at any byte. A line of more than 4 KiB cannot pay.
+        Chunks may split a line at any byte. Lines longer than 4 KiB earn nothing.
         """
         if not self._listens(process, stream):
             return []
@@ -215,16 +217,12 @@ class RewardBook:
         return self._take_payouts(process)
 
     def epoch(self) -> dict[ProcessId, list[Payout]]:
-        """Judges lines that waited for their turn; call once an epoch.
-
-        Returns:
-            What was paid, by process.
-        """
+        """Verifies queued lines and returns the payouts by process. Call once per epoch."""
         self._queue.epoch()
         return {process: self._take_payouts(process) for process in list(self._payouts)}
 
     def finish(self, process: ProcessId) -> list[Payout]:
-        """Judges last lines without a line end. Call once, before the process's lease is closed."""
+        """Verifies queued and unterminated lines on exit. Call once, before closing the lease."""
         left = self._queue.finish(process)
         if left:
             self._refuse_all(process, None, "", f"it ended before its last lines: {left} chunks")
@@ -248,19 +246,19 @@ class RewardBook:
         return self._earned.get(process, 0)
 
     def take_refusals(self) -> list[Refusal]:
-        """Returns the refusals since the last call, the first 1,024 and 128 of each process."""
+        """Returns the rejections since the last call: the first 1,024, at most 128 per process."""
         self._refused.clear()
         taken, self._refusals = self._refusals, []
         return taken
 
     @property
     def unjudged(self) -> Mapping[ProcessId, int]:
-        """How often lines of a process were refused because there was no time to judge them."""
+        """Number of rejections per process caused by a verification timeout or backlog."""
         return self._unjudged
 
     @property
     def refusals_lost(self) -> int:
-        """Refusals that were not kept, ever."""
+        """Total number of rejections dropped because the buffer was full."""
         return self._refusals_lost
 
     def _listens(self, process: ProcessId, stream: Stream) -> bool:
@@ -276,7 +274,7 @@ class RewardBook:
         for reward in self._subscriptions.get(process, ()):
             if stream not in reward.resolver.streams:
                 continue
-            # Escrow and lease come first: a result is remembered as paid only when it can be.
+            # Check the lease and escrow first, because the resolver marks accepted results as paid.
             if not self._ledger.is_leased(process):
                 self._refuse(process, reward, line, "the process is dead")
                 continue

@@ -1,4 +1,4 @@
-"""What the ledger reads of a process's slot, and the sums that must hold there."""
+"""The ledger's view of a process's shared-memory counters (its slot), and their invariants."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ if TYPE_CHECKING:
     from maxwell.market.accounts import Lease
 
 ProcessId: TypeAlias = int | str
-"""What names a process: its number (`Slot.pid`) or, in tools without slots, a text."""
+"""A process identifier: `Slot.pid`, or a string in tools that have no slots."""
 
 
 class SlotLike(Protocol):
-    """What the ledger reads of `maxwell._native.Slot`; all unsigned, cumulative or current."""
+    """The unsigned counters and balances of `maxwell._native.Slot` that the ledger reads."""
 
     @property
     def pid(self) -> int:
-        """Number of the process."""
+        """The process ID."""
         ...
 
     @property
     def funded(self) -> int:
-        """Credits ever received by the purse."""
+        """Total credits paid into the purse."""
         ...
 
     @property
     def returned(self) -> int:
-        """Credits given back at the end."""
+        """Credits returned on exit."""
         ...
 
     @property
@@ -46,42 +46,42 @@ class SlotLike(Protocol):
 
     @property
     def bond(self) -> int:
-        """Credits now in the burial bond."""
+        """Credits held in the burial bond, which covers the erasure tax due on exit."""
         ...
 
     @property
     def burned(self) -> int:
-        """Credits ever spent on process joules."""
+        """Total credits spent on process energy."""
         ...
 
     @property
     def premium(self) -> int:
-        """Credits ever spent above cost price."""
+        """Total credits spent above cost price."""
         ...
 
     @property
     def rent(self) -> int:
-        """Credits ever spent on memory and on being there."""
+        """Total credits spent on memory rent and base rent."""
         ...
 
     @property
     def tax(self) -> int:
-        """Credits ever spent on erasure."""
+        """Total credits spent on erasure tax."""
         ...
 
     @property
     def sent(self) -> int:
-        """Credits ever sent to other processes."""
+        """Total credits sent to other processes."""
         ...
 
     @property
     def stake(self) -> int:
-        """Credits now locked until questions are resolved."""
+        """Credits currently staked on unresolved questions."""
         ...
 
     @property
     def staked(self) -> int:
-        """Credits ever handed over as stakes."""
+        """Total credits transferred to the ledger as stakes."""
         ...
 
     @property
@@ -91,16 +91,16 @@ class SlotLike(Protocol):
 
     @property
     def uncollected_uj(self) -> int:
-        """The part of it that nobody could pay, in µJ."""
+        """Metered energy that the process could not pay for, in µJ."""
         ...
 
 
 Slots: TypeAlias = "Mapping[int, SlotLike] | Mapping[str, SlotLike] | Iterable[SlotLike]"
-"""The slots of a node: a mapping by process, or the slots themselves, then known by their pid."""
+"""A node's slots, as a mapping by process ID or an iterable of slots identified by `pid`."""
 
 
 def by_process(slots: Slots) -> Iterable[tuple[ProcessId, SlotLike]]:
-    """Yields the slots with what names their processes."""
+    """Normalizes `slots` to (process ID, slot) pairs."""
     if isinstance(slots, Mapping):
         return list(cast(Mapping[ProcessId, SlotLike], slots).items())
     return [(slot.pid, slot) for slot in slots]
@@ -129,10 +129,10 @@ def check_slot(process: ProcessId, slot: SlotLike) -> None:
 
 
 def check_monotone(process: ProcessId, lease: Lease, slot: SlotLike) -> None:
-    """Checks that a slot goes on from what was booked, and holds nothing that was not granted.
+    """Checks that no slot counter decreased and that the slot holds only granted credits.
 
     Raises:
-        InternalError: MX1304.
+        InternalError: MX1304 if either check fails.
     """
     if (
         slot.burned >= lease.burned

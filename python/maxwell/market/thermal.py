@@ -1,8 +1,7 @@
-"""The node's thermal price as the auction's reserve: what a hot node's joules cost at least.
+"""Derives the auction's reserve price from the node's thermal price.
 
-`maxwell.heat` computes ln p of the node once in 500 ms; the cells' auctions take it as their
-reserve (a `reserve` message). Changes below one per cent are not worth a reconsideration of all
-bids and are kept back.
+`maxwell.heat` computes the log price every 500 ms, and cells receive the resulting reserve in a
+`reserve` message. Changes below 1% are suppressed, because each update re-evaluates all bids.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Final
 from maxwell.heat.price import reserve_ppm
 
 STEP_PPM: Final = 10_000
-"""One per cent: about one step of the auction's grid of bids."""
+"""Minimum change in the reserve price: 1%, about one step of the auction's bid grid."""
 
 
 class ThermalReserve:
@@ -32,7 +31,7 @@ class ThermalReserve:
         self.ppm = base_ppm
 
     def update(self, ln_price: float) -> int | None:
-        """Takes the price and returns the new reserve, or None when it stays."""
+        """Returns the new reserve price for a log thermal price, or None if it is unchanged."""
         wanted = reserve_ppm(self._base_ppm, ln_price)
         back = wanted == self._base_ppm != self.ppm
         if not back and abs(wanted - self.ppm) * 1_000_000 < STEP_PPM * self.ppm:

@@ -1,14 +1,13 @@
-"""What a verified result is worth in bits: the surprise of the public, not of its finder.
+"""Scores verified results in bits, relative to a public base rate.
 
-Whoever hands a result in says "this will pass". The public expects that of a share of all tries,
-the base rate; how much more may be expected of this process, its own record says. A try is then
-worth what any belief is worth (`maxwell.market.information`): log2(own / public) if it passes, and
-log2((1 - own) / (1 - public)), which is negative, if it does not. So whoever passes no more often
-than a guesser gains nothing on average, however many tries it makes, and whoever always passes
-gains nearly log2(1 / base rate) each time.
+Submitting a result is treated as a prediction that it will pass. `public` is the base rate, and
+`own` is estimated from the process's history. As in `maxwell.market.information`, an attempt scores
+log2(own / public) if it passes and log2((1 - own) / (1 - public)), which is negative, if it fails.
+A process that does no better than guessing gains nothing on average, however often it tries. One
+that always passes gains nearly log2(1 / base rate) per result.
 
-The record is (2 passed + 1) / (2 tried + 2) over its last tries, never below the base rate, so that
-nobody gains by failing reliably. Misses are counted with the next result that passes.
+`own` is (2 passed + 1) / (2 tried + 2) over recent attempts. It is floored at the base rate, so
+reliable failure earns nothing. Failures are scored together with the next accepted result.
 """
 
 from __future__ import annotations
@@ -24,23 +23,27 @@ if TYPE_CHECKING:
     from maxwell.market.slot import ProcessId
 
 TRIES_MAX: Final = 64
-"""Where a record has so many tries, both its numbers are halved: what was long ago fades."""
+"""At this many attempts, the pass and attempt counts are halved so that old history decays."""
 MISSES_MAX: Final = 256
-"""After so many misses in a row no more is expected of a process than of anybody: further ones cost
-nothing, and the next result is worth nothing. 2 x 256 integers of 4 bytes wait for a process."""
+"""Consecutive failures after which a process's estimate falls back to the base rate.
+
+Further failures and the next result then score zero. This limits the pending state to 2 x 256
+four-byte integers per process.
+"""
 SAID_BITS_MAX: Final = 8 * 4_096
-"""A line of 4 KiB cannot say more, whatever a sponsor's function returns."""
+"""Maximum score that a sponsor's function may return: the number of bits in a 4 KiB line."""
 
 
 class Worth(msgspec.Struct, frozen=True, kw_only=True):
-    """The bits of a result, and the probabilities that they come from."""
+    """A result's score in bits, with the probabilities used to compute it."""
 
     bits_q32: int
-    """In units of 2^-32 bit."""
+    """The score, in units of 2^-32 bit."""
     own: tuple[int, ...] = ()
-    """Of each try since the last result, what came by the process's record, in 1/2^32."""
+    """History-based probability of each outcome since the last result, in units of 2^-32."""
     public: tuple[int, ...] = ()
-    """The same by the base rate. Both are empty where a sponsor's function said the bits."""
+    """Base-rate probability of each outcome in `own`. Empty if a sponsor's function set the score.
+    """
 
 
 class _Record:
@@ -64,7 +67,7 @@ class _Record:
 
 
 class Records:
-    """What may be expected of the processes that work for one reward.
+    """Tracks each process's success rate for one reward and scores its results.
 
     >>> records = Records()
     >>> [records.passed(1, ONE // 16).bits_q32 / ONE for _ in range(3)]  # log2 16 is 4 bits
@@ -75,16 +78,16 @@ class Records:
         self._by_process: dict[ProcessId, _Record] = {}
 
     def missed(self, process: ProcessId, public: int) -> None:
-        """Notes a try that did not pass, and that passes with this probability by the base rate."""
+        """Records a failed attempt. `public` is its base-rate probability of passing."""
         record = self._by_process.setdefault(process, _Record())
         own, public = record.expect(clip(public)), clip(public)
-        if own != public:  # otherwise it is worth exactly nothing
+        if own != public:  # equal probabilities score exactly zero
             record.own.append(ONE - own)
             record.public.append(ONE - public)
         record.count(passed=False)
 
     def passed(self, process: ProcessId, public: int) -> Worth:
-        """Returns what a result is worth, the misses before it included."""
+        """Records a successful attempt and returns its score, including preceding failures."""
         record = self._by_process.setdefault(process, _Record())
         own = (*record.own, record.expect(clip(public)))
         common = (*record.public, clip(public))
@@ -93,17 +96,16 @@ class Records:
         return Worth(bits_q32=sum(map(bits_q32, own, common)), own=own, public=common)
 
     def succeed(self, process: ProcessId, successor: ProcessId) -> None:
-        """A process lives on as another, with the same record."""
+        """Transfers a process's history to its restarted successor."""
         if process in self._by_process:
             self._by_process[successor] = self._by_process.pop(process)
 
     def forget(self, process: ProcessId) -> None:
-        """Drops what is known of a process."""
         self._by_process.pop(process, None)
 
 
 def said_bits_q32(answer: object) -> int | None:
-    """Returns the bits that a sponsor's function returned, rounded down; None for no such number.
+    """Converts a sponsor function's score to units of 2^-32 bit, rounded down; None if invalid.
 
     >>> said_bits_q32(1.5) == 3 * ONE // 2, said_bits_q32(True), said_bits_q32(float("nan"))
     (True, None, None)
@@ -112,6 +114,6 @@ def said_bits_q32(answer: object) -> int | None:
         return None
     try:
         bits = Fraction(answer)
-    except (ValueError, OverflowError):  # neither NaN nor infinite
+    except (ValueError, OverflowError):  # NaN or infinity
         return None
     return int(bits * ONE) if 0 <= bits <= SAID_BITS_MAX else None
