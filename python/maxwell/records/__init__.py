@@ -1,5 +1,5 @@
-"""What a run leaves and shows, and the files that it is in: records without a loop of their own.
+"""Data types and file formats for run results and live status.
 
-`run` and `view` are the figures of processes and nodes, `events` what happened, `folder` and `own`
-the files of a run. `maxwell.node` writes them, `maxwell.observe` reads and draws them.
+`run` and `view` define process and node metrics, `events` the event log, and `folder` and `own` the
+run directory. `maxwell.node` writes these records; `maxwell.observe` reads and renders them.
 """

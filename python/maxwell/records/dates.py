@@ -1,4 +1,4 @@
-"""The time by the calendar, for records that must never seem to go back."""
+"""A non-decreasing wall clock for record timestamps."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ if TYPE_CHECKING:
 
 
 class Dates:
-    """Tells the time since 1970, in nanoseconds.
+    """A clock that returns Unix time in nanoseconds and never goes backwards.
 
-    When somebody sets the machine's clock back, it goes on from where it was.
+    If the system clock is set back, this clock keeps advancing from its last value.
 
     Args:
-        wall: the calendar.
-        steady: a clock that nobody sets.
+        wall: the system clock.
+        steady: a monotonic clock.
     """
 
     def __init__(
@@ -29,11 +29,10 @@ class Dates:
         self._ahead_ns = wall() - steady()
 
     def follow(self, t_ns: int) -> None:
-        """Never tells an earlier time than this again."""
+        """Advances the clock to at least `t_ns`."""
         self._ahead_ns = max(self._ahead_ns, t_ns - self._steady())
 
     def now_ns(self) -> int:
-        """Returns the time."""
         steady_ns = self._steady()
         self._ahead_ns = max(self._ahead_ns, self._wall() - steady_ns)
         return steady_ns + self._ahead_ns

@@ -1,7 +1,7 @@
-"""Integers in JSON: one with a unit is a decimal string, a count is a number.
+"""JSON encoding of integers: quantities with a unit are strings, and counts are numbers.
 
-JSON readers may hold numbers as doubles, which round integers above 2**53: 9 GJ in microjoules, or
-104 days in nanoseconds, is beyond that. The rule goes by the key, so that a key has one type.
+JSON parsers that use doubles round integers above 2**53, which is about 9 GJ in microjoules or 104
+days in nanoseconds. The key selects the encoding, so each key always has the same type.
 """
 
 from __future__ import annotations
@@ -27,14 +27,13 @@ UNIT_WORDS: Final = frozenset(
         "unpaid",
     }
 )
-"""A key with one of these among its words holds decimal strings."""
+"""Integers are encoded as decimal strings if their key contains one of these words."""
 
 JsonValue: TypeAlias = "bool | int | float | str | list[JsonValue] | dict[str, JsonValue] | None"
-"""What `json` reads and writes."""
 
 
 def is_decimal_key(key: str) -> bool:
-    """Tells whether integers under `key` are written as decimal strings.
+    """Returns whether integers under `key` are written as decimal strings.
 
     >>> is_decimal_key("energy_uj"), is_decimal_key("memory_bytes_max"), is_decimal_key("slices")
     (True, True, False)
@@ -47,11 +46,11 @@ def to_json(value: object, *, decimal: bool = False) -> JsonValue:
 
     Args:
         value: None, bool, int, float, str, or lists, tuples and mappings of these.
-        decimal: Whether integers in `value` become decimal strings. A mapping decides anew for
-            each of its keys, unless the key that holds it has decided already.
+        decimal: encode all nested integers as decimal strings. If False, each mapping key selects
+            the encoding of its value.
 
     Raises:
-        TypeError: `value` holds something else; a programmer's error.
+        TypeError: `value` contains an unsupported type, which indicates a bug.
     """
     if value is None or isinstance(value, bool | float | str):
         return value

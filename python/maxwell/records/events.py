@@ -1,10 +1,10 @@
-"""`events.jsonl`: what happened in a run, one JSON object a line.
+"""Reads and writes `events.jsonl`, a run's event log with one JSON object per line.
 
-A log is an observer: a full or failing disk never stops the run. The log then stops by itself,
-counts what it could not keep, leaves a file whose every line is whole, and says so in one warning.
+A full or failing disk never stops the run. The log instead stops writing, truncates the file to the
+last complete line, counts the lost events and reports one warning.
 
-Integers that may exceed 2**53 are decimal strings by their key (see `is_decimal_key`), so that no
-reader rounds them; docs/reference/run-files.md lists every event.
+Integers that may exceed 2**53 are written as decimal strings to prevent rounding (see
+`is_decimal_key`). docs/reference/run-files.md lists every event.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ EVENTS: Final = frozenset(
         "run_finished",
     }
 )
-"""Every event a run writes."""
+"""The names of all event types that a run writes."""
 
 BULKY_EVENTS: Final = frozenset(
     {
@@ -74,60 +74,56 @@ BULKY_EVENTS: Final = frozenset(
         "quality",
     }
 )
-"""Events whose number grows with the run; the last eighth of the file is kept for the others."""
+"""High-volume event types. The last eighth of the file is reserved for other events."""
 
 BUFFER_BYTES: Final = 64 * 1024
-"""Written at once: about 100 epochs of 8 processes, or one of 1,000."""
+"""Write buffer size: about 100 epochs with 8 processes, or one epoch with 1,000."""
 
 FILE_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""1 GiB: 8 processes write about 7 KB/s, which fills it in 40 hours."""
+"""Maximum log size. Eight processes write about 7 KB/s and reach it in 40 hours."""
 
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A longer line is no event of ours: 100,000 processes in one sample stay below it."""
+"""Maximum length of an event line; enough for a sample of 100,000 processes."""
 
 DECIMAL: Final = re.compile(r"-?[0-9]{1,40}")
-"""A decimal string of a u128 has 39 digits."""
+"""Matches an integer encoded as a string. A u128 has up to 39 digits."""
 
 FLUSH_NS: Final = 1_000_000_000
-"""Lines reach the file at least once a second of the run's own clock, for `tail -f`."""
+"""Flush interval on the run's clock, so that `tail -f` stays current."""
 
 
 class Sink(Protocol):
-    """An unbuffered binary file, as `open(path, "wb", buffering=0)` gives it."""
+    """An unbuffered binary file, as returned by `open(path, "wb", buffering=0)`."""
 
     def write(self, data: bytes, /) -> int | None:
-        """Writes a prefix of `data`; returns its length, None for nothing."""
+        """Writes a prefix of `data`; returns its length, or None if nothing was written."""
         ...
 
-    def truncate(self, size: int, /) -> int:
-        """Cuts the file to `size` bytes."""
-        ...
+    def truncate(self, size: int, /) -> int: ...
 
-    def close(self) -> None:
-        """Closes the file."""
-        ...
+    def close(self) -> None: ...
 
 
 class LogStatistics(msgspec.Struct, frozen=True):
-    """What an `EventLog` has kept and lost."""
+    """Counts of the events that an `EventLog` has written and lost."""
 
     written_events: int
     written_bytes: int
     lost_events: int
     failure: str | None
-    """Why events were lost; None while none were."""
+    """The reason that events were lost, or None if none were."""
 
 
 class EventLog:
-    r"""Appends events to a file and survives the failure of that file.
+    r"""Appends events to a file and tolerates write failures.
 
     Args:
-        path: The file; an existing one is replaced.
-        file_bytes_max: Where the log stops; its last eighth takes none of `BULKY_EVENTS`.
-        sink: Written to instead of `path`, for tests.
+        path: the log file, which is overwritten if it exists.
+        file_bytes_max: the size limit. `BULKY_EVENTS` are dropped beyond 7/8 of it.
+        sink: replaces the file in tests.
 
     Raises:
-        ConfigError: The file cannot be created. Nothing later raises because of the file.
+        ConfigError: the file cannot be created. Later I/O errors are never raised.
 
     >>> import tempfile
     >>> from pathlib import Path
@@ -156,16 +152,15 @@ class EventLog:
 
     @property
     def path(self) -> Path:
-        """The file."""
         return self._path
 
     def write(self, event: str, t_ns: int, **fields: object) -> None:
-        """Takes one event; it reaches the file within `FLUSH_NS`, or at `close`.
+        """Buffers an event. The buffer is flushed every `FLUSH_NS` and on `close`.
 
         Args:
-            event: One of `EVENTS`.
-            t_ns: The run's clock.
-            fields: Plain data; integers become numbers or decimal strings by their key.
+            event: one of `EVENTS`.
+            t_ns: the time on the run's clock.
+            fields: plain data. Integers are encoded as numbers or strings depending on their key.
         """
         assert event in EVENTS, f"BUG: unknown event {event!r}; please report"
         assert t_ns >= 0
@@ -185,7 +180,7 @@ class EventLog:
             self.flush()
 
     def flush(self) -> None:
-        """Writes what is buffered; after a failure the file ends with its last whole line."""
+        """Writes the buffer. On failure, truncates the file to its last complete line."""
         if self._sink is None or not self._buffer:
             return
         done = 0
@@ -204,7 +199,7 @@ class EventLog:
         self._buffered_events = 0
 
     def close(self) -> None:
-        """Writes what is buffered and closes the file; closing again does nothing."""
+        """Flushes the buffer and closes the file. Idempotent."""
         self.flush()
         sink, self._sink = self._sink, None
         if sink is None:
@@ -215,7 +210,6 @@ class EventLog:
             self._failure = self._failure or _why(error)
 
     def statistics(self) -> LogStatistics:
-        """Returns what was kept and lost so far."""
         return LogStatistics(
             written_events=self._written_events,
             written_bytes=self._file_bytes,
@@ -224,13 +218,13 @@ class EventLog:
         )
 
     def warning(self) -> str | None:
-        """Returns the warning that belongs into the report; None when nothing was lost."""
+        """Returns a warning about lost events for the run's report, or None if none were lost."""
         if self._failure is None:
             return None
         return f"events.jsonl is incomplete: {self._lost_events:,} events lost: {self._failure}"
 
     def _fail(self, error: OSError, done: int) -> None:
-        """Keeps the whole lines among the first `done` buffered bytes and stops the log."""
+        """Stops logging, keeping the complete lines among the first `done` buffered bytes."""
         sink, self._sink = self._sink, None
         assert sink is not None
         whole = self._buffer.rfind(b"\n", 0, done) + 1
@@ -241,19 +235,17 @@ class EventLog:
         self._failure = _why(error)
         self._buffer.clear()
         self._buffered_events = 0
-        # A device cannot be cut; `read_events` then finds one torn line at the end.
+        # Devices cannot be truncated; `read_events` tolerates a partial last line.
         with suppress(OSError):
             sink.truncate(self._file_bytes)
-        # The first failure is the one worth reporting.
+        # Report only the first failure.
         with suppress(OSError):
             sink.close()
 
     def __enter__(self) -> Self:
-        """Returns the log itself."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Closes the log."""
         self.close()
 
 
@@ -265,15 +257,15 @@ class Event(msgspec.Struct, frozen=True):
     fields: Mapping[str, object]
 
     def integer(self, key: str) -> int:
-        """Returns a figure, whether it was written as a number or as a decimal string.
+        """Returns an integer field that is encoded as a number or a decimal string.
 
         Raises:
-            ConfigError: MX1401: there is no such integer in the event.
+            ConfigError: the field is missing or is not an integer.
         """
         return as_integer(self.fields.get(key), what=f"{self.name}.{key}")
 
     def text(self, key: str) -> str:
-        """Returns a text; empty when the event has none."""
+        """Returns a string field, or an empty string if there is none."""
         value = self.fields.get(key)
         return value if isinstance(value, str) else ""
 
@@ -292,13 +284,11 @@ def as_integer(value: object, *, what: str) -> int:
 
 
 def read_events(path: Path) -> Iterator[Event]:
-    """Yields the events of a file in order; a torn last line ends it silently.
-
-    A run that was killed may leave half a line at the end, and only there.
+    """Yields a file's events in order, ignoring a partial last line left by a killed run.
 
     Raises:
-        ConfigError: The file cannot be read, or a line before the last is no event; the message
-            names the line's number.
+        ConfigError: the file is unreadable or another line is invalid. The message includes the
+            line number.
     """
     try:
         with path.open("rb") as file:
@@ -319,7 +309,7 @@ def read_events(path: Path) -> Iterator[Event]:
 
 
 def parse_event(line: bytes) -> Event | None:
-    """Returns the event in a line; None when it holds none."""
+    """Parses one line; returns None if it is not a valid event."""
     try:
         data = msgspec.json.decode(line, type=dict[str, object])
     except msgspec.DecodeError:
@@ -331,7 +321,7 @@ def parse_event(line: bytes) -> Event | None:
 
 
 def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
-    """Encodes one event; figures in rows of a sample are decimal strings."""
+    """Encodes an event as a JSON line. Integers in a sample's process rows become strings."""
     data: dict[str, object] = {"event": event, "t_ns": str(t_ns)}
     for key, value in fields.items():
         rows = event == "sample" and key == "processes"
@@ -342,10 +332,10 @@ def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
 
 
 def _create(path: Path) -> Sink:
-    """Opens the file for writing.
+    """Opens the log file for unbuffered writing.
 
     Raises:
-        ConfigError: The folder does not exist, is read-only, or is full.
+        ConfigError: the directory is missing or read-only, or the disk is full.
     """
     try:
         return path.open("wb", buffering=0)
@@ -357,5 +347,5 @@ def _create(path: Path) -> Sink:
 
 
 def _why(error: OSError) -> str:
-    """Names the failure as the operating system does."""
+    """Returns the operating system's message for an error."""
     return os.strerror(error.errno) if error.errno is not None else str(error)

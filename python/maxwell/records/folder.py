@@ -1,9 +1,13 @@
-"""The run folder: what a run leaves on disk, under one name.
+"""Creates, locks and locates run directories.
 
-`report.json` (the account), `processes.csv` (its processes, for a spreadsheet), `events.jsonl`
-(what happened when), `prices.svg` (the picture),
-`receipts.cbor` and `summary.cbor` (what the node signed), and `output/NAME.stdout` and
-`output/NAME.stderr` (what the guests wrote, bounded).
+A run directory contains:
+
+- `report.json`: the final report.
+- `processes.csv`: per-process totals for spreadsheets.
+- `events.jsonl`: the event log.
+- `prices.svg`: the price chart.
+- `receipts.cbor` and `summary.cbor`: records signed by the node.
+- `output/NAME.stdout` and `output/NAME.stderr`: size-limited guest output.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ SUMMARY_FILE: Final = "summary.cbor"
 OUTPUT_FOLDER: Final = "output"
 
 RUN_NUMBER_MAX: Final = 99_999
-"""Runs of one name in one folder."""
+"""Maximum number of runs with the same name in one parent directory."""
 
 _log = logging.getLogger(__name__)
 
@@ -39,17 +43,17 @@ SHEET_COLUMNS: Final = (
     "name", "outcome", "exit_code", "reason", "lived_ms", "energy_uj", "paid_credits",
     "earned_credits", "returned_credits", "results",
 )  # fmt: skip
-"""Columns of the spreadsheet before the others, which keep the order of the report."""
+"""The leading columns of `processes.csv`. The rest follow in report order."""
 SHEET_BEGIN: Final = b"\xef\xbb\xbf" + ",".join(SHEET_COLUMNS).encode()
-"""How the file begins; the mark before the names tells spreadsheets that it is UTF-8."""
+"""The first bytes of `processes.csv`. The BOM makes spreadsheets read it as UTF-8."""
 
 
 class RunFolder:
-    """A folder for the files of one run.
+    """The output directory of one run.
 
     Args:
-        path: The folder; `claim` makes it and holds it until `release` or the end of this process.
-        made: Whether it was made for this run just now.
+        path: the directory. `claim` creates it and locks it until `release` or process exit.
+        made: whether the caller has just created the directory for this run.
     """
 
     def __init__(self, path: Path, *, made: bool = False) -> None:
@@ -60,49 +64,43 @@ class RunFolder:
 
     @property
     def report(self) -> Path:
-        """`report.json`."""
         return self.path / REPORT_FILE
 
     @property
     def events(self) -> Path:
-        """`events.jsonl`."""
         return self.path / EVENTS_FILE
 
     @property
     def prices(self) -> Path:
-        """`prices.svg`."""
         return self.path / PRICES_FILE
 
     @property
     def processes(self) -> Path:
-        """`processes.csv`."""
         return self.path / PROCESSES_FILE
 
     @property
     def receipts(self) -> Path:
-        """`receipts.cbor`."""
         return self.path / RECEIPTS_FILE
 
     @property
     def summary(self) -> Path:
-        """`summary.cbor`."""
         return self.path / SUMMARY_FILE
 
     @property
     def output(self) -> Path:
-        """The folder of what guests wrote."""
+        """The directory for captured guest output."""
         return self.path / OUTPUT_FOLDER
 
     def output_file(self, process: str, stream: str) -> Path:
-        """Returns where one process's stream goes; any name gives a file inside the folder."""
+        """Returns the path for a process's output stream. No name can escape the directory."""
         return self.output / f"{file_name(process)}.{stream}"
 
     def earlier_run_ns(self) -> int | None:
-        """Returns when the run was written that `clear` would remove; None when there is none."""
+        """Returns the modification time of the run that `clear` would delete, if there is one."""
         return _written_ns(self.path)
 
     def __enter__(self) -> Self:
-        """Claims the folder for a run; see `claim`."""
+        """Creates and locks the directory; see `claim`."""
         self.claim()
         return self
 
@@ -112,7 +110,7 @@ class RunFolder:
         self.release()
 
     def create(self) -> None:
-        """Makes the folder ready for a run at once: `claim`, then `clear`.
+        """Prepares the directory for a run by calling `claim`, then `clear`.
 
         Raises:
             ConfigError: see `claim`.
@@ -121,14 +119,14 @@ class RunFolder:
         self.clear()
 
     def claim(self) -> None:
-        """Makes the folder and holds it for a run; what is in it stays as it is.
+        """Creates and locks the directory without changing its contents.
 
-        Only an earlier run may be in it, which `clear` removes when nothing can refuse the new one
-        any more. Anything else is refused, so that no `--out` ever costs a file of somebody's own.
+        The directory may contain only a previous run, which `clear` deletes once the new run has
+        passed validation. Other contents are rejected so that `--out` never deletes user files.
 
         Raises:
-            ConfigError: MX1020 when the folder holds other files, MX1018 while another run writes
-                to it; it cannot be made or written to.
+            ConfigError: the directory contains other files (MX1020), is locked by another run
+                (MX1018), or cannot be created or written.
         """
         try:
             self._made = self._made or not self.path.exists()
@@ -144,10 +142,10 @@ class RunFolder:
         _log.info("run folder %s", self.path)
 
     def clear(self) -> None:
-        """Removes the earlier run, after another look at whose files these are.
+        """Deletes the previous run's files, after checking again that Maxwell wrote them.
 
         Raises:
-            ConfigError: see `claim`; nothing was removed.
+            ConfigError: see `claim`; nothing was deleted.
         """
         try:
             for file in self._earlier_files():
@@ -159,7 +157,7 @@ class RunFolder:
         self._cleared = True
 
     def _earlier_files(self) -> list[Path]:
-        """Returns all files in the folder, which are of one run and can be removed."""
+        """Lists the directory's files, checking that all belong to one run and are deletable."""
         from maxwell.records.own import run_files
 
         for folder in (self.path, self.output):
@@ -168,7 +166,7 @@ class RunFolder:
         return run_files(self.path)
 
     def remove_unused(self) -> None:
-        """Removes what was made for a run that never began; an earlier run stays."""
+        """Cleans up after a run that never started, leaving any previous run intact."""
         with suppress(OSError):
             if self._cleared:
                 if self.report.exists() or self.events.stat().st_size:
@@ -180,7 +178,7 @@ class RunFolder:
                 self.path.rmdir()
 
     def release(self) -> None:
-        """Lets other runs have the folder."""
+        """Releases the directory lock."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
@@ -189,9 +187,9 @@ class RunFolder:
         self.release()
 
     def _hold(self) -> None:
-        """Locks the folder itself: nothing is left on disk, and the end of this process frees it.
+        """Locks the directory with `flock`, which leaves no lock file and is released on exit.
 
-        A file system without such locks (some network ones) is written to without.
+        Continues without a lock if the file system lacks support, as some network file systems do.
         """
         if self._lock is not None:
             return
@@ -218,10 +216,7 @@ def _cannot_write(path: Path, error: OSError) -> ConfigError:
 
 
 def _written_ns(path: Path) -> int | None:
-    """Returns when a folder's report was written, or its events when it has none yet.
-
-    None when it holds no run.
-    """
+    """Returns the mtime of the report, or else of the event log; None if there is no run."""
     for name in (REPORT_FILE, EVENTS_FILE):
         try:
             status = (path / name).stat()
@@ -233,14 +228,14 @@ def _written_ns(path: Path) -> int | None:
 
 
 def file_name(process: str) -> str:
-    """Turns a process's name into a file's name; different names give different files.
+    """Percent-encodes a process name as a file name. Distinct names never collide.
 
     >>> file_name("nextpnr-1"), file_name("../x"), file_name(".")
     ('nextpnr-1', '..%2Fx', '%2E')
     """
     safe = UNSAFE.sub(
         lambda match: "".join(
-            # A word of a command line may be none of a process.
+            # A name from the command line may not be valid UTF-8.
             f"%{byte:02X}"
             for byte in match[0].encode("utf-8", "surrogateescape")
         ),
@@ -252,12 +247,12 @@ def file_name(process: str) -> str:
 
 
 def next_run_folder(parent: Path, name: str) -> RunFolder:
-    """Makes and returns the first unused folder `parent/name-N`; characters of a shell become `-`.
+    """Creates the first unused directory `parent/name-N`, replacing unsafe characters with `-`.
 
-    Runs that start together get folders of their own: whoever makes the folder has it.
+    Concurrent runs get distinct directories because `mkdir` is atomic.
 
     Raises:
-        ConfigError: All numbers are in use, or the folder cannot be made.
+        ConfigError: all numbers are in use, or the directory cannot be created.
     """
     stem = UNSAFE.sub("-", name).strip(".-") or "run"
     try:
@@ -278,10 +273,10 @@ def next_run_folder(parent: Path, name: str) -> RunFolder:
 
 
 def latest_run_folder(parent: Path) -> RunFolder:
-    """Returns the folder under `parent` whose run is the newest, finished or not.
+    """Returns the directory of the most recent run under `parent`, finished or not.
 
     Raises:
-        ConfigError: There is none.
+        ConfigError: `parent` contains no run.
     """
     try:
         found = [(_written_ns(entry), entry) for entry in parent.iterdir()]

@@ -1,8 +1,7 @@
-"""Pieces of a node's records on their way from its store to its files.
+"""A transactional outbox that copies audit records from the state database to files.
 
-A piece is written to the files after the transaction that holds it is on disk, and leaves the store
-after the files are, too. Whatever ends the node in between, the next start writes again what is
-left here.
+A chunk is written to the segment files after its transaction commits, and is deleted from the
+database after the files are synced. After a crash, the daemon rewrites the remaining chunks.
 """
 
 from __future__ import annotations
@@ -17,16 +16,16 @@ if TYPE_CHECKING:
     from maxwell.records.segments import Piece, SegmentFiles
 
 SYNC_BYTES: Final = 4 << 20
-"""So much is in the files before they are synced,"""
+"""Number of unsynced bytes that triggers an fsync."""
 SYNC_PIECES: Final = 30
-"""or so many pieces: half a minute of a busy node. The store keeps them until then."""
+"""Number of unsynced chunks that triggers an fsync; about 30 s of records on a busy node."""
 
 
 class PieceTable(Protocol):
-    """A table of the node's store."""
+    """The state database table that stores pending chunks."""
 
     def load(self) -> dict[int, Piece]:
-        """Returns all that is on disk."""
+        """Returns all persisted chunks by key."""
         ...
 
     def __setitem__(self, key: int, value: Piece, /) -> None: ...
@@ -35,13 +34,13 @@ class PieceTable(Protocol):
 
 
 class Outbox:
-    """Keeps pieces until they are on disk twice.
+    """Retains audit log chunks in the database until they are synced to the segment files.
 
     Args:
-        table: of the store.
-        files: where they go.
-        warn: told when the files fail, and when they work again.
-        executor: waits for the disk, which may take long.
+        table: stores the pending chunks.
+        files: writes the segment files.
+        warn: called when writes start failing and when they recover.
+        executor: runs fsync, which may be slow, in the background.
     """
 
     def __init__(
@@ -59,54 +58,53 @@ class Outbox:
         self._pieces = table.load()
         self._next = max(self._pieces, default=0) + 1
         self._committed = self._last_signed()
-        """The last signed piece that is on disk in the store,"""
+        """Key of the last signed chunk committed to the database."""
         self._written = 0
-        """that is in the files,"""
+        """Key of the last chunk written to the files."""
         self._syncing = 0
-        """and that is about to be on disk there."""
+        """Key of the last chunk submitted for fsync."""
         self._sync: Future[None] | None = None
         self.failure: str | None = None
-        """Why the files cannot be written; None while they can."""
+        """The current write error, or None while writes succeed."""
         self.is_removed = False
-        """Whether somebody took the files away: what is left can be added to nothing."""
+        """Whether the segment was deleted externally, so pending chunks cannot be appended."""
 
     @property
     def pieces(self) -> dict[int, Piece]:
-        """Those that are not yet on disk twice, in their order."""
+        """The chunks not yet synced to the segment files, in order."""
         return self._pieces
 
     @property
     def backlog_bytes(self) -> int:
-        """What is in no file yet."""
+        """Size of the chunks not yet written to the segment files."""
         return sum(piece.size for key, piece in self._pieces.items() if key > self._written)
 
     def put(self, piece: Piece) -> int:
-        """Takes a piece; returns the key under which it may be changed until it is signed."""
+        """Adds a chunk and returns its key. The chunk may be modified until it is signed."""
         key = self._next
         self._next += 1
         self._pieces[key] = self._table[key] = piece
         return key
 
     def changed(self, key: int) -> None:
-        """Has a piece written again that was changed."""
+        """Saves a modified chunk to the database."""
         self._table[key] = self._pieces[key]
 
     def drop(self, key: int) -> None:
-        """Forgets a piece."""
         del self._pieces[key], self._table[key]
 
     def unwritten(self) -> list[int]:
-        """Returns the keys of signed pieces that are in no file."""
+        """Returns the keys of signed chunks not yet written to the segment files."""
         pieces = self._pieces.items()
         return [key for key, piece in pieces if key > self._written and piece.is_signed]
 
     def committed(self) -> None:
-        """Notes that the store's transaction is on disk; call after each."""
+        """Writes newly committed chunks to the files. Call after every database commit."""
         self._committed = self._last_signed()
         self.work()
 
     def work(self) -> None:
-        """Writes what may be written, and lets go of what is on disk."""
+        """Writes committed chunks, deletes synced ones from the database and schedules fsync."""
         self._take_sync()
         for key, piece in list(self._pieces.items()):
             if key <= self._written:
@@ -140,7 +138,7 @@ class Outbox:
             return
         error, self._sync = self._sync.exception(), None
         if error is not None:
-            # The kernel may have dropped what it could not write: all of it is written again.
+            # The kernel may discard dirty pages after a failed fsync, so rewrite everything.
             self._written = self._syncing = 0
             if not isinstance(error, OSError):
                 raise error

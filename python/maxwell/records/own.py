@@ -1,9 +1,9 @@
-"""Which files in a named folder Maxwell wrote, by what they say: only those may be replaced.
+"""Identifies files written by Maxwell, so that user files are never overwritten.
 
-`--out DIR` may name any folder. A file called `report.json` or `output/thesis.txt` there can be
-anybody's, so that names prove nothing: reports and figures have a schema, events begin with their
-run, receipts with a signature's frame, pictures name their maker, and what guests wrote bears the
-name of a process of the same run.
+`--out DIR` accepts any directory, so a name such as `report.json` proves nothing. Files are
+recognized by content: the schema of a JSON report, the first event of a log, the COSE header of
+receipts, or the creator metadata of a chart. Files in `output/` must be named after a process of
+the same run.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 HEAD_BYTES: Final = 4_096
-"""Of a file that is judged by how it begins."""
+"""Number of leading bytes read to identify a file."""
 EVENT_BYTES_MAX: Final = 16 << 20
 REPORT_BYTES_MAX: Final = 1 << 30
 NAMED_MAX: Final = 3
-"""Files that a refusal names; of more it tells the number."""
+"""Maximum number of files listed in an error message; the rest are only counted."""
 
 _EVENTS_BEGIN: Final = re.compile(
     rb'\{"event":"run_started","t_ns":"0","schema":"maxwell\.events/[0-9]+"'
 )
 _SIGNED: Final = b"\xd2\x84\x4d\xa2\x01\x27\x04\x48"
-"""How a COSE_Sign1 of the node begins: its tag, then algorithm and key in the protected header."""
+"""Prefix of a node's COSE_Sign1 message: the tag, then the algorithm and key ID headers."""
 _PICTURE: Final = b"<dc:title>Maxwell</dc:title>"
 _TABLES: Final = (b"| leeches per scientist | kind | against |", b"| seed | guest | outcome |")
 _FINDING: Final = re.compile(rb"\|  \|[^\n]+\|\n\| --- \|.+^Limits:$", re.DOTALL | re.MULTILINE)
 _DRAFT: Final = re.compile(
     r"\.maxwell-[0-9]+-[0-9a-f]{8}|\.(report\.json|summary\.cbor)\.[0-9]+|\.prices\.svg\.partial"
 )
-"""What a run that was killed while it wrote a file leaves beside it."""
+"""Matches temporary files left by a run that was killed during a write."""
 
 
 class _Named(msgspec.Struct):
@@ -70,17 +70,17 @@ class _Figures(msgspec.Struct):
 
 
 class _NotOurs(Exception):
-    """A file that Maxwell did not write; says why."""
+    """Raised, with the reason, for a file that Maxwell did not write."""
 
 
 def run_files(folder: Path) -> list[Path]:
-    """Returns all that an earlier run left in a folder; nothing else is in it.
+    """Lists a previous run's files and checks that the directory contains nothing else.
 
-    Finished, interrupted and killed runs count, also one that was killed before it wrote anything.
+    Accepts finished, interrupted and killed runs, including those that left only empty files.
 
     Raises:
-        ConfigError: MX1020 when the folder holds anything that no run wrote, or two runs' files.
-        OSError: it cannot be read.
+        ConfigError: MX1020 if the directory contains unrecognized files or files from two runs.
+        OSError: the directory cannot be read.
     """
     strangers: dict[str, str] = {}
     found: list[Path] = []
@@ -118,16 +118,16 @@ def run_files(folder: Path) -> list[Path]:
 
 
 def check_files(folder: Path, names: Iterable[str], *, what: str) -> None:
-    """Checks that files which are about to be written replace nobody else's.
+    """Checks that writing the named files would not overwrite user files.
 
     Raises:
-        ConfigError: MX1020 when one of them exists and Maxwell did not write it.
+        ConfigError: MX1020 if one of them exists and Maxwell did not write it.
     """
     strangers: dict[str, str] = {}
     for name in names:
         path = folder / name
         try:
-            # What is no regular file is written through.
+            # Special files, such as pipes, are written to and not replaced.
             if path.is_file() and path.stat().st_size:
                 _JUDGES[name](path)
         except _NotOurs as why:
@@ -139,7 +139,7 @@ def check_files(folder: Path, names: Iterable[str], *, what: str) -> None:
 
 
 def refuse(folder: Path, strangers: dict[str, str], *, what: str) -> NoReturn:
-    """Says what was found in a folder that Maxwell did not write there.
+    """Raises an error that lists the unrecognized files in a directory.
 
     Raises:
         ConfigError: MX1020, always.
@@ -158,7 +158,7 @@ def refuse(folder: Path, strangers: dict[str, str], *, what: str) -> NoReturn:
 def _check_together(
     folder: Path, found: list[Path], fleets: dict[str, set[str]], strangers: dict[str, str]
 ) -> None:
-    """Finds files of a run that are not of the run whose events these are."""
+    """Adds to `strangers` the files that do not belong to the same run as the event log."""
     filled = [path.name for path in found if path.stat().st_size]
     if filled and not (folder / EVENTS_FILE).exists():
         strangers.update(dict.fromkeys(filled, "without the events of its run"))
@@ -168,10 +168,10 @@ def _check_together(
 
 
 def _judge_of_run(path: Path) -> set[str] | None:
-    """Returns the processes that a file of a run names; None when it names none.
+    """Validates a run file and returns the process names in it, or None if it lists none.
 
     Raises:
-        _NotOurs: no run wrote it.
+        _NotOurs: the file was not written by a run.
     """
     judge = _OF_A_RUN.get(path.name)
     if judge is None and not _DRAFT.fullmatch(path.name):
@@ -180,7 +180,7 @@ def _judge_of_run(path: Path) -> set[str] | None:
         raise _NotOurs("a link, which no run makes")
     if not _is_regular(path):
         raise _NotOurs("no regular file")
-    # A run that was killed at once leaves empty files.
+    # A run killed at startup leaves empty files.
     return judge(path) if judge is not None and path.stat().st_size else None
 
 
@@ -201,7 +201,7 @@ def _judge_events(path: Path) -> set[str] | None:
     try:
         return set(msgspec.json.decode(line, type=_Started).fleet)
     except msgspec.MsgspecError:
-        # Killed within its first line: no process had begun.
+        # A partial first line means that the run was killed before any process started.
         if line.endswith(b"\n"):
             raise _NotOurs("its first event is damaged") from None
         return set()

@@ -1,4 +1,4 @@
-"""What a run leaves behind: the figures of each process, of each cell and of the node.
+"""The final metrics of a run: per process, per cell and for the node.
 
 `maxwell.observe.report` turns a `RunRecord` into `report.json`. See docs/design/control-plane.md.
 All credits, energies, bits and times are integers; only ratios are floats.
@@ -17,11 +17,11 @@ from maxwell.records.job_usage import JobUsage
 from maxwell.records.states import Outcome
 
 REPORT_SCHEMA: Final = "maxwell.report/1"
-"""Name and version of the format of `report.json`; the number grows when a reader must change."""
+"""Schema name and version of `report.json`. The version increases on breaking changes."""
 
 
 class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """The account of one process's life."""
+    """The outcome, resource usage and charges of an exited process."""
 
     name: str
     account: str
@@ -30,14 +30,13 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None
     """The guest's own exit code; None unless it finished."""
     module_digest: str
-    """SHA-256 of the bytes of the module in hex, with the prefix sha256 and a colon."""
+    """The module's SHA-256 digest in hex, prefixed with `sha256` and a colon."""
     energy_uj: int
-    """Joules metered: burned credits plus `uncollected_uj`."""
+    """Metered energy, equal to the burned credits plus `uncollected_uj`."""
     uncollected_uj: int
-    """Joules that no purse could pay: at most one slice, and what inferences took beyond what was
-    set apart for them."""
+    """Energy that the purse could not pay for; at most one slice plus inference overruns."""
     paid_credits: int
-    """Credits spent in all: burned, premium, rent, erasure tax, admission, outbound requests."""
+    """Total spent on energy, premium, rent, erasure tax, admission and outbound requests."""
     earned_credits: int
     """Rewards received, for results and for bits."""
     rent_credits: int
@@ -45,33 +44,33 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     premium_credits: int
     admission_credits: int
     returned_credits: int
-    """What was left at the end and went back to the account."""
+    """Unspent credits returned to the account on exit."""
     rent_unpaid: int
-    """Rent due at death that the purse could not pay, in credits."""
+    """Rent due on exit that the purse could not pay, in credits."""
     tax_unpaid: int = 0
     """Erasure tax of frees and discards that the purse could not pay, in credits."""
     erased_bits: int
-    """Bits erased in all: freed, discarded, and those of pages that held something at its end."""
+    """Total bits erased by frees and discards, plus those of non-empty pages on exit."""
     freed_bits: int = 0
-    """Of them, what its allocator freed (tier T1); 0 when the allocator could not be counted."""
+    """Bits freed by the guest's allocator (tier T1); 0 if it could not be instrumented."""
     discarded_bits: int = 0
-    """Of them, what it gave back with `discard`."""
+    """Bits released with `discard`, included in `erased_bits`."""
     memory_byte_ns: int
-    """Resident memory integrated over the life."""
+    """Resident memory integrated over the process's lifetime."""
     memory_bytes_max: int
-    """The largest resident memory."""
+    """Peak resident memory."""
     results: int
-    """Results that were paid."""
+    """Number of paid results."""
     bits_q32: int = 0
-    """Verified information in units of 2^-32 bit: code length saved against public beliefs."""
+    """Verified information (code length saved over the baseline), in units of 2^-32 bit."""
     beliefs: int = 0
-    """Symbols and claims that were resolved with a belief of the process."""
+    """Number of resolved symbols and claims for which the process made a prediction."""
     beliefs_refused: int = 0
-    """Beliefs, observations and claims that were refused."""
+    """Number of rejected predictions, observations and claims."""
     information_credits: int = 0
-    """What bits brought, a part of `earned_credits`."""
+    """The portion of `earned_credits` that was paid for information."""
     stake_lost_credits: int = 0
-    """Stakes lost to sponsors by negative bits; not a part of `paid_credits`."""
+    """Stakes forfeited to sponsors for negative scores; not included in `paid_credits`."""
     slices: int
     fuel: int
     cpu_ns: int
@@ -80,43 +79,42 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     stdout_bytes: int
     stdout_lost_bytes: int
     unsupported_calls: tuple[str, ...]
-    """WASI calls that the guest made and that answered ENOSYS."""
+    """The guest's WASI calls that returned ENOSYS."""
     born_ns: int
     died_ns: int
     cell: int
     last_bid_ppm: int
     last_price_ppm: int
     requests: int = 0
-    """Outbound requests that were settled."""
+    """Number of settled outbound requests."""
     request_credits: int = 0
-    """What they cost."""
+    """Credits paid for outbound requests."""
     inferences: int = 0
-    """Inferences that the host ran for it."""
+    """Number of inferences that the host ran for the process."""
     macs: int = 0
-    """Multiplications in them."""
+    """Multiply-accumulate operations in the process's inferences."""
     inference_uj: int = 0
-    """Of `energy_uj`, what these took."""
+    """The portion of `energy_uj` used for inference."""
     proof_uj: int = 0
-    """Of `energy_uj`, what proving, verifying and auditing took."""
+    """The portion of `energy_uj` used for proving, verifying and auditing."""
     claims_paid: int = 0
-    """Claims of inferences that were paid, among `results`."""
+    """Number of paid inference claims, included in `results`."""
     claims_refused: int = 0
-    """Claims that were not."""
+    """Number of rejected inference claims."""
     metered_by: str = ""
-    """Of a Linux command: what counted the CPU time of its tree. Empty for a guest."""
+    """The CPU accounting method for a Linux command's process tree; empty for a guest."""
     models: tuple[ModelBill, ...] = ()
-    """Its model calls; they are the `requests` of a command, and their joules what these cost."""
+    """Usage per model. A command's model calls also count in `requests` and `request_credits`."""
     spend_max_microusd: int | None = None
-    """What they were allowed to cost; None without a limit."""
+    """The spend limit for model calls; None if unlimited."""
     larger_purse: str = ""
-    """Of a command that ended with the refusal of a model call: options that would have allowed
-    it."""
+    """If the command exited after a rejected model call, the options that would allow the call."""
     energy_max_uj: int | None = None
     """The job's lifetime energy limit; None without one."""
     prior: JobUsage | None = None
     """The usage of the job's earlier attempts, which the other fields exclude."""
     warnings: tuple[str, ...] = ()
-    """Warnings about its limits and its bill."""
+    """Warnings about the process's limits and bill."""
 
     @property
     def total_energy_uj(self) -> int:
@@ -168,7 +166,7 @@ DEATH_FIGURES: Final = (
     "slices",
     "fuel",
 )
-"""What the event of a process's end says of it, in this order."""
+"""The `ProcessRecord` fields included in a `died` event, in order."""
 
 
 def death_fields(process: ProcessRecord) -> dict[str, object]:
@@ -178,11 +176,11 @@ def death_fields(process: ProcessRecord) -> dict[str, object]:
 
 
 class CellRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One cell: where its time went."""
+    """Time accounting for one cell."""
 
     cell: int
     cpu_ns: int
-    """CPU time of the cell's process by the operating system."""
+    """CPU time of the cell's process, as reported by the operating system."""
     slice_ns: int
     """CPU time inside slices, as charged to processes."""
     overhead_ns: int
@@ -191,41 +189,41 @@ class CellRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Wall time without a runnable process."""
     slices: int
     decisions_digest: str
-    """Hash over the sequence of decisions; equal for equal runs in deterministic mode."""
+    """Hash of the scheduling decisions; reproducible in deterministic mode."""
     restarts: int
 
 
 class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """The account of a whole run."""
+    """The final report of a run, covering energy, credits, cells and processes."""
 
     schema: str
-    """`REPORT_SCHEMA`."""
+    """The report format, `REPORT_SCHEMA`."""
     version: str
     """Version of Maxwell."""
     seed: int
     deterministic: bool
     started_at: str | None
-    """UTC, ISO 8601; None in deterministic mode, so that equal runs give equal files."""
+    """Start time in ISO 8601 UTC; None in deterministic mode, to keep reports reproducible."""
     wall_ns: int
     """Length of the run; virtual time in deterministic mode."""
     conservation_ok: bool
     energy: EnergySplit
     setup: EnergySplit = NO_ENERGY
-    """The part of `energy` before the start: calibration and compilation."""
+    """The portion of `energy` used for calibration and compilation before the run started."""
     setup_ns: int = 0
-    """How long that took; 0 in deterministic mode."""
+    """Duration of calibration and compilation; 0 in deterministic mode."""
     interval_uj: int
-    """Half-width of the interval around `energy.metered`."""
+    """Half-width of the uncertainty interval around `energy.metered`."""
     uncollected_uj: int
     credits: Credits
     market_overhead_ratio: float
     metering_overhead_ratio: float
     cells: tuple[CellRecord, ...]
     provenance: str
-    """Where the joules come from: `wall`, `silicon`, `host`, `modelled` or `simulated`."""
+    """The energy data source, one of `wall`, `silicon`, `host`, `modelled` or `simulated`."""
     model: EnergyModel
     processes: tuple[ProcessRecord, ...]
     price_mean_ppm: int
-    """Mean price of the run, weighted by energy; the reserve when nothing ran."""
+    """Energy-weighted mean price; the reserve price if nothing ran."""
     warnings: tuple[str, ...]
     interrupted: bool

@@ -1,8 +1,8 @@
-"""A node's records on disk: folders `000001`, `000002`, … of signed receipts and events.
+"""Stores a node's audit log in segment directories named `000001`, `000002` and so on.
 
-Each holds `receipts.cbor`, `events.jsonl` and, once nothing more comes to it, `seal.cbor`. Pieces
-have their place in these files, so that writing one again after a crash or a failure changes
-nothing. The oldest folders go when all of them are too large or too old.
+A segment contains `receipts.cbor`, `events.jsonl` and, once closed, `seal.cbor`. Chunks are written
+at fixed offsets, so retrying a write after a crash or error is idempotent. The oldest segments are
+deleted when the size or age limit is exceeded.
 """
 
 from __future__ import annotations
@@ -24,59 +24,58 @@ if TYPE_CHECKING:
 RECORDS_FOLDER: Final = "records"
 SEAL_FILE: Final = "seal.cbor"
 DIGITS: Final = 6
-"""Of a folder's name; it grows when they do not suffice."""
+"""Minimum number of digits in a segment's directory name."""
 FILE_BYTES_LEAST: Final = 4 << 10
-"""What a file takes on disk at least."""
+"""Minimum disk usage counted per file."""
 CALENDAR_NS: Final = 10**17
-"""Later times are those of a node, since 1970; a run's clock begins with the run."""
+"""Timestamps above this are Unix times from a daemon; lower ones are relative to a run's start."""
 _GONE: Final = ".gone"
 _NS: Final = 1_000_000_000
 DAY_NS: Final = 86_400 * _NS
 
 
 class Keep(msgspec.Struct, frozen=True, kw_only=True):
-    """How much is kept, and for how long; whichever is reached first counts."""
+    """A retention policy. Data is deleted when either the size or the age limit is exceeded."""
 
     total_bytes: int = 1 << 30
     age_ns: int = 90 * DAY_NS
 
 
 class Piece(msgspec.Struct, kw_only=True):
-    """What is added to a segment at once: events, and the statement that signs them.
+    """A chunk appended to an audit log segment: events and the statement that signs them.
 
-    It is on disk in the node's store before it is in its files, and stays there until these are
-    on disk, too.
+    It is committed to the state database first, and stays there until the files are synced.
     """
 
     segment: int
     events_at: int
     receipts_at: int
     lines: list[str] = []
-    """Events, a line each."""
+    """Encoded events, one per line."""
     receipts: list[bytes] = []
-    """Last receipts of processes, until they are signed: then they are in `item`."""
+    """Final process receipts awaiting a signature. Signing moves them into `item`."""
     item: bytes = b""
-    """Of the receipt file; empty while nothing is signed."""
+    """The encoded entry for the receipt file; empty until the chunk is signed."""
     seal: bytes = b""
     previous: bytes = b""
-    """SHA-256 of the last statement before it."""
+    """SHA-256 of the preceding statement."""
 
     @property
     def is_signed(self) -> bool:
-        """Whether nothing more comes to it."""
+        """Whether the chunk is signed and therefore final."""
         return bool(self.item or self.seal)
 
     @property
     def size(self) -> int:
-        """Bytes that it takes, about."""
+        """Approximate size in bytes."""
         return len(self.item) + sum(map(len, self.lines))
 
 
 class SegmentFiles:
-    """Writes pieces to their places.
+    """Writes audit log chunks at their offsets in the segment files.
 
     Args:
-        folder: of the records; made when something is written.
+        folder: the records directory, created on the first write.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -84,11 +83,11 @@ class SegmentFiles:
         self._open: dict[Path, int] = {}
 
     def write(self, piece: Piece) -> None:
-        """Writes a piece; again does no harm.
+        """Writes a chunk. Idempotent.
 
         Raises:
-            FileNotFoundError: what comes before it in the segment was removed.
-            OSError: some of it may be written.
+            FileNotFoundError: the segment's earlier data was deleted.
+            OSError: the write failed and may be partial.
         """
         there = self.folder / segment_name(piece.segment)
         if piece.receipts_at and not there.is_dir():
@@ -96,18 +95,18 @@ class SegmentFiles:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         there.mkdir(mode=0o700, exist_ok=True)
         for folder in (there, self.folder):
-            # The names of files are on the disk when their folder is.
+            # New directory entries are durable only after the directory is synced.
             if folder not in self._open:
                 self._open[folder] = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
         if piece.receipts_at == 0:
-            # What an opening finds there is of a segment that never became one.
+            # Discard data left by an earlier, incomplete attempt to start this segment.
             self.cut(piece.segment, events_bytes=0, receipts_bytes=0)
         if piece.lines:
             self._put(there / EVENTS_FILE, "".join(piece.lines).encode(), piece.events_at)
         if piece.item:
             self._put(there / RECEIPTS_FILE, piece.item, piece.receipts_at)
         if piece.seal:
-            # Whoever reads meanwhile finds all of it or none.
+            # Rename atomically so that readers never see a partial seal.
             draft = there / f"{SEAL_FILE}.new"
             self._put(draft, piece.seal, 0)
             draft.replace(there / SEAL_FILE)
@@ -122,10 +121,10 @@ class SegmentFiles:
             done += os.pwrite(descriptor, data[done:], at + done)
 
     def cut(self, segment: int, *, events_bytes: int, receipts_bytes: int) -> None:
-        """Cuts what a failure left behind the last whole piece.
+        """Truncates a segment's files to the given sizes, to discard a partial write.
 
         Raises:
-            OSError: it cannot be cut.
+            OSError: truncation failed.
         """
         there = self.folder / segment_name(segment)
         for name, size in ((EVENTS_FILE, events_bytes), (RECEIPTS_FILE, receipts_bytes)):
@@ -134,16 +133,16 @@ class SegmentFiles:
                     os.truncate(there / name, size)
 
     def take_open(self) -> list[int]:
-        """Hands over the files that were written to since the last call, to be synced."""
+        """Returns the descriptors opened since the last call. The caller must `sync` them."""
         taken = [*self._open.values()]
         self._open.clear()
         return taken
 
     def sync(self, descriptors: list[int]) -> None:
-        """Waits until files are on the disk itself, and closes them.
+        """Calls fsync on each descriptor and closes it.
 
         Raises:
-            OSError: nobody knows what of them is there.
+            OSError: an fsync failed, so the data may not be durable.
         """
         failed: OSError | None = None
         for descriptor in descriptors:
@@ -157,7 +156,7 @@ class SegmentFiles:
 
 
 def segment_name(number: int) -> str:
-    """Returns the name of a segment's folder."""
+    """Returns a segment's directory name."""
     return f"{number:0{DIGITS}}"
 
 
@@ -171,7 +170,7 @@ def segments_in(folder: Path) -> list[int]:
 
 
 def find_records(path: Path) -> Path | None:
-    """Returns the records of a node's folder, or of a folder that holds only these; else None."""
+    """Returns whichever of `path/records` and `path` contains segments, or None."""
     if (path / RECEIPTS_FILE).exists():
         return None
     folders = (path / RECORDS_FOLDER, path)
@@ -179,13 +178,13 @@ def find_records(path: Path) -> Path | None:
 
 
 def sweep(folder: Path, keep: Keep, *, current: int, now_ns: int | None = None) -> int:
-    """Removes the oldest segments until the others are within bounds; returns how many.
+    """Deletes the oldest segments to enforce the retention policy; returns the number deleted.
 
     Args:
-        folder: of the records.
-        keep: the bounds.
-        current: the first segment that is still written to; it stays, and so do later ones.
-        now_ns: by the calendar.
+        folder: the records directory.
+        keep: the retention policy.
+        current: the first segment still being written. It and later segments are never deleted.
+        now_ns: the current Unix time.
     """
     now_ns = time.time_ns() if now_ns is None else now_ns
     with suppress(OSError):
@@ -201,7 +200,7 @@ def sweep(folder: Path, keep: Keep, *, current: int, now_ns: int | None = None) 
             break
         path = folder / segment_name(number)
         try:
-            # Half a segment would not verify: it goes at once, and then file by file.
+            # Rename first, because a partly deleted segment would fail verification.
             path.rename(path.with_suffix(_GONE))
         except OSError:
             break
@@ -212,7 +211,7 @@ def sweep(folder: Path, keep: Keep, *, current: int, now_ns: int | None = None) 
 
 
 def _measure(path: Path) -> tuple[int, int]:
-    """Returns what a folder takes on disk, and when it was last written to."""
+    """Returns the disk usage and latest modification time of a directory's files."""
     size, written_ns = 0, 0
     with suppress(OSError), os.scandir(path) as entries:
         for entry in entries:

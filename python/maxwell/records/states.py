@@ -1,13 +1,16 @@
-"""How processes stand and end, in words."""
+"""Process states, outcomes and their exit codes."""
 
 from __future__ import annotations
 
 from typing import Final, Literal
 
 ProcessState = Literal["pending", "born", "ready", "running", "blocked", "broke", "dead", "unknown"]
-"""`pending` waits for `start_after` or for admission; `broke` cannot afford a slice and
-lives on its runway; `unknown` was on a node of a cluster that is gone; the others are the slot's
-states 1 to 5."""
+"""The lifecycle state of a process.
+
+A `pending` process awaits `start_after` or admission. A `broke` process cannot afford a slice but
+is not yet bankrupt. An `unknown` process was on a cluster node that is now unreachable. The other
+values correspond to slot states 1 to 5.
+"""
 
 Outcome = Literal["finished", "bankrupt", "trapped", "out_of_memory", "deadline", "killed", "lost"]
 """How a process ended."""
@@ -20,14 +23,14 @@ OUTCOME_EXITS: Final[dict[Outcome, int]] = {
     "killed": 137,
     "lost": 125,
 }
-"""What a program exits with that stands for one process; one that finished gives its own."""
+"""Maxwell's exit code for each outcome except `finished`, which uses the process's own code."""
 
 
 def exit_code(outcome: Outcome, own: int | None) -> int:
-    """Returns what a program exits with that stands for a process with an exit code of its own.
+    """Returns the exit code that Maxwell reports for a process whose own code was `own`.
 
     >>> exit_code("finished", 256 + 3), exit_code("bankrupt", None)
     (3, 120)
     """
-    # The system keeps eight bits of an exit code.
+    # Exit codes are truncated to eight bits.
     return (own or 0) & 0xFF if outcome == "finished" else OUTCOME_EXITS[outcome]

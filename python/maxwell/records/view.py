@@ -1,6 +1,6 @@
-"""What a running node shows, once an epoch: the live table and `sample` events are drawn from it.
+"""Per-epoch status snapshots, used for the live table and `sample` events.
 
-See docs/design/control-plane.md. All integers; only `bankrupt_in_s` is an estimate and a float.
+All quantities are integers except the estimate `bankrupt_in_s`. See docs/design/control-plane.md.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from maxwell.records.states import Outcome, ProcessState
 
 
 class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
-    """One process at the end of an epoch."""
+    """A snapshot of one process at the end of an epoch."""
 
     name: str
     account: str
@@ -24,7 +24,7 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     price_ppm: int
     """Last price paid."""
     energy_uj: int
-    """Joules metered since birth."""
+    """Energy metered since the process started."""
     power_mw: int
     """Mean power over the last epochs."""
     results: int
@@ -35,17 +35,17 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     balance_credits: int
     """Credits in the purse, slice escrow and stakes included."""
     returned_credits: int = 0
-    """Of one that has ended: what went back to its account."""
+    """Credits returned to the account, if the process has exited."""
     bankrupt_in_s: float | None
     """Seconds until the purse is empty at the present rate; None when it is not falling."""
     inference_uj: int = 0
-    """Of `energy_uj`, what the host spent on running models for it."""
+    """The portion of `energy_uj` that the host used for inference."""
     proof_uj: int = 0
-    """Of `energy_uj`, what the host spent on proving, verifying and auditing for it."""
+    """The portion of `energy_uj` that the host used for proving, verifying and auditing."""
     bits_q32: int = 0
-    """Verified information so far, in units of 2^-32 bit; negative for who knew less than all."""
+    """Verified information in units of 2^-32 bit; negative if worse than the baseline."""
     outcome: Outcome | None = None
-    """None while it lives."""
+    """How the process ended; None until it exits."""
     reason: str | None = None
     model_uj: int = 0
     """Estimated energy of its model calls; not a part of `energy_uj`."""
@@ -57,38 +57,38 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeatView(msgspec.Struct, frozen=True, kw_only=True):
-    """The node's own heat at the end of an epoch."""
+    """A snapshot of the node's thermal state at the end of an epoch."""
 
     temperature_mc: int | None
-    """Filtered, thousandths of a degree; None while the sensor is blind."""
+    """Filtered temperature in millidegrees Celsius; None without a valid sensor reading."""
     predicted_mc: int | None
-    """The same 20 s ahead: what the price follows."""
+    """Temperature predicted 20 s ahead, which determines the price."""
     reserve_ppm: int
-    """The reserve of the auctions."""
+    """The auction's reserve price."""
     cap_ppm: int
     """Share of the power cap that is minted."""
     simulated: bool
-    """Whether the temperature is a model's, heated by the metered power, and nobody's reading."""
+    """Whether the temperature is modelled from metered power instead of read from a sensor."""
     sensor: str | None = None
-    """Whose reading it is, such as `k10temp Tdie`."""
+    """The sensor name, such as `k10temp Tdie`."""
 
 
 class NodeView(msgspec.Struct, frozen=True, kw_only=True):
-    """The node at the end of an epoch."""
+    """A snapshot of the node at the end of an epoch."""
 
     elapsed_ns: int
     duration_ns: int | None
-    """None for a run without a time limit."""
+    """The run's time limit, or None if it has none."""
     price_ppm: int
-    """Mean price of the slices of the last epoch, weighted by energy; the reserve when none ran."""
+    """Energy-weighted mean slice price in the last epoch; the reserve price if nothing ran."""
     power_mw: int
     """Mean power of the node over the last epoch."""
     energy: EnergySplit
     setup: EnergySplit = NO_ENERGY
-    """The part of `energy` before the start: calibration and compilation."""
+    """The portion of `energy` used for calibration and compilation before the run started."""
     setup_ns: int = 0
-    """How long that took."""
+    """Duration of calibration and compilation."""
     credits: Credits
     processes: tuple[ProcessView, ...]
     heat: HeatView | None = None
-    """None for a fleet without `[heat]`."""
+    """The thermal state; None for a fleet without `[heat]`."""
