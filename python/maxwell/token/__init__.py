@@ -1,5 +1,5 @@
-"""Receipts: what each process paid for what, signed by the node, verifiable from files alone.
+"""Signed receipts for each process's usage and charges, verifiable offline.
 
-`registry` names the figures, `receipt` and `statements` the formats, `book` writes them while a
-run goes on, `verify` and `audit` read them back. The formats are docs/reference/receipts.md.
+`registry` defines the fields, and `receipt` and `statements` define the formats. `book` writes
+receipts during a run; `verify` and `audit` check them. See docs/reference/receipts.md.
 """

@@ -1,12 +1,11 @@
-"""`maxwell audit`: whether a run's folder is what its node signed, from its files alone.
+"""Implements `maxwell audit`: verifies a run directory against the node's signatures.
 
-In this order: the summary's signature, the receipts, the summary against the receipts,
-`report.json` and `events.jsonl` against both, and their hashes. The first violation ends it.
+The audit checks the summary's signature, the receipts, the summary against the receipts, and then
+the contents and hashes of `report.json` and `events.jsonl`. It stops at the first violation. The
+chart and the files in `output/` are not signed.
 
-The picture and the files of `output/` are drawn from these and are not signed.
-
-What this cannot show: that the metered joules were drawn. The node meters itself; compare its sums
-with a meter of your own.
+An audit cannot prove that the metered energy was consumed, because the node meters itself. That
+requires comparing its totals with an independent meter.
 """
 
 from __future__ import annotations
@@ -41,51 +40,51 @@ _NS: Final = 1_000_000_000
 
 
 class Check(msgspec.Struct, frozen=True):
-    """One thing that holds."""
+    """An audit check that passed."""
 
     name: str
     detail: str
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """The first thing that does not."""
+    """The first audit check that failed."""
 
     code: str
     message: str
 
 
 class Audit(msgspec.Struct, kw_only=True):
-    """What an audit found."""
+    """The result of an audit."""
 
     folder: str
     key: str | None = None
     """The key that signed the run; None when it could not be read."""
     pinned: bool = False
-    """Whether the auditor named the key; otherwise it is taken from the folder on trust."""
+    """Whether the auditor supplied the key. Otherwise the key in the records is trusted."""
     run_id: str | None = None
     checks: list[Check] = []
     checkpoint: str | None = None
-    """Of a node: what shows later that nothing until now was rewritten."""
+    """For node records, a checkpoint that lets a later audit detect rewritten history."""
     violation: Violation | None = None
     warnings: list[str] = []
-    """Overruns that the verified records show."""
+    """Limit overruns found in the verified records."""
 
     @property
     def holds(self) -> bool:
-        """Whether everything holds."""
+        """Whether the audit passed."""
         return self.violation is None
 
 
 def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | None = None) -> Audit:
-    """Audits the folder of a run, or of a node.
+    """Audits a run directory or a node's records.
 
     Args:
-        path: the folder.
-        key: the public key of the node that is to have signed it; None trusts the folder's.
-        since: of a node: a checkpoint of an earlier audit, which the records must hold.
+        path: the run or node directory.
+        key: the expected public key; None trusts the key in the records.
+        since: a checkpoint from an earlier audit, which the node's records must contain.
 
     Raises:
-        ConfigError: MX1002 when there is no run with receipts here, or a run has a checkpoint.
+        ConfigError: MX1002 if there are no receipts, or `since` is given for a run directory.
     """
     folder = RunFolder(path)
     audit = Audit(folder=str(path), pinned=key is not None)
@@ -146,7 +145,7 @@ def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
         Check("summary", f"heads, counts and sums agree; {minted} credits minted are conserved")
     )
     report = _read(folder.report, "MX1613")
-    # Figures first, so that a changed one is named; then the file as a whole.
+    # Compare values before the file hash, so that the error names the modified field.
     accounts = Accounts(verified)
     record = check_report(report, summary, verified, accounts)
     _same_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
@@ -199,7 +198,7 @@ def read_summary_file(folder: RunFolder) -> Summary:
 
 
 def check_summary(summary: Summary, verified: Verified) -> None:
-    """Compares a summary with the receipts that it binds.
+    """Checks that a summary matches the verified receipts.
 
     Raises:
         BadReceipt: MX1604, MX1609, MX1610 or MX1612.

@@ -1,8 +1,8 @@
-"""The book of receipts: a chain per process, a batch per settlement epoch, a summary at the end.
+"""Writes a run's receipts: a hash chain per process, a batch per epoch and a final summary.
 
-Cost, measured with `benches/receipts.py`: about 20 µs a receipt and 100 µs a batch (a signature
-and a write). At most `RECEIPTS_PER_S` receipts a second are made on average: larger fleets have
-longer epochs, so that receipts stay below 0.1 % of one core. docs/decisions/0011 has the figures.
+`benches/receipts.py` measures about 20 µs per receipt and 100 µs per batch (one signature and one
+write). Larger fleets use longer settlement epochs, which limits the average rate to
+`RECEIPTS_PER_S` and the cost to under 0.1% of one core. See docs/decisions/0011.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from maxwell.token.store import ReceiptFile
 
 EPOCH_NS: Final = 1_000_000_000
-"""Least length of a settlement epoch."""
+"""Minimum length of a settlement epoch."""
 RECEIPTS_PER_S: Final = 32
-"""Above so many processes epochs grow: 1,000 processes have one of 32 s."""
+"""Maximum average receipt rate. With 1,000 processes, a settlement epoch lasts 32 s."""
 
 
 class Totals(msgspec.Struct, frozen=True, kw_only=True):
-    """What the ledger and the node's meter say at the end of a run."""
+    """The ledger and energy meter totals at the end of a run."""
 
     credits: dict[str, int]
     energy: dict[str, int]
@@ -51,13 +51,7 @@ class _Chain(msgspec.Struct):
 
 
 class ReceiptBook:
-    """Makes the receipts of one run. Deterministic, given the key and the opening.
-
-    Args:
-        file: where batches go.
-        signer: the node's.
-        opening: of the run.
-    """
+    """Writes and signs one run's receipts. Deterministic for a given key and opening statement."""
 
     def __init__(self, file: ReceiptFile, signer: Signer, opening: Opening) -> None:
         self._file = file
@@ -75,11 +69,11 @@ class ReceiptBook:
         file.append(statement, ())
 
     def is_due(self, t_ns: int, processes: int) -> bool:
-        """Tells whether a settlement epoch is over, and begins the next one if so.
+        """Returns whether the settlement epoch has ended, and if so starts the next one.
 
         Args:
-            t_ns: the run's clock.
-            processes: number of those that live.
+            t_ns: the time on the run's clock.
+            processes: the number of live processes.
         """
         if t_ns < self._epoch_ns + EPOCH_NS * max(1, -(-processes // RECEIPTS_PER_S)):
             return False
@@ -87,11 +81,11 @@ class ReceiptBook:
         return True
 
     def knows(self, process: int) -> bool:
-        """Tells whether a process has been introduced."""
+        """Returns whether the process has a receipt chain."""
         return process in self._chains
 
     def introduce(self, identity: Identity, born_ns: int) -> None:
-        """Begins the chain of a process."""
+        """Starts a process's receipt chain."""
         chain = _Chain(identity.encoded(), self.run_id, to_ns=born_ns)
         self._chains[identity.process] = chain
 
@@ -103,13 +97,13 @@ class ReceiptBook:
         *,
         ending: str | None = None,
     ) -> None:
-        """Makes the next receipt of a process; it is signed by the next `seal`.
+        """Appends a receipt to a process's chain. The next `seal` signs it.
 
         Args:
-            process: introduced before.
-            t_ns: the run's clock.
-            figures: by component and field, in ascending order.
-            ending: how it ended, in its last receipt.
+            process: a process registered with `introduce`.
+            t_ns: the time on the run's clock.
+            figures: values by component and field key, in ascending key order.
+            ending: the process's outcome, if this is its final receipt.
         """
         chain = self._chains[process]
         to_ns = max(t_ns, chain.to_ns)
@@ -132,7 +126,7 @@ class ReceiptBook:
             self.seal(t_ns)
 
     def seal(self, t_ns: int) -> None:
-        """Signs what was added since the last call, and writes it."""
+        """Signs the pending receipts and writes them as one batch."""
         if not self._pending:
             return
         batch = Batch(

@@ -1,10 +1,10 @@
-"""Deterministic CBOR (RFC 8949, section 4.2.1), of the few kinds that receipts are made of.
+"""The subset of deterministic CBOR (RFC 8949, section 4.2.1) used by receipts.
 
-Encoding is `cbor2`'s. Decoding is strict and bounded, and is done here, since what is read may be
-anybody's: unsigned and negative integers of 64 bits, byte and text strings, arrays, maps with
-ascending unsigned keys, false, true and null, and tag 18 (COSE_Sign1). Every other byte string is
-refused: indefinite lengths, longer forms than needed, floats, other tags, deep nesting, lengths
-beyond the end. No length is believed before its bytes are there.
+Encoding uses `cbor2`. Input is untrusted, so this module has its own strict, bounded decoder. It
+accepts 64-bit unsigned and negative integers, byte and text strings, arrays, maps with ascending
+unsigned keys, false, true, null and tag 18 (COSE_Sign1). It rejects everything else, including
+indefinite lengths, non-minimal encodings, floats, other tags and deep nesting. Declared lengths are
+checked against the remaining input before use.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 SIGN1_TAG: Final = 18
 DEPTH_MAX: Final = 6
-"""A summary is a tagged array of a string; a receipt a map of maps. Nothing is deeper than 4."""
+"""Maximum nesting depth. Valid receipts and statements nest at most 4 levels."""
 
 Value: TypeAlias = "int | bytes | str | bool | list[Value] | dict[int, Value] | Tagged | None"
 Encodable: TypeAlias = (
@@ -32,11 +32,11 @@ _SIMPLE: Final[dict[int, bool | None]] = {20: False, 21: True, 22: None}
 
 
 class Tagged(list["Value"]):
-    """An array under tag 18."""
+    """A CBOR array with tag 18 (COSE_Sign1)."""
 
 
 class TornError(Exception):
-    """The bytes end before the item does."""
+    """The input ends in the middle of a CBOR item."""
 
 
 def encode(value: Encodable) -> bytes:
@@ -45,15 +45,15 @@ def encode(value: Encodable) -> bytes:
 
 
 def encode_sign1(parts: Sequence[Encodable]) -> bytes:
-    """Returns an array under tag 18."""
+    """Encodes an array with tag 18 (COSE_Sign1)."""
     return bytes([0xC0 | SIGN1_TAG]) + cbor2.dumps(list(parts))
 
 
 def decode(data: bytes, *, what: str) -> Value:
-    """Returns the one item that `data` is.
+    """Decodes a single CBOR item.
 
     Raises:
-        BadReceipt: MX1602 when it is not exactly one item in deterministic encoding.
+        BadReceipt: MX1602 unless `data` is exactly one deterministically encoded item.
     """
     try:
         value, end = decode_first(data, 0, what=what)
@@ -65,18 +65,18 @@ def decode(data: bytes, *, what: str) -> Value:
 
 
 def decode_first(data: bytes | memoryview, start: int, *, what: str) -> tuple[Value, int]:
-    """Returns the item at an offset, and the offset of what follows it.
+    """Decodes the item at offset `start`; returns it and its end offset.
 
     Raises:
-        TornError: `data` ends within the item.
-        BadReceipt: MX1602 when the bytes are no item in deterministic encoding.
+        TornError: the item is truncated.
+        BadReceipt: MX1602 if the item is invalid or not deterministically encoded.
     """
     reader = _Reader(data, start, what)
     return reader.item(0), reader.at
 
 
 class _Reader:
-    """A cursor over the bytes."""
+    """A recursive CBOR decoder that tracks its offset in the input."""
 
     def __init__(self, data: bytes | memoryview, start: int, what: str) -> None:
         self._data = data
@@ -89,7 +89,7 @@ class _Reader:
             self._fail(f"nested deeper than {DEPTH_MAX}")
         at = self.at
         major, argument = self._head()
-        if major == 0:  # most of a receipt
+        if major == 0:  # fast path: most receipt values are unsigned integers
             return argument
         match major:
             case 1:
@@ -146,7 +146,7 @@ class _Reader:
             self._fail("a text that is not UTF-8", at)
 
     def _room(self, count: int) -> None:
-        # Each element takes a byte at least, so that a huge count is found out before it is tried.
+        # Each element needs at least one byte, so an impossible count can be rejected up front.
         if count > self._end - self.at:
             raise TornError(f"{count} elements are announced at {self.at}")
 
@@ -162,7 +162,7 @@ class _Reader:
         for _ in range(count):
             at = self.at
             if at < pairs_end and last < data[at] < _ONE_BYTE and data[at + 1] < _ONE_BYTE:
-                # Half of a receipt are zeros under small keys.
+                # Fast path for a one-byte key and value: half of a receipt's fields are zero.
                 last = data[at]
                 found[last] = data[at + 1]
                 self.at = at + 2

@@ -1,8 +1,8 @@
-"""Checkpoints of a node's records: a statement that it has signed, to be compared later.
+"""Audit checkpoints: signed statements saved to detect later changes to a node's records.
 
-Each statement names the hash of the one before, so that one of them stands for all that came until
-then. Whoever keeps it sees whether a node has rewritten or cut its records since. If it has, the
-two statements prove it to anybody: both have the node's signature.
+Each statement includes the hash of its predecessor, so it commits to all earlier history. An
+auditor who saves one can detect rewritten or truncated records. Two conflicting statements prove
+this to a third party, because the node signed both.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ PREFIX: Final = "maxwell-checkpoint"
 
 
 class Checkpoint(NamedTuple):
-    """Where a node's records stood."""
+    """A signed position in a node's audit log."""
 
     segment: int
     statement: bytes
-    """The last that was signed, as a whole."""
+    """The complete encoding of the latest signed statement."""
 
     def __str__(self) -> str:
-        """Returns the line that people keep."""
+        """Returns the single-line format parsed by `read_checkpoint`."""
         return f"{PREFIX}:{self.segment}:{base64.urlsafe_b64encode(self.statement).decode()}"
 
     @property
     def hash(self) -> bytes:
-        """By which the next statement names it."""
+        """The statement's SHA-256, which the next statement links to."""
         return sha256(self.statement).digest()
 
 
 def read_checkpoint(text: str) -> Checkpoint:
-    """Reads a checkpoint; whether the node has signed it, the audit checks.
+    """Parses a checkpoint without verifying its signature, which the audit does.
 
     Raises:
-        ConfigError: MX1002 when it is none.
+        ConfigError: MX1002 if the text is malformed.
     """
     prefix, _, rest = text.strip().partition(":")
     number, _, statement = rest.partition(":")

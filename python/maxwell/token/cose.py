@@ -1,8 +1,8 @@
-"""COSE_Sign1 (RFC 9052, section 4.2) with Ed25519: a statement and its signature.
+"""Signs and verifies COSE_Sign1 messages (RFC 9052, section 4.2) with Ed25519.
 
-The protected header is {1: -8, 4: kid}: EdDSA (RFC 9053, section 2.2), and the first 8 bytes of
-the SHA-256 of the public key. The unprotected header is empty, the payload is attached, and there
-is no external data. Nothing here is a format or a primitive of our own.
+The protected header is {1: -8, 4: kid}: the EdDSA algorithm (RFC 9053, section 2.2) and the first 8
+bytes of the public key's SHA-256. The unprotected header is empty, the payload is attached, and
+there is no external data. All formats and primitives are standard.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _KID: Final = 4
 
 
 class Sign1(msgspec.Struct, frozen=True):
-    """A signed statement, taken apart; its signature is not checked yet."""
+    """A parsed COSE_Sign1 message whose signature has not been verified."""
 
     protected: bytes
     payload: bytes
@@ -37,16 +37,12 @@ class Sign1(msgspec.Struct, frozen=True):
 
 
 def kid_of(public_key: bytes) -> bytes:
-    """Returns the name of a key: the first 8 bytes of its SHA-256."""
+    """Returns the key ID: the first 8 bytes of the public key's SHA-256."""
     return sha256(public_key).digest()[:8]
 
 
 class Signer:
-    """Signs payloads with one key. A signature takes about 30 µs.
-
-    Args:
-        key: Ed25519.
-    """
+    """Signs payloads with an Ed25519 key. A signature takes about 30 µs."""
 
     def __init__(self, key: Ed25519PrivateKey) -> None:
         self._key = key
@@ -55,16 +51,16 @@ class Signer:
         self._protected = encode({_ALGORITHM: EDDSA, _KID: kid_of(self.public_key)})
 
     def sign(self, payload: bytes) -> bytes:
-        """Returns a COSE_Sign1 over a payload, tagged."""
+        """Signs a payload and returns the tagged COSE_Sign1 message."""
         signature = self._key.sign(_to_be_signed(self._protected, payload))
         return encode_sign1([self._protected, {}, payload, signature])
 
 
 def read_sign1(data: bytes, *, what: str) -> Sign1:
-    """Takes a COSE_Sign1 apart.
+    """Parses a COSE_Sign1 message without verifying its signature.
 
     Raises:
-        BadReceipt: MX1602 when it is none, or has other headers than ours.
+        BadReceipt: MX1602 if it is malformed or has unsupported headers.
     """
     value = decode(data, what=what)
     if not isinstance(value, Tagged) or len(value) != 4:
@@ -88,10 +84,10 @@ def read_sign1(data: bytes, *, what: str) -> Sign1:
 
 
 def check_sign1(statement: Sign1, public_key: bytes, *, what: str) -> None:
-    """Checks a signature.
+    """Verifies a message's signature.
 
     Raises:
-        BadReceipt: MX1604 when it is not this key's over this payload.
+        BadReceipt: MX1604 if the key ID does not match or the signature is invalid.
     """
     own = kid_of(public_key)
     if statement.kid != own:

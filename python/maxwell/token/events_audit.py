@@ -1,4 +1,4 @@
-"""`events.jsonl` against the receipts: deaths, payments, admissions and the settlement."""
+"""Checks the exits, payments, admissions and settlement in `events.jsonl` against receipts."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from maxwell.token.verify import Verified
 
 INCOMPLETE: Final = "events.jsonl is incomplete"
-"""How the report's warning begins when events were lost."""
+"""Prefix of the report warning about lost events."""
 
 
 class _Tally:
-    """What the events say, to be compared at their end."""
+    """Totals accumulated from the event log, checked after the last event."""
 
     def __init__(self) -> None:
         self.paid: dict[str, int] = {}
@@ -33,10 +33,10 @@ class _Tally:
 def check_events(
     path: Path, summary: Summary, verified: Verified, record: RunRecord, accounts: Accounts
 ) -> int:
-    """Compares the events of a run with what was signed; returns their number.
+    """Compares a run's events with its signed records; returns the event count.
 
     Raises:
-        BadReceipt: MX1614 at the first difference, with the number of its line.
+        BadReceipt: MX1614 at the first mismatch, with its line number.
     """
     tally = _Tally()
     number = 0

@@ -1,9 +1,9 @@
-"""What a node's records say of its grants: none was overspent, and the rest of each came back.
+"""Verifies from a node's records that no grant was overspent and remainders were refunded.
 
-Grants are made and ended by events, and spent by processes, whose receipts name them. Receipts
-include model calls, except in older records, whose `model_call` events lack `in_receipts`. Only
-the ledger knows the cost of a call that was in flight when its node was killed: the sums may then
-fall short of the ledger's, but never exceed them.
+Events record when grants are created and closed; process receipts record their usage. Receipts
+include model calls, except in older records, whose `model_call` events lack `in_receipts`. Only the
+ledger knows the cost of a call that was in flight when its node was killed: the sums may then fall
+short of the ledger's, but never exceed them.
 """
 
 from __future__ import annotations
@@ -27,32 +27,31 @@ EVENTS: Final = frozenset({"granted", "grant_ended", "model_call"})
 
 
 class Spending(msgspec.Struct):
-    """What became of a grant, in one segment or in all."""
+    """A grant's usage, within one segment or accumulated across segments."""
 
     granted: int | None = None
     left: int | None = None
-    """At its end."""
+    """Credits refunded when the grant closed; None while it is open."""
     processes: int = 0
-    """Credits that processes have drawn and not given back."""
+    """Credits drawn by processes, net of refunds."""
     calls: int = 0
     is_late: bool = False
-    """Whether something was spent after its end."""
+    """Whether usage was recorded after the grant closed."""
 
     @property
     def spent(self) -> int:
-        """All of it."""
         return self.processes + self.calls
 
 
 def drawn_by(last: Receipt) -> int:
-    """Returns what a process has drawn from its account, and not given back."""
+    """Returns the credits that a process drew from its account, net of refunds."""
     return max(0, last.credits("leased") - last.credits("returned"))
 
 
 def spent_by(receipts: Iterable[Receipt]) -> dict[str, int]:
-    """Returns what processes have spent of each grant and account, by their last receipts.
+    """Returns the credits spent per grant or account, given each process's latest receipt.
 
-    Who runs on no grant that was handed over runs on the account's own, which has its name.
+    A process without an explicit grant is counted under its account name.
     """
     spent: dict[str, int] = {}
     for last in receipts:
@@ -63,7 +62,7 @@ def spent_by(receipts: Iterable[Receipt]) -> dict[str, int]:
 
 
 def count_ends(grants: dict[str, Spending], ended: Iterable[Chain]) -> None:
-    """Counts what processes that have ended have spent."""
+    """Adds the usage of exited processes to their grants."""
     for chain in ended:
         if grant := grant_of(chain.last.identity.account):
             one = grants.setdefault(grant, Spending())
@@ -72,7 +71,7 @@ def count_ends(grants: dict[str, Spending], ended: Iterable[Chain]) -> None:
 
 
 def count_event(grants: dict[str, Spending], event: Event) -> str:
-    """Counts an event; returns what is wrong with it."""
+    """Applies an event to `grants`; returns an error message, or an empty string if valid."""
     grant = grant_of(event.text("grant"))
     if not grant:
         return ""
@@ -92,10 +91,10 @@ def count_event(grants: dict[str, Spending], event: Event) -> str:
 
 
 class GrantTrail:
-    """Follows the grants of a node over its segments; those that have ended are forgotten.
+    """Audits grant usage across segments, retaining state only for open grants.
 
     Attributes:
-        ended: how many have.
+        ended: the number of closed grants.
     """
 
     def __init__(self) -> None:
@@ -105,22 +104,22 @@ class GrantTrail:
 
     @property
     def living(self) -> int:
-        """How many have not ended."""
+        """The number of open grants."""
         return sum(one.granted is not None for one in self._open.values())
 
     def follow(
         self, found: dict[str, Spending], living: dict[str, int], *, is_whole: bool, what: str
     ) -> None:
-        """Adds what a segment says.
+        """Accumulates and checks one segment's grant usage.
 
         Args:
-            found: by grant.
-            living: what processes that live at its end have drawn.
-            is_whole: whether the node was not killed in it, and nothing before it is missing.
-            what: the segment, for messages.
+            found: the segment's usage by grant.
+            living: credits drawn by processes still running at the end of the segment, by grant.
+            is_whole: False if the node crashed during the segment or earlier records are missing.
+            what: names the segment in error messages.
 
         Raises:
-            BadReceipt: MX1612.
+            BadReceipt: MX1612 if a grant's usage is inconsistent.
         """
         if not is_whole:
             self._unsure |= self._open.keys() | found.keys()
@@ -141,7 +140,7 @@ class GrantTrail:
         if more.is_late:
             raise BadReceipt(f"{what}: {grant} was spent after its end", code=CODE)
         if one.granted is None:
-            return  # it was made before the oldest segment that is here
+            return  # the grant predates the oldest retained segment
         spent = one.spent + held
         if spent > one.granted:
             raise BadReceipt(

@@ -1,8 +1,8 @@
-"""The node's key: who says what a run cost.
+"""Loads or creates the node's signing key.
 
-An Ed25519 key in PEM (PKCS #8, unencrypted) in the user's data folder, made on first use, readable
-by its owner only. `MAXWELL_DATA_DIR` names another folder. A key that cannot be read is an error
-and is never replaced: whoever pinned it would take the next run for a stranger's.
+The Ed25519 key is created on first use and stored as unencrypted PKCS #8 PEM, readable only by its
+owner, in the user's data directory or `MAXWELL_DATA_DIR`. An unreadable key is an error and is
+never replaced, because auditors who pinned it would reject later runs.
 """
 
 from __future__ import annotations
@@ -40,31 +40,32 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def key_path(environ: Mapping[str, str] | None = None) -> Path:
-    """Returns where the node's key is, or will be."""
+    """Returns the path of the node's key, which may not exist yet."""
     given = (os.environ if environ is None else environ).get(DATA_VARIABLE)
     folder = Path(given) if given else platformdirs.user_data_path("maxwell")
     return folder / KEY_FILE
 
 
 def node_signer(path: Path | None = None) -> Signer:
-    """Returns the signer of this user's node; makes its key on first use.
+    """Returns a signer for the node's key, creating the key on first use.
 
     Args:
-        path: of the key; `key_path()` by default.
+        path: the key file; `key_path()` by default.
 
     Raises:
-        ConfigError: MX1601 when the key cannot be read, made, or is not a private Ed25519 key.
+        ConfigError: MX1601 if the key cannot be read or created, or is not a private Ed25519 key.
     """
     return Signer(node_key(path))
 
 
 def run_signer() -> tuple[Signer, str | None]:
-    """Returns who signs a run, and what its report must say about that.
+    """Returns the signer for a run and an optional warning for its report.
 
-    Whoever has no folder for a key, as in a container without a home, gets one for this run.
+    Falls back to an ephemeral key if the default data directory is unusable, as in a container
+    without a home directory.
 
     Raises:
-        ConfigError: MX1601 when there is a key that cannot be used, or the user chose its folder.
+        ConfigError: MX1601 if an existing key or an explicitly configured directory is unusable.
     """
     try:
         return node_signer(), None
@@ -76,9 +77,9 @@ def run_signer() -> tuple[Signer, str | None]:
 
 
 def node_key(path: Path | None = None) -> Ed25519PrivateKey:
-    """Returns the key itself, for what is signed in another form than COSE; as `node_signer`.
+    """Like `node_signer`, but returns the private key, for signing formats other than COSE.
 
-    Whoever signs with it puts a domain of its own before the message.
+    Callers must prefix each message with their own domain separator.
     """
     path = key_path() if path is None else path
     try:
@@ -94,7 +95,7 @@ def node_key(path: Path | None = None) -> Ed25519PrivateKey:
 
 
 def text_of(public_key: bytes) -> str:
-    """Writes a public key for people."""
+    """Formats a public key as `ed25519:` followed by hex digits."""
     return PREFIX + public_key.hex()
 
 
@@ -102,7 +103,7 @@ def read_public_key(text: str) -> bytes:
     """Reads a public key: 64 hexadecimal digits, with or without `ed25519:`, or a PEM file.
 
     Raises:
-        ConfigError: MX1601 when it is none.
+        ConfigError: MX1601 if the input is not an Ed25519 public key.
     """
     with suppress(ValueError):
         key = bytes.fromhex(text.removeprefix(PREFIX))
@@ -157,7 +158,7 @@ def install_key(key: Ed25519PrivateKey, path: Path) -> None:
 
 
 def _read(path: Path) -> Ed25519PrivateKey:
-    # Opening a pipe would otherwise wait for its writer.
+    # Without O_NONBLOCK, opening a FIFO would block until it has a writer.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         mode = os.fstat(descriptor).st_mode

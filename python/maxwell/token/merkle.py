@@ -1,7 +1,7 @@
-"""The hash tree over the receipts of a batch: RFC 9162, section 2.1, with SHA-256.
+"""The SHA-256 Merkle tree over a batch of receipts (RFC 9162, section 2.1).
 
-One signature covers a batch; a receipt shows that it is of the batch by the hashes beside its way
-to the root. A batch has n leaves: n hashes of leaves, n - 1 of nodes, a path of log2 n.
+One signature covers a batch, and an inclusion path proves that a receipt belongs to it. A tree with
+n leaves has n - 1 interior nodes and paths of about log2 n hashes.
 """
 
 from __future__ import annotations
@@ -17,17 +17,16 @@ _NODE: Final = b"\1"
 
 
 def leaf_hash(data: bytes) -> bytes:
-    """Returns the hash of a leaf."""
     return sha256(_LEAF + data).digest()
 
 
 def root_of(leaves: Sequence[bytes]) -> bytes:
-    """Returns the root over hashes of leaves; of none, the hash of nothing."""
+    """Returns the Merkle root of the leaf hashes. An empty tree hashes the empty string."""
     if not leaves:
         return sha256().digest()
     level = list(leaves)
     while len(level) > 1:
-        # The last node of an odd level goes up as it is: the largest power of two is on the left.
+        # Promote an unpaired last node, which keeps the largest power-of-two subtree on the left.
         paired = [
             sha256(_NODE + level[i] + level[i + 1]).digest() for i in range(0, len(level) - 1, 2)
         ]
@@ -36,12 +35,7 @@ def root_of(leaves: Sequence[bytes]) -> bytes:
 
 
 def path_of(leaves: Sequence[bytes], index: int) -> list[bytes]:
-    """Returns the inclusion path of a leaf: the sibling at each level, from the leaf up.
-
-    Args:
-        leaves: (n,) hashes.
-        index: 0..n-1.
-    """
+    """Returns the inclusion path of `leaves[index]`: its sibling hashes from the leaf up."""
     level, path = list(leaves), list[bytes]()
     while len(level) > 1:
         sibling = index ^ 1
@@ -56,13 +50,13 @@ def path_of(leaves: Sequence[bytes], index: int) -> list[bytes]:
 
 
 def root_from_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) -> bytes | None:
-    """Returns the root that a path leads to (RFC 9162, section 2.1.3.2); None when none.
+    """Computes the root from an inclusion path (RFC 9162, section 2.1.3.2); None if invalid.
 
     Args:
-        leaf: its hash.
-        index: its place.
-        size: number of leaves of the tree.
-        path: as `path_of` gives it.
+        leaf: the leaf hash.
+        index: the leaf's zero-based position.
+        size: the number of leaves in the tree.
+        path: the inclusion path, as returned by `path_of`.
     """
     if not 0 <= index < size:
         return None

@@ -1,8 +1,8 @@
-"""`maxwell audit` of a node: its segments, one after the other, over restarts and gaps.
+"""Implements `maxwell audit` for a daemon's segmented log, across restarts and gaps.
 
-Each segment verifies by itself, on a core of its own where there are many; here is checked that
-each begins where the one before it has ended. Nothing that is kept grows with their number. The
-node may run meanwhile: the segment that it writes to is checked up to its last whole batch.
+Segments are verified independently, in parallel for large logs. This module checks that each one
+continues from its predecessor, using memory that does not grow with the segment count. The daemon
+may keep running: its active segment is checked up to the last complete batch.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from maxwell.token.audit import Audit
 
 SHARED_BYTES: Final = 8 << 20
-"""Smaller records are read sooner than other processes have begun."""
+"""Minimum log size for a parallel audit. Below it, starting workers costs more than it saves."""
 _NS: Final = 1_000_000_000
 
 
 class Trail(msgspec.Struct):
-    """What was read so far."""
+    """Audit state accumulated over the segments read so far."""
 
     first: Read | None = None
     before: Read | None = None
@@ -51,7 +51,7 @@ class Trail(msgspec.Struct):
     receipts: int = 0
     lines: int = 0
     t_ns: int = 0
-    """Of the last batch."""
+    """Timestamp of the last batch."""
     gaps: list[str] = []
     overruns: dict[str, Amount] = {}
     grants: GrantTrail = msgspec.field(default_factory=GrantTrail)
@@ -69,16 +69,16 @@ def segment_files(folder: Path) -> list[Path]:
 def audit_records(
     folder: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None = None
 ) -> None:
-    """Follows the records of a node, and notes in `audit` what holds.
+    """Verifies a node's records and adds the passed checks to `audit`.
 
     Args:
-        folder: of the records.
-        audit: takes the notes.
-        key: the public key that must have signed them; None takes the one in them.
-        since: what an auditor kept of an earlier time: nothing until then may be another.
+        folder: the records directory.
+        audit: receives the results.
+        key: the expected public key; None trusts the key in the records.
+        since: a checkpoint from an earlier audit. History up to it must be unchanged.
 
     Raises:
-        BadReceipt: the first violation.
+        BadReceipt: on the first violation.
     """
     trail = Trail()
     try:
@@ -96,10 +96,10 @@ def audit_records(
 
 
 def _check_since(trail: Trail, since: Checkpoint) -> None:
-    """Checks that what an auditor kept is a part of the records.
+    """Checks that the records contain the auditor's checkpoint.
 
     Raises:
-        BadReceipt: MX1604 when it is not of this node; MX1608 when it is in no segment.
+        BadReceipt: MX1604 if this node did not sign it; MX1608 if no segment contains it.
     """
     if trail.first is None or trail.before is None:
         return
@@ -118,7 +118,7 @@ def _check_since(trail: Trail, since: Checkpoint) -> None:
 
 
 def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iterator[Read]:
-    """Yields what the segments come to, in their order."""
+    """Verifies every segment and yields the results in order."""
     read = partial(_read_one, folder, key=key, since=since)
     numbers = segments_in(folder)
     cores = len(os.sched_getaffinity(0))
@@ -142,7 +142,7 @@ def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iter
 def _read_one(
     folder: Path, number: int, *, key: bytes | None, since: Checkpoint | None
 ) -> Read | None:
-    """Reads a segment; None when the node has just removed it, or is about to begin it."""
+    """Verifies a segment; returns None if the daemon just deleted it or is still creating it."""
     try:
         return read_segment(folder, number, key, since)
     except ConfigError:
@@ -154,7 +154,7 @@ def _read_one(
 
 
 def _follow(trail: Trail, read: Read) -> None:
-    """Checks that a segment agrees with itself, and begins where the one before it ended."""
+    """Checks that a segment is valid and continues the previous one, then adds it to `trail`."""
     before, opening = trail.before, read.opening
     if before is not None and read.number != before.number + 1:
         raise BadReceipt(
@@ -167,7 +167,7 @@ def _follow(trail: Trail, read: Read) -> None:
             _check_border(before, read, opening.previous, gap=opening.gap)
         if opening.gap:
             trail.gaps.append(f"before segment {segment_name(read.number)}: {opening.gap}")
-            trail.books = None  # a backup's go back
+            trail.books = None  # restoring a backup rolls the ledger totals back
     trail.first = trail.first or read
     trail.before = read
     trail.segments += 1
@@ -213,7 +213,7 @@ def _check_border(before: Read, read: Read, previous: bytes, *, gap: str) -> Non
             f"segment {name} does not follow the last statement of {earlier}", code="MX1608"
         )
     if gap:
-        return  # the node itself says that something is missing, and what
+        return  # the node declared and signed this gap
     ended, begun = before.end, read.begin
     for process in ended.heads.keys() | begun.heads.keys():
         if ended.heads.get(process) != begun.heads.get(process):
@@ -229,7 +229,7 @@ def _check_border(before: Read, read: Read, previous: bytes, *, gap: str) -> Non
 
 
 def _note(audit: Audit, trail: Trail) -> None:
-    """Says what was read, and how far it holds, in the words of the audit of a run."""
+    """Adds the key and receipt checks passed so far to `audit`, in the format of a run audit."""
     from maxwell.token.audit import Check
 
     if trail.first is None or trail.before is None or not trail.first.key:
@@ -249,7 +249,7 @@ def _note(audit: Audit, trail: Trail) -> None:
 
 
 def _note_whole(audit: Audit, trail: Trail) -> None:
-    """Says what only all of the records show."""
+    """Adds to `audit` the checks that are valid only once every segment has passed."""
     from maxwell.token.audit import Check
 
     assert trail.first is not None, "something was read"
@@ -280,7 +280,7 @@ def _times(count: int) -> str:
 
 
 def time_text(t_ns: int) -> str:
-    """Writes when something was: a run's clock begins with the run, a node's in 1970.
+    """Formats a timestamp as elapsed seconds for a run, or as a UTC date for a daemon.
 
     >>> time_text(2_500_000_000), time_text(1_700_000_000_000_000_000)
     ('2.5 s', '2023-11-14 22:13:20 UTC')

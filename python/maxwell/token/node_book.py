@@ -1,8 +1,8 @@
-"""The book of receipts of a node that stays up: like a run's, and without an end.
+"""Creates and signs a daemon's receipts, as an unbounded sequence of segments.
 
-What it keeps is bounded by who lives: of a process that ended its last receipt goes into the sums,
-and is forgotten. What it needs to go on after a crash is in rows that the node's store keeps, as of
-the last batch that was signed.
+Memory use is proportional to the number of live processes: an exited process's final receipt is
+added to running totals and discarded. The state database holds the state needed for crash recovery,
+as of the last signed batch.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _T = TypeVar("_T", contravariant=True)
 
 
 class Rows(Protocol[_K, _T]):
-    """A table of the node's store: what is set is written by its next transaction."""
+    """A state database table. Changes are written by the next transaction."""
 
     def __setitem__(self, key: _K, value: _T, /) -> None: ...
 
@@ -37,17 +37,17 @@ class Rows(Protocol[_K, _T]):
 
 
 class Lives(msgspec.Struct):
-    """A process whose lease is open."""
+    """The persisted receipt state of a process with an open lease."""
 
     identity: bytes
-    """As `Identity.encoded` gives it."""
+    """The output of `Identity.encoded`."""
     since_ns: int
     receipt: bytes = b""
-    """The last that was signed; empty before the first."""
+    """The latest signed receipt; empty if there is none yet."""
 
 
 class Place(msgspec.Struct, kw_only=True):
-    """Where the records stand: the last statement, and what came before it."""
+    """The audit log's persisted write position and running totals."""
 
     segment: int = 0
     starts: int = 0
@@ -62,22 +62,22 @@ class Place(msgspec.Struct, kw_only=True):
     events_bytes: int = 0
     events_hash: bytes = NO_HASH
     receipts_bytes: int = 0
-    """Length of the receipt file,"""
+    """Size of the current segment's receipt file."""
     opening_bytes: int = 0
-    """and of its first item."""
+    """Size of the receipt file's first item, the opening statement."""
     ended: int = 0
-    """Processes that have ended, ever,"""
+    """Total number of exited processes."""
     sums: dict[int, int] = msgspec.field(default_factory=no_sums)
-    """and the credits of their last receipts."""
+    """Credit totals over the final receipts of all exited processes."""
     is_sealed: bool = True
 
 
 class _Chain(msgspec.Struct):
-    """Where the receipts of a process stand, those included that are not signed yet."""
+    """The head of a process's receipt chain, including unsigned receipts."""
 
     row: Lives
     head: bytes = b""
-    """Empty before the first one."""
+    """Leaf hash of the latest receipt; empty if there is none yet."""
     count: int = 0
     to_ns: int = 0
 
@@ -89,19 +89,20 @@ class _Made(msgspec.Struct, frozen=True):
     raw: bytes
     leaf: bytes
     last: Mapping[int, Mapping[int, int | str]] | None
-    """The figures of a process that has ended."""
+    """The receipt's values if it is the process's final receipt, otherwise None."""
 
 
 class NodeBook:
-    """Makes a node's receipts and statements.
+    """Creates a daemon's receipts and signs its opening, batch and seal statements.
 
     Args:
-        signer: the node's.
-        place: where the former life stopped; changed by what is signed.
-        lives: who lived then; likewise.
-        engine: name and version of what runs guests.
-        price_table: of the operator's prices.
-        version: of Maxwell.
+        signer: signs with the node's key.
+        place: the log position from the previous boot; updated in place.
+        lives: the receipt state of processes that were live in the previous boot.
+        rows: the table that persists per-process receipt state.
+        engine: the name and version of the guest runtime.
+        price_table: the version of the operator's price table.
+        version: the Maxwell version.
     """
 
     def __init__(
@@ -124,25 +125,25 @@ class NodeBook:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing waits for a signature."""
+        """Whether all receipts have been signed."""
         return not self._made
 
     def knows(self, process: int) -> bool:
-        """Tells whether a process lives."""
+        """Returns whether the process has an open receipt chain."""
         return process in self._chains
 
     def last(self, process: int) -> Receipt | None:
-        """Returns the last signed receipt of a process that lives."""
+        """Returns a live process's latest signed receipt, if any."""
         raw = self._chains[process].row.receipt
         return decode_receipt(raw, what=f"receipt of process {process}") if raw else None
 
     # Segments.
 
     def open(self, t_ns: int, *, epoch_ns: int, gap: str = "") -> tuple[bytes, list[bytes]]:
-        """Begins a segment.
+        """Starts a new segment.
 
         Returns:
-            Its opening, and the last receipts of those who live.
+            The signed opening statement and the latest receipt of each live process.
         """
         place = self.place
         carried = [chain.row.receipt for chain in self._chains.values() if chain.row.receipt]
@@ -179,7 +180,7 @@ class NodeBook:
         return statement, carried
 
     def seal(self, t_ns: int, *, interrupted: bool) -> bytes:
-        """Ends the segment; returns its last statement."""
+        """Closes the current segment and returns its signed seal."""
         place = self.place
         assert self.is_idle or interrupted, "BUG: receipts are left over; please report"
         seal = Seal(
@@ -200,7 +201,7 @@ class NodeBook:
     # Receipts.
 
     def introduce(self, process: int, identity: bytes, t_ns: int) -> None:
-        """Begins the chain of a process: its lease is open from now on."""
+        """Starts a process's receipt chain. Call when its lease opens."""
         row = self._rows[process] = Lives(identity, t_ns)
         self._chains[process] = _chain(row)
 
@@ -212,13 +213,13 @@ class NodeBook:
         *,
         ending: str | None = None,
     ) -> bytes:
-        """Makes the next receipt of a process, which the next batch signs.
+        """Appends a receipt to a process's chain and returns it. The next `batch` signs it.
 
         Args:
-            process: introduced before.
-            t_ns: now.
-            figures: by component and field, in ascending order.
-            ending: how it ended, in its last receipt.
+            process: a process registered with `introduce`.
+            t_ns: the current time.
+            figures: values by component and field key, in ascending key order.
+            ending: the process's outcome, if this is its final receipt.
         """
         chain = self._chains[process]
         to_ns = max(t_ns, chain.to_ns)
@@ -238,7 +239,7 @@ class NodeBook:
         return raw
 
     def batch(self, t_ns: int, standing: Standing) -> tuple[bytes, list[bytes]]:
-        """Signs what was made since the last call, and the events since then."""
+        """Signs the pending receipts and events; returns the statement and the receipts."""
         place, made = self.place, self._made
         self._made = []
         batch = Batch(

@@ -1,4 +1,4 @@
-"""The events of a node's segment against the batches that sign them."""
+"""Verifies a segment's event log against the batches that sign it."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ if TYPE_CHECKING:
     from maxwell.token.verify import Chain
 
 _PAID: Final = "paid_credits"
-"""Receipts under an earlier number of the process are a part of it."""
+"""Not compared with the receipt, because it includes charges under earlier process IDs."""
 
 
 class SegmentEvents:
-    """Reads events batch by batch.
+    """Reads and verifies a segment's events, one batch at a time.
 
     Args:
-        path: of the file, which is not there before the first event.
-        what: the file, for messages.
+        path: the event log, which does not exist until the first event is written.
+        what: names the file in error messages.
 
     Attributes:
-        size: bytes that were read.
-        lines: events in them.
-        of_grants: those of them that the last batch signs.
-        allowed: what the node was allowed to mint, if it was started in this segment.
+        size: the number of bytes read.
+        lines: the number of events read.
+        of_grants: the grant and model call events in the latest batch.
+        allowed: the minting limits, if the daemon started in this segment.
     """
 
     def __init__(self, path: Path, what: str) -> None:
@@ -58,21 +58,20 @@ class SegmentEvents:
             self._file.close()
 
     def read_to(self, standing: Standing, ended: Sequence[Chain]) -> None:
-        """Checks what a batch signs.
+        """Reads and verifies the events covered by one batch.
 
         Args:
-            standing: of the batch.
-            ended: the processes whose last receipt is in it.
+            standing: the event log length and hash that the batch signs.
+            ended: the processes whose final receipt is in the batch.
 
         Raises:
-            BadReceipt: MX1614 at the first difference, with the number of its line where that can
-                be told.
+            BadReceipt: MX1614 at the first mismatch, with its line number if known.
         """
         count = standing.events_bytes - self.size
         if count < 0:
             raise BadReceipt(f"{self._what}: a batch signs less than the one before", code="MX1614")
         data = b"" if self._file is None or not count else self._file.read(count)
-        # The event of an end may be signed one batch after its receipt.
+        # An exit event may be signed one batch after the process's final receipt.
         known = [*self._ended, *ended]
         self._ended = [*ended]
         first = self.lines + 1
@@ -103,29 +102,29 @@ class SegmentEvents:
             )
 
     def check_end(self) -> None:
-        """Checks that nothing follows what a sealed segment signs.
+        """Checks that a sealed segment has no trailing unsigned events.
 
         Raises:
-            BadReceipt: MX1614.
+            BadReceipt: MX1614 if it does.
         """
         if self._file is not None and self._file.read(1):
             raise BadReceipt(f"{self._what}: events follow that nobody signed", code="MX1614")
 
     def _check_death(self, event: Event, ended: list[Chain]) -> None:
-        """Compares an end with the last receipts of those of its name: one must say the same."""
+        """Checks that an exit event matches one of the final receipts with its process name."""
         name, difference = event.text("process"), ""
         for chain in ended:
             if chain.name == name and chain.last.ending != "moved":
                 difference = _difference(event, chain)
                 if not difference:
                     return
-        # Who ended before it was placed has no receipt, and no figures.
+        # A process that ended before placement has no receipt and no usage fields.
         if difference and "energy_uj" in event.fields:
             raise BadReceipt(f"{self._what}, line {self.lines}: died: {difference}", code="MX1614")
 
 
 def _difference(event: Event, chain: Chain) -> str:
-    """Returns the first figure in which an end and a last receipt differ; empty when none does."""
+    """Describes the first mismatch between an exit event and a final receipt; empty if none."""
     last, figures = account_of([chain])
     assert last is not None, "of one chain"
     known = [key for key in (*NAMES, *DERIVED) if key in event.fields]

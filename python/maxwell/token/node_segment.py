@@ -1,4 +1,4 @@
-"""One segment of a node's records: whether it agrees with itself, and what it comes to."""
+"""Verifies the internal consistency of one audit log segment and computes its totals."""
 
 from __future__ import annotations
 
@@ -42,22 +42,22 @@ _INFLOW: Final = tuple(
 
 
 class Books(msgspec.Struct, frozen=True):
-    """What the ledger said when everybody had a receipt."""
+    """Ledger totals at a batch that contains a receipt for every live process."""
 
     what: str
-    """The batch, for messages."""
+    """Names the batch in error messages."""
     minted: int
     t_ns: int
     apart: int
-    """Burned credits that no receipt knows of."""
+    """Burned credits that no receipt accounts for."""
     calls: int
-    """What accounts have paid to the commons by themselves, for model calls."""
+    """Credits that accounts paid directly to the commons for model calls, outside receipts."""
 
     def follow(self, before: Books) -> None:
-        """Checks that nothing was lost since an earlier time.
+        """Checks that credits were conserved since an earlier snapshot.
 
         Raises:
-            BadReceipt: MX1612.
+            BadReceipt: MX1612 if they were not.
         """
         if self.apart != before.apart:
             fail_sums(self.what, "burned credits beyond the receipts", self.apart, before.apart)
@@ -70,37 +70,37 @@ class Books(msgspec.Struct, frozen=True):
 
 
 class Ends(msgspec.Struct):
-    """Where the records stand at one end of a segment."""
+    """The receipt chain heads and totals at the start or end of a segment."""
 
     heads: dict[int, tuple[str, bytes]] = {}
-    """Name and last receipt of those who live, by process."""
+    """The name and latest receipt hash of each live process, by process ID."""
     ended: int = 0
     sums: Sums = msgspec.field(default_factory=no_sums)
 
 
 class Read(msgspec.Struct):
-    """What a segment comes to, as far as it was read."""
+    """The result of verifying a segment, up to its end or its first violation."""
 
     number: int
     key: bytes = b""
-    """That signed it."""
+    """The public key that signed the segment."""
     opening: Segment | None = None
     begin: Ends = msgspec.field(default_factory=Ends)
     end: Ends = msgspec.field(default_factory=Ends)
     last: bytes = b""
     """SHA-256 of the last statement."""
     signed: bytes = b""
-    """That statement."""
+    """The last signed statement."""
     is_sealed: bool = False
     is_interrupted: bool = False
-    """Whether the node was killed in it."""
+    """Whether the daemon was killed while writing this segment."""
     has_checkpoint: bool = False
-    """Whether the statement that an auditor kept is in it."""
+    """Whether the segment contains the auditor's checkpoint."""
     grants: dict[str, Spending] = {}
     held: dict[str, int] = {}
-    """What living processes have drawn at its end, by grant."""
+    """Credits drawn by processes still running at the end of the segment, by grant."""
     overruns: dict[str, Amount] = {}
-    """By process."""
+    """Limit overruns by process name."""
     allowed: Allowed | None = None
     first_books: Books | None = None
     last_books: Books | None = None
@@ -109,26 +109,26 @@ class Read(msgspec.Struct):
     lines: int = 0
     t_ns: int = 0
     violation: tuple[str, str] | None = None
-    """Code and message of the first one."""
+    """The error code and message of the first violation."""
 
 
 def read_segment(
     folder: Path, number: int, key: bytes | None, since: Checkpoint | None = None
 ) -> Read:
-    """Reads a segment of a node's records.
+    """Verifies one segment of a node's records. Violations are returned, not raised.
 
     Args:
-        folder: of the records.
-        number: of the segment.
-        key: the public key that must have signed it; None takes the one in it.
-        since: what an auditor kept of an earlier time.
+        folder: the records directory.
+        number: the segment number.
+        key: the expected public key; None trusts the key in the segment.
+        since: a checkpoint from an earlier audit to look for.
     """
     read = Read(number)
     awaited = since.hash if since is not None and since.segment == number else b""
     there = folder / segment_name(number)
     what = f"{folder.name}/{there.name}"
     try:
-        # In this order, a segment that is written to meanwhile is whole up to its last batch.
+        # Read in reverse write order, to get a consistent view of a segment being written.
         seal = _read_seal(there / SEAL_FILE, f"{what}/{SEAL_FILE}")
         data = read_file(there / RECEIPTS_FILE)
         with SegmentEvents(there / EVENTS_FILE, f"{what}/{EVENTS_FILE}") as events:
@@ -138,7 +138,8 @@ def read_segment(
             try:
                 reader.read(data)
             except BadReceipt as error:
-                # Torn by whoever writes it now, or by a failure that the next opening tells of.
+                # An unsealed segment may be truncated by a write in progress, or by a failure that
+                # the next segment declares as a gap.
                 if error.code != "MX1610" or seal is not None or reader.state is None:
                     raise
             assert reader.state is not None, "BUG: a segment without an opening; please report"
@@ -185,14 +186,14 @@ def _check_seal(
 
 
 class SegmentReader(Verifier):
-    """Reads a segment's receipts as those of a run are read, and forgets who has ended.
+    """A receipt verifier for daemon segments that discards the state of exited processes.
 
     Args:
-        read: what it comes to; changed.
-        events: of the segment.
+        read: receives the results.
+        events: the segment's event reader.
         key: see `Verifier`.
-        awaited: hash of a statement that is to be in it; empty when none is.
-        what: the file, for messages.
+        awaited: the hash of a checkpoint statement to look for; empty if there is none.
+        what: names the file in error messages.
     """
 
     def __init__(
@@ -203,7 +204,7 @@ class SegmentReader(Verifier):
         self._read = read
         self._events = events
         self._ended: list[Chain] = []
-        """In this batch."""
+        """Processes whose final receipt is in the current batch."""
 
     def _open(self, item: Item) -> Verified:
         state = super()._open(item)
@@ -260,7 +261,7 @@ def _heads(state: Verified) -> dict[int, tuple[str, bytes]]:
 def _check_books(
     books: Mapping[str, int], ended: Sums, living: Mapping[int, Chain], t_ns: int, what: str
 ) -> Books:
-    """Compares the ledger with the receipts of everybody who lives or ever did."""
+    """Compares the ledger totals with the receipts of all live and exited processes."""
     sums = dict(ended)
     for chain in living.values():
         add_credits(sums, chain.last.figures)
@@ -268,7 +269,7 @@ def _check_books(
     total = sum(books[part] for part in _PARTS)
     if books["minted"] != total:
         fail_sums(what, "minted credits", books["minted"], total)
-    # What waits for the answer to a request is a part of a balance, and set apart.
+    # Credits reserved for requests count as balance in receipts, but as escrowed in the ledger.
     if not books["leased"] <= balances <= books["leased"] + books["escrowed"]:
         fail_sums(what, "leased credits", books["leased"], balances)
     return Books(
@@ -281,9 +282,9 @@ def _check_books(
 
 
 def fail_sums(what: str, name: str, says: int, is_: int) -> None:
-    """Says which credits do not add up.
+    """Raises a conservation error for a mismatched credit total.
 
     Raises:
-        BadReceipt: MX1612.
+        BadReceipt: MX1612, always.
     """
     raise BadReceipt(f"{what}: not conserved: {name}: {says} is not {is_}", code=SUMS_CODE)

@@ -1,4 +1,4 @@
-"""Collects the overruns in signed records. An overrun is a finding, not a violation."""
+"""Collects limit overruns from signed records. They are warnings and do not fail the audit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from maxwell.records.run import RunRecord
 
 NAMED_MAX: Final = 100
-"""Processes listed by name; the rest share one line."""
+"""Maximum number of processes listed by name; the rest share one line."""
 
 
 def add_overrun(overruns: dict[str, Amount], process: str, overrun: Amount) -> None:
@@ -34,5 +34,5 @@ def overruns_in(record: RunRecord) -> dict[str, Amount]:
 
 
 def overrun_warnings(overruns: Mapping[str, Amount]) -> list[str]:
-    """Returns a line for each process."""
+    """Returns one overrun warning per process."""
     return [f"{name}: {overrun_text(overrun)}" for name, overrun in overruns.items()]

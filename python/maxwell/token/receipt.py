@@ -1,7 +1,7 @@
-"""A receipt: what one process has used and paid from its birth to the end of a settlement epoch.
+"""Encodes, decodes and validates receipts: a process's usage and charges as of an epoch.
 
-Figures are cumulative, so that the last receipt of a process is its whole account and a missing
-one hides nothing. Each names the hash of the one before it: a chain per process.
+Values are cumulative, so the final receipt is the complete bill and a missing receipt cannot hide
+usage. Each receipt includes the hash of its predecessor, forming one chain per process.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 VERSION: Final = 1
 HASH_BYTES: Final = 32
 RECEIPT_BYTES_MAX: Final = 64 << 10
-"""A receipt takes about 350 bytes and two names."""
+"""Maximum receipt size. A typical receipt is 350 bytes plus the process and account names."""
 
 _GROWING: Final = tuple(
     (component.key, field.key, field.name)
@@ -38,24 +38,24 @@ _GROWING: Final = tuple(
 )
 
 Figures = dict[int, dict[int, int | str]]
-"""Component to field to figure."""
+"""Receipt values, indexed by component key and then field key."""
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """What does not change over the life of a process."""
+    """The receipt fields that are constant for a process's lifetime."""
 
     engine: str
     price_table: int
-    """Version of the operator's table of prices of host calls."""
+    """Version of the operator's host call price table."""
     process: int
-    """Number in the run."""
+    """The process ID within the run."""
     name: str
     account: str
     module_digest: bytes
     """SHA-256 of the module."""
 
     def encoded(self) -> bytes:
-        """Returns keys 0 to 6 of every receipt, without the map's head."""
+        """Encodes receipt keys 0 to 6, without the CBOR map header."""
         fields: dict[int, Encodable] = {
             0: VERSION,
             1: self.engine,
@@ -69,32 +69,32 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
-    """One receipt."""
+    """A process's cumulative usage and charges at one point in time."""
 
     identity: Identity
     number: int
-    """Place in the chain of its process, from 0."""
+    """Zero-based position in the process's chain."""
     previous: bytes
-    """Leaf hash of the receipt before; of the first, the run's id."""
+    """Leaf hash of the previous receipt, or the run ID for the first receipt."""
     from_ns: int
     to_ns: int
-    """The run's clock; virtual time in deterministic mode."""
+    """End of the receipt's interval on the run's clock; virtual time in deterministic mode."""
     ending: str | None
-    """How the process ended, in its last receipt; `moved` when its cell gave it back unstarted."""
+    """The outcome, set only in the final receipt; `moved` if it left its cell before starting."""
     figures: Figures
 
     def figure(self, component: int, field: int) -> int:
-        """Returns a figure; 0 when the receipt has none."""
+        """Returns an integer field by its keys, or 0 if it is absent."""
         values = self.figures.get(component)
         value = 0 if values is None else values.get(field, 0)
         return value if isinstance(value, int) else 0
 
     def credits(self, name: str) -> int:
-        """Returns one of the credits."""
+        """Returns a field of the `credits` component."""
         return self.figure(CREDITS.key, CREDITS.key_of(name))
 
     def energy(self, name: str) -> int:
-        """Returns one of the energies, in microjoules."""
+        """Returns a field of the `energy` component, in microjoules."""
         return self.figure(ENERGY.key, ENERGY.key_of(name))
 
 
@@ -108,31 +108,25 @@ def encode_receipt(
     ending: str | None,
     figures: Mapping[int, Mapping[int, int | str]],
 ) -> bytes:
-    """Returns the bytes of a receipt.
+    """Encodes a receipt as deterministic CBOR. See `Receipt` for the fields.
 
-    Args:
-        identity: of the process, as `Identity.encoded` gives it: made once for all its receipts.
-        number: see `Receipt`.
-        previous: see `Receipt`.
-        from_ns: see `Receipt`.
-        to_ns: see `Receipt`.
-        ending: see `Receipt`.
-        figures: components in ascending order, fields too.
+    `identity` is the output of `Identity.encoded`, computed once per process. The component and
+    field keys in `figures` must be in ascending order.
     """
     rest: dict[int, Encodable] = {7: number, 8: previous, 9: from_ns, 10: to_ns}
     if ending is not None:
         rest[11] = ending
     rest.update(figures)
     tail = encode(rest)
-    # Seven keys and these; a map of up to 23 has one byte in front.
+    # Add the seven identity keys to the map's length. Up to 23 entries fit a one-byte header.
     return bytes([tail[0] + 7]) + identity + tail[1:]
 
 
 def decode_receipt(data: bytes, *, what: str) -> Receipt:
-    """Reads a receipt.
+    """Decodes a receipt.
 
     Raises:
-        BadReceipt: MX1602 when it is none, MX1603 when it is of another version.
+        BadReceipt: MX1602 if it is malformed, MX1603 if its version is unsupported.
     """
     if len(data) > RECEIPT_BYTES_MAX:
         raise BadReceipt(f"{what}: {len(data):,} bytes are too many", code="MX1602")
@@ -161,7 +155,7 @@ def decode_receipt(data: bytes, *, what: str) -> Receipt:
 
 
 def _figures(fields: dict[int, Value], what: str) -> Figures:
-    """Reads the components; those that this version does not know are left out."""
+    """Decodes the components. Unknown fields are kept if they are unsigned integers or strings."""
     found: Figures = {}
     for key, component in BY_KEY.items():
         values = fields.get(key)
@@ -177,7 +171,7 @@ def _figures(fields: dict[int, Value], what: str) -> Figures:
         if len(values) == len(component.fields):
             found[key] = cast("dict[int, int | str]", values)
             continue
-        # Further fields and components are of a later registry: kept if they are figures.
+        # Extra fields and components were written by a newer version.
         found[key] = {k: cast("int | str", v) for k, v in values.items() if _is_figure(v)}
     for key, values in fields.items():
         if key >= FIRST_COMPONENT and key not in BY_KEY and isinstance(values, dict):
@@ -186,10 +180,10 @@ def _figures(fields: dict[int, Value], what: str) -> Figures:
 
 
 def check_sums(receipt: Receipt, *, what: str) -> None:
-    """Checks that a receipt's own sums hold.
+    """Checks that a receipt's credit and energy totals are internally consistent.
 
     Raises:
-        BadReceipt: MX1600 when one does not.
+        BadReceipt: MX1600 if they are not.
     """
     paid_in = sum(receipt.credits(name) for name in PAID_IN)
     paid_out = sum(receipt.credits(name) for name in PAID_OUT)
@@ -210,10 +204,11 @@ def check_sums(receipt: Receipt, *, what: str) -> None:
 
 
 def check_grows(before: Receipt, after: Receipt, *, what: str) -> None:
-    """Checks that nothing that only grows went down between two receipts of one process.
+    """Checks that no cumulative counter decreased between a process's consecutive receipts.
 
     Raises:
-        BadReceipt: MX1600 when something did, or the process changed.
+        BadReceipt: MX1600 if a counter decreased, the identity changed, or the intervals are not
+            contiguous.
     """
     if before.identity != after.identity:
         raise BadReceipt(f"{what}: its module, account or engine is not that of the one before")
@@ -226,10 +221,10 @@ def check_grows(before: Receipt, after: Receipt, *, what: str) -> None:
 
 
 def check_version(value: Value, *, what: str) -> None:
-    """Checks key 0 of a receipt or statement.
+    """Checks the format version (key 0) of a receipt or statement.
 
     Raises:
-        BadReceipt: MX1602 when it is no number, MX1603 when it is not `VERSION`.
+        BadReceipt: MX1602 if it is not an unsigned integer, MX1603 if it is not `VERSION`.
     """
     if not _is_unsigned(value):
         raise BadReceipt(f"{what}: it has no version", code="MX1602")
@@ -250,10 +245,10 @@ def _is_figure(value: Value) -> bool:
 
 
 def unsigned(fields: Mapping[int, Value], key: int, *, what: str) -> int:
-    """Returns an unsigned integer of a map.
+    """Reads an unsigned integer from a CBOR map.
 
     Raises:
-        BadReceipt: MX1602 when there is none.
+        BadReceipt: MX1602 if the value is missing or has the wrong type.
     """
     value = fields.get(key)
     if not _is_unsigned(value):
@@ -262,10 +257,10 @@ def unsigned(fields: Mapping[int, Value], key: int, *, what: str) -> int:
 
 
 def text(fields: Mapping[int, Value], key: int, *, what: str) -> str:
-    """Returns a text of a map.
+    """Reads a text string from a CBOR map.
 
     Raises:
-        BadReceipt: MX1602 when there is none.
+        BadReceipt: MX1602 if the value is missing or has the wrong type.
     """
     value = fields.get(key)
     if not isinstance(value, str):
@@ -274,10 +269,10 @@ def text(fields: Mapping[int, Value], key: int, *, what: str) -> str:
 
 
 def byte_string(fields: Mapping[int, Value], key: int, *, what: str, size: int) -> bytes:
-    """Returns a byte string of a size out of a map.
+    """Reads a byte string of exactly `size` bytes from a CBOR map.
 
     Raises:
-        BadReceipt: MX1602 when there is none.
+        BadReceipt: MX1602 if the value is missing or has the wrong type or length.
     """
     value = fields.get(key)
     if not isinstance(value, bytes) or len(value) != size:

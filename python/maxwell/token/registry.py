@@ -1,9 +1,8 @@
-"""The figures of a receipt: components and their fields, each with a key that never changes.
+"""The receipt schema: components and their fields, each with a permanent integer key.
 
-A receipt is a map from component to a map from field to figure. To add a figure, register it here
-with a new key and document it in docs/reference/receipts.md; to add a component, take the next
-free one. A reader ignores keys that it does not know, so that neither needs a new version. Keys
-are never used again for something else.
+A receipt maps component keys to maps from field key to value. To add a field or component, register
+it here with the next free key and document it in docs/reference/receipts.md. Readers ignore unknown
+keys, so additions need no version change. Never reuse a key.
 
 Components 16 to 23 are in use.
 """
@@ -15,14 +14,14 @@ from typing import Final, Literal
 import msgspec
 
 Kind = Literal["grows", "now", "text"]
-"""`grows`: cumulative since birth, never smaller than before; `now`: as it stands; `text`."""
+"""The type of a field: a monotonic counter (`grows`), a gauge (`now`) or a string (`text`)."""
 
 FIRST_COMPONENT: Final = 16
-"""Smaller keys of a receipt say whose it is and where it stands."""
+"""The lowest component key. Lower keys hold the process identity and chain position."""
 
 
 class Field(msgspec.Struct, frozen=True):
-    """One figure."""
+    """The definition of one receipt field."""
 
     key: int
     name: str
@@ -31,7 +30,7 @@ class Field(msgspec.Struct, frozen=True):
 
 
 class Component(msgspec.Struct, frozen=True):
-    """A group of figures."""
+    """A named group of receipt fields."""
 
     key: int
     name: str
@@ -111,7 +110,7 @@ ERASURE: Final = Component(
         Field(2, "discarded_bits", "bits"),
     ),
 )
-"""Bits erased by tier: at death or finish, by a counted allocator, by `discard`."""
+"""Bits erased by tier: on exit, by an instrumented allocator, and by `discard`."""
 
 INFORMATION: Final = Component(
     21,
@@ -124,10 +123,10 @@ INFORMATION: Final = Component(
         Field(5, "information_credits", "credits"),
     ),
 )
-"""Verified bits: one of the first two is 0, and their difference is the balance so far."""
+"""Verified information. The net score is `gained_q32 - lost_q32`; one of the two is always 0."""
 
 OUTBOUND: Final = Component(22, "outbound", (Field(1, "requests_settled", "requests"),))
-"""Outbound requests that were settled; what they cost is among the credits."""
+"""The count of settled outbound requests. Their cost is in the `credits` component."""
 
 INFERENCE: Final = Component(
     23,
@@ -141,7 +140,7 @@ INFERENCE: Final = Component(
         Field(6, "claims_refused", "claims"),
     ),
 )
-"""What the host ran and proved on the process's behalf; its joules are a part of `energy_uj`."""
+"""Inference and proof work done by the host. Its energy is included in `energy_uj`."""
 
 COMPONENTS: Final = (METERS, CREDITS, ENERGY, PRICES, ERASURE, INFORMATION, OUTBOUND, INFERENCE)
 BY_KEY: Final = {component.key: component for component in COMPONENTS}
@@ -154,4 +153,4 @@ PAID_OUT: Final = (
     "admission", "burned", "premium", "rent", "tax", "sent", "returned", "balance",
     "request_credits", "stake_lost_credits",
 )  # fmt: skip
-"""Of each receipt: the sum of `PAID_IN` is the sum of `PAID_OUT`."""
+"""Credit fields whose sum must equal the sum of the `PAID_IN` fields in every receipt."""

@@ -1,4 +1,4 @@
-"""`report.json` against the summary and the receipts: every figure that both know."""
+"""Checks `report.json` against every corresponding value in the signed summary and receipts."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ NAMES: Final = {
     "slices": "slices",
     "fuel": "fuel",
 }
-"""Figures of a process by their names in `report.json` and `died`, and in receipts."""
+"""Maps field names in `report.json` and `died` events to receipt field names."""
 
 REPORT_NAMES: Final = NAMES | {
     "cpu_ns": "cpu_ns",
@@ -57,7 +57,7 @@ REPORT_NAMES: Final = NAMES | {
     "admission_credits": "admission",
 }
 DERIVED: Final = ("paid_credits", "erased_bits", "bits_q32")
-"""Figures that are sums of several of a receipt's."""
+"""Report fields that are computed from several receipt fields."""
 _PLACES: Final = {
     field.name: (component.key, field.key) for component in COMPONENTS for field in component.fields
 }
@@ -66,16 +66,12 @@ _NS: Final = 1_000_000_000
 
 
 def figure_of(receipt: Receipt, name: str) -> int:
-    """Returns a figure of a receipt by its registered name."""
+    """Returns a receipt field by its registered name."""
     return receipt.figure(*_PLACES[name])
 
 
 class Accounts:
-    """What receipts say of each process, found by its name.
-
-    Args:
-        verified: all receipts of a run.
-    """
+    """Indexes a run's verified receipts by process name."""
 
     def __init__(self, verified: Verified) -> None:
         self._chains: dict[str, list[Chain]] = {}
@@ -88,10 +84,10 @@ class Accounts:
         return name in self._chains
 
     def of(self, name: str) -> tuple[Receipt | None, dict[str, int]]:
-        """Returns a process's last receipt and the figures that its report must show.
+        """Returns a process's latest receipt and the values expected in its report entry.
 
-        A process that was moved before it started has more than one chain; the first ones hold its
-        price of admission and nothing else that stays.
+        A process that moved between cells before starting has several chains. The earlier chains
+        contribute only its admission fee.
         """
         chains = self._chains.get(name, [])
         if chains and name not in self._found:
@@ -100,7 +96,7 @@ class Accounts:
 
 
 def account_of(chains: Sequence[Chain]) -> tuple[Receipt | None, dict[str, int]]:
-    """Returns the last receipt of a process, and the figures that reports and events must show."""
+    """Returns a process's latest receipt and the values expected in reports and events."""
     if not chains:
         return None, dict.fromkeys((*REPORT_NAMES, *DERIVED), 0)
     last = chains[-1].last
@@ -117,10 +113,10 @@ def account_of(chains: Sequence[Chain]) -> tuple[Receipt | None, dict[str, int]]
 def check_report(
     data: bytes, summary: Summary, verified: Verified, accounts: Accounts
 ) -> RunRecord:
-    """Compares a report with what was signed; returns it.
+    """Parses a report and compares it with the signed records.
 
     Raises:
-        BadReceipt: MX1613 at the first difference.
+        BadReceipt: MX1613 at the first mismatch.
     """
     try:
         record = report_from_json(data, what="report.json")

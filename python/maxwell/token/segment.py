@@ -1,8 +1,8 @@
-"""What a node that stays up signs besides: where a segment begins, how it stood, and its seal.
+"""Signed structures used only by daemons: segment headers, batch state and seals.
 
-A run has one receipt file. A node writes one after the other: each opening says what came before
-it, so that every segment verifies without the earlier ones, and a chain of hashes leads from one to
-the next. docs/reference/run-files.md has the files, docs/reference/receipts.md the structures.
+A run writes one receipt file, whereas a daemon writes a sequence of hash-linked segments. Each
+opening statement summarizes the earlier history, so a segment can be verified on its own. See
+docs/reference/run-files.md for the files and docs/reference/receipts.md for the structures.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 SEAL: Final = 4
-"""Kind of the statement that ends a segment; 1 to 3 are those of a run."""
+"""The statement kind that closes a segment. Kinds 1 to 3 are opening, batch and summary."""
 BOOKS: Final = {
     1: "minted",
     2: "held",
@@ -31,34 +31,34 @@ BOOKS: Final = {
     7: "expired",
     8: "income",
 }
-"""Where the ledger has the credits, as in a run's summary."""
+"""The CBOR keys of the ledger's credit totals, also used in a run's summary."""
 
 Sums = dict[int, int]
-"""Credits over the last receipts of some processes, by the keys of the component `credits`."""
+"""Credit totals over several processes' latest receipts, by `credits` field key."""
 
 
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
-    """What an opening says of all that came before it."""
+    """The header in a segment's opening statement, which summarizes all earlier segments."""
 
     number: int
-    """From 1."""
+    """The segment number, starting at 1."""
     starts: int
-    """How often the node was started."""
+    """Number of times the daemon has started."""
     previous: bytes
-    """SHA-256 of the last statement of the segment before; zeros in the first."""
+    """SHA-256 of the previous segment's last statement; zeros for the first segment."""
     carried: int
-    """Processes that live: their last receipts are in the opening's item."""
+    """Number of live processes whose latest receipts are carried over into the opening item."""
     root: bytes
-    """Of the tree over them."""
+    """Merkle root of the carried-over receipts."""
     ended: int
-    """Processes that had ended."""
+    """Number of processes that exited before this segment."""
     sums: Sums
-    """Over the last receipts of these."""
+    """Credit totals over the final receipts of exited processes."""
     gap: str = ""
-    """Why the segment before is not whole, or does not lead here; empty when it is and does."""
+    """The reason for missing records before this segment; empty if the log is continuous."""
 
     def plain(self) -> Encodable:
-        """Returns it as a part of the opening."""
+        """Returns the CBOR map to embed in the opening statement."""
         return {
             0: self.number,
             1: self.starts,
@@ -72,17 +72,17 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
-    """What a batch says besides its receipts."""
+    """The event log position and ledger totals that a daemon signs with a batch."""
 
     events_bytes: int
-    """Length of the segment's events so far,"""
+    """Size of the segment's event log so far."""
     events_hash: bytes
-    """and their SHA-256."""
+    """SHA-256 of the segment's event log so far."""
     books: dict[str, int] | None = None
-    """Where the ledger had all credits, when the batch has a receipt of everybody who lives."""
+    """The ledger's credit totals; set only if the batch has a receipt for every live process."""
 
     def plain(self) -> Encodable:
-        """Returns it as a part of the batch."""
+        """Returns the CBOR map to embed in the batch statement."""
         fields: dict[int, Encodable] = {0: self.events_bytes, 1: self.events_hash}
         if self.books is not None:
             fields[2] = {key: self.books[name] for key, name in BOOKS.items()}
@@ -90,22 +90,22 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """Ends a segment: nothing follows in it."""
+    """The final signed statement of a segment."""
 
     run_id: bytes
-    """SHA-256 of its opening."""
+    """SHA-256 of the segment's opening statement."""
     batches: int
     last: bytes
-    """SHA-256 of its last statement before this one."""
+    """SHA-256 of the statement preceding the seal."""
     receipts: int
     events_bytes: int
     events_hash: bytes
     ended_ns: int
     interrupted: bool
-    """Whether the node was killed, and the next one has sealed it."""
+    """Whether the daemon was killed and sealed the segment on its next start."""
 
     def encoded(self) -> bytes:
-        """Returns the payload."""
+        """Returns the CBOR payload to sign."""
         return encode(
             {
                 0: VERSION,
@@ -123,10 +123,10 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_segment(value: Value, *, what: str) -> Segment:
-    """Reads what an opening says of the segments before.
+    """Parses the segment header of an opening statement.
 
     Raises:
-        BadReceipt: MX1602.
+        BadReceipt: MX1602 if it is malformed.
     """
     fields = _map(value, what)
     return Segment(
@@ -142,10 +142,10 @@ def read_segment(value: Value, *, what: str) -> Segment:
 
 
 def read_standing(value: Value, *, what: str) -> Standing:
-    """Reads what a batch says besides its receipts.
+    """Parses the event log position and ledger totals of a batch.
 
     Raises:
-        BadReceipt: MX1602.
+        BadReceipt: MX1602 if they are malformed.
     """
     fields = _map(value, what)
     books = None
@@ -182,12 +182,12 @@ def read_seal(payload: bytes, *, what: str) -> Seal:
 
 
 def no_sums() -> Sums:
-    """Returns the sums over nobody."""
+    """Returns credit totals initialized to zero."""
     return {field.key: 0 for field in CREDITS.fields}
 
 
 def add_credits(sums: Sums, figures: Mapping[int, Mapping[int, int | str]]) -> None:
-    """Adds the credits of a receipt to sums."""
+    """Adds a receipt's credit fields to `sums` in place."""
     credits = figures[CREDITS.key]
     for key in sums:
         value = credits.get(key, 0)

@@ -1,7 +1,7 @@
-"""A receipt on its own: with what is needed to verify it without the rest of the run's file.
+"""Standalone receipts, which can be verified without the run's receipt file.
 
-The file is one item: `["maxwell.receipt", opening, batch, index, path, receipt]`. The batch is
-signed, and the path leads from the receipt to the root that the batch names.
+The format is one CBOR item: `["maxwell.receipt", opening, batch, index, path, receipt]`. `path` is
+the Merkle inclusion path from the receipt to the root in the signed batch.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
 MARK: Final = "maxwell.receipt"
 PATH_MAX: Final = 32
-"""2^32 receipts in a batch."""
+"""Maximum inclusion path length, enough for 2^32 receipts in a batch."""
 
 
 class Single(msgspec.Struct, frozen=True, kw_only=True):
-    """A receipt that verifies on its own."""
+    """A verified standalone receipt, with its opening and batch statements."""
 
     opening: Opening
     batch: Batch
@@ -36,7 +36,7 @@ class Single(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Placed(NamedTuple):
-    """A receipt of a file, and where it stands there."""
+    """A receipt and its location in a receipt file."""
 
     receipt: Receipt
     opening: bytes
@@ -44,7 +44,7 @@ class Placed(NamedTuple):
     place: int
 
     def exported(self) -> bytes:
-        """Returns its standalone form, for which its whole batch is hashed."""
+        """Encodes the receipt in standalone form. This hashes every receipt in its batch."""
         leaves = [leaf_hash(raw) for raw in self.item.receipts]
         path = path_of(leaves, self.place)
         raw = self.item.receipts[self.place]
@@ -52,7 +52,7 @@ class Placed(NamedTuple):
 
 
 def receipts_in(data: bytes | memoryview, *, what: str) -> Iterator[Placed]:
-    """Yields the receipts of a file; verifies nothing.
+    """Yields a file's receipts without verifying them.
 
     Raises:
         BadReceipt: MX1602, MX1603 or MX1610.
@@ -61,7 +61,7 @@ def receipts_in(data: bytes | memoryview, *, what: str) -> Iterator[Placed]:
     for item in read_items(data, what=what):
         if not opening:
             opening = item.statement
-            continue  # what a node's opening holds stands in the segment before
+            continue  # receipts in an opening are copies from the previous segment
         for index, raw in enumerate(item.receipts):
             receipt = decode_receipt(raw, what=f"{what}: receipt {index} at byte {item.offset}")
             yield Placed(receipt, opening, item, index)
@@ -70,17 +70,17 @@ def receipts_in(data: bytes | memoryview, *, what: str) -> Iterator[Placed]:
 def find_receipt(
     data: bytes | memoryview, process: str, number: int | None, *, what: str
 ) -> tuple[Receipt, bytes]:
-    """Returns a receipt of a process and its standalone form.
+    """Finds a process's receipt and returns it with its standalone encoding.
 
     Args:
-        data: a receipt file.
-        process: name.
-        number: place in its chain; the last one when None.
-        what: the file, for messages.
+        data: the contents of a receipt file.
+        process: the process name.
+        number: the position in the process's chain; None selects the latest receipt.
+        what: names the file in error messages.
 
     Raises:
-        ConfigError: MX1001 when there is no such receipt.
-        BadReceipt: the file cannot be read.
+        ConfigError: MX1001 if there is no such receipt.
+        BadReceipt: the file is malformed.
     """
     found: Placed | None = None
     for placed in receipts_in(data, what=what):
@@ -98,7 +98,7 @@ def find_receipt(
 
 
 def read_single(data: bytes, *, what: str) -> Receipt:
-    """Returns the receipt of a file that holds one on its own; verifies nothing.
+    """Decodes a standalone receipt without verifying it.
 
     Raises:
         BadReceipt: MX1602 or MX1603.
@@ -111,15 +111,15 @@ def read_single(data: bytes, *, what: str) -> Receipt:
 
 
 def is_single(data: bytes) -> bool:
-    """Tells whether a file is a receipt on its own rather than a receipt file."""
+    """Returns whether `data` is a standalone receipt rather than a full receipt file."""
     return data[:17].endswith(MARK.encode())
 
 
 def verify_single(data: bytes, *, key: bytes | None, what: str) -> Single:
-    """Verifies a receipt on its own.
+    """Verifies a standalone receipt's signatures, inclusion path and totals.
 
     Raises:
-        BadReceipt: the first violation.
+        BadReceipt: on the first violation.
     """
     value = decode(data, what=what)
     fields: list[Value] = value if isinstance(value, list) else []

@@ -1,7 +1,7 @@
-"""The three statements that a node signs: a run's opening, a batch of receipts, the summary.
+"""The three statements that a node signs for a run: opening, receipt batch and summary.
 
-Each payload is a map with unsigned keys: 0 is the version, 1 the kind, so that no statement can
-stand for one of another kind.
+Each payload is a CBOR map with unsigned keys. Key 0 is the version. Key 1 is the kind, which
+prevents substituting one kind of statement for another.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ SUMMARY: Final = 3
 _KINDS: Final = {OPENING: "opening", BATCH: "batch", SUMMARY: "summary"}
 
 CREDIT_KEYS: Final = BOOKS
-"""`income`: basic income that was paid out of the commons."""
+"""The CBOR keys of a summary's credit totals. `income` is basic income paid from the commons."""
 ENERGY_KEYS: Final = {
     1: "metered",
     2: "processes",
@@ -46,7 +46,7 @@ NONCE_BYTES: Final = 16
 
 
 class Opening(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run says of itself before it begins; the SHA-256 of its statement is the run's id."""
+    """The run parameters signed at startup. The SHA-256 of this statement is the run ID."""
 
     public_key: bytes
     seed: int
@@ -57,14 +57,14 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
     """Version of Maxwell."""
     deterministic: bool
     epoch_ns: int
-    """Least length of a settlement epoch."""
+    """Minimum length of a settlement epoch."""
     nonce: bytes
-    """Random, so that no two runs share an id; zeros in deterministic mode."""
+    """Random bytes that make the run ID unique; zeros in deterministic mode."""
     segment: Segment | None = None
-    """Of a node that stays up."""
+    """The segment header; set only by a daemon."""
 
     def encoded(self) -> bytes:
-        """Returns the payload."""
+        """Returns the CBOR payload to sign."""
         fields: dict[int, Encodable] = {
             0: VERSION,
             1: OPENING,
@@ -84,22 +84,22 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """The receipts of one settlement epoch, by the root of their tree."""
+    """A statement that commits to one settlement epoch's receipts by their Merkle root."""
 
     run_id: bytes
     number: int
-    """From 0."""
+    """The batch's sequence number, starting at 0."""
     previous: bytes
-    """SHA-256 of the statement before: the last batch, or the opening."""
+    """SHA-256 of the previous statement, which is a batch or the opening."""
     t_ns: int
     size: int
     """Number of receipts."""
     root: bytes
     standing: Standing | None = None
-    """Of a node that stays up."""
+    """The event log position and ledger totals; set only by a daemon."""
 
     def encoded(self) -> bytes:
-        """Returns the payload."""
+        """Returns the CBOR payload to sign."""
         fields: dict[int, Encodable] = {
             0: VERSION,
             1: BATCH,
@@ -116,17 +116,17 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The end of one process's chain."""
+    """The length and latest hash of one process's receipt chain."""
 
     process: int
     count: int
-    """Receipts."""
+    """Number of receipts in the chain."""
     hash: bytes
-    """Leaf hash of the last one."""
+    """Leaf hash of the latest receipt."""
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run came to: it binds every receipt, the report and the events."""
+    """A run's final statement, which commits to its totals, receipts, report and event log."""
 
     run_id: bytes
     public_key: bytes
@@ -137,23 +137,23 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """SHA-256 of the last statement of the receipt file."""
     receipts: int
     heads: tuple[Head, ...]
-    """By process, ascending."""
+    """The head of each receipt chain, sorted by process ID."""
     credits: dict[str, int]
     energy: dict[str, int]
     provenance: str
     sums: dict[int, int]
-    """Sums over the last receipts of all processes, by the keys of the component `credits`."""
+    """Credit totals over all processes' final receipts, by `credits` field key."""
     conserved: bool
     interrupted: bool
     ended_ns: int
     lost_batches: int
-    """Batches that could not be written to the file, such as on a full disk; they count above."""
+    """Number of batches lost to write errors such as a full disk; included in `batches`."""
     report_hash: bytes
     events_hash: bytes | None
-    """None when the run kept no events."""
+    """SHA-256 of the event log; None if the run has none."""
 
     def encoded(self) -> bytes:
-        """Returns the payload."""
+        """Returns the CBOR payload to sign."""
         heads: list[Encodable] = [[h.process, h.count, h.hash] for h in self.heads]
         return encode(
             {

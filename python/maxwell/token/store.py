@@ -1,9 +1,8 @@
-"""The receipt file: a CBOR sequence (RFC 8742), appended to while a run goes on.
+"""Reads and writes the receipt file, an append-only CBOR sequence (RFC 8742).
 
-Each item is `[statement, receipts]`: first the opening with no receipts, then one batch each. An
-item is written at once, so that a killed run leaves whole items and at most one torn one at the
-end. Like the event log it is an observer: a full or failing disk ends the file, never the run, and
-the summary says how many batches are missing.
+Each item is `[statement, receipts]`: first the opening with no receipts, then one item per batch.
+Writes are unbuffered, so a killed run leaves at most one partial item, at the end. As with the
+event log, a disk error stops the writer but not the run. The summary counts the lost batches.
 """
 
 from __future__ import annotations
@@ -24,41 +23,37 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_BYTES_MAX: Final = 1 << 30
-"""1 GiB: 8 processes write 3 KB/s, which fills it in four days."""
+"""Maximum receipt file size. Eight processes write 3 KB/s and reach it in four days."""
 BATCH_RECEIPTS_MAX: Final = 65_536
-"""Twice what 5,000 guests on 6 cells need."""
+"""Maximum receipts per batch: twice the number needed for 5,000 guests on 6 cells."""
 ITEM_HEAD: Final = 0x82
-"""A list of two, with which a receipt file begins."""
+"""The first byte of a receipt file: the CBOR header of a two-element array."""
 SUMMARY_BYTES_MAX: Final = 16 << 20
-"""40 bytes a process."""
+"""Maximum summary size. A summary needs about 40 bytes per process."""
 
 
 class Sink(Protocol):
     """An unbuffered binary file."""
 
     def write(self, data: bytes, /) -> int | None:
-        """Writes a prefix of `data`; returns its length, None for nothing."""
+        """Writes a prefix of `data`; returns its length, or None if nothing was written."""
         ...
 
-    def truncate(self, size: int, /) -> int:
-        """Cuts the file to `size` bytes."""
-        ...
+    def truncate(self, size: int, /) -> int: ...
 
-    def close(self) -> None:
-        """Closes the file."""
-        ...
+    def close(self) -> None: ...
 
 
 class ReceiptFile:
-    """Appends items and survives the failure of its file.
+    """Appends to a receipt file and tolerates write failures.
 
     Args:
-        path: replaced when it exists.
-        bytes_max: where the file stops.
-        sink: written to instead of `path`, for tests.
+        path: the file, which is overwritten if it exists.
+        bytes_max: the size at which writing stops.
+        sink: replaces the file in tests.
 
     Raises:
-        ConfigError: MX1000 when the file cannot be created. Nothing later raises because of it.
+        ConfigError: MX1000 if the file cannot be created. Later I/O errors are never raised.
     """
 
     def __init__(
@@ -75,7 +70,7 @@ class ReceiptFile:
         self._bytes = 0
         self._bytes_max = bytes_max
         self.lost = 0
-        """Items that did not reach the file."""
+        """Number of items that could not be written."""
         self._failure: str | None = None
 
     def append(self, statement: bytes, receipts: Sequence[bytes]) -> None:
@@ -104,28 +99,28 @@ class ReceiptFile:
         self._failure = why
         self.lost += 1
         self._sink = None
-        # What cannot be cut is found as a torn end by the reader.
+        # If truncation fails, the reader detects the partial last item.
         with suppress(OSError):
             sink.truncate(self._bytes)
         with suppress(OSError):
             sink.close()
 
     def close(self) -> None:
-        """Closes the file; closing again does nothing."""
+        """Closes the file. Idempotent."""
         sink, self._sink = self._sink, None
         if sink is not None:
             with suppress(OSError):
                 sink.close()
 
     def warning(self) -> str | None:
-        """Returns the warning that belongs into the report; None when nothing was lost."""
+        """Returns a warning about lost batches for the run's report, or None if none were lost."""
         if not self.lost:
             return None
         return f"{self._name} is incomplete: {self.lost:,} batches lost: {self._failure}"
 
 
 class Item(msgspec.Struct, frozen=True):
-    """One item of the file."""
+    """A signed statement and its receipts, with their offset in the receipt file."""
 
     statement: bytes
     receipts: list[bytes]
@@ -136,8 +131,7 @@ def read_items(data: bytes | memoryview, *, what: str) -> Iterator[Item]:
     """Yields the items of a receipt file.
 
     Raises:
-        BadReceipt: MX1602 when an item is no item; MX1610 when there is none, or the last one is
-            torn.
+        BadReceipt: MX1602 if an item is malformed; MX1610 if the file is empty or truncated.
     """
     if not data:
         raise BadReceipt(f"{what}: it is empty", code="MX1610")
@@ -166,12 +160,12 @@ def read_items(data: bytes | memoryview, *, what: str) -> Iterator[Item]:
 
 
 def read_file(path: Path) -> bytes:
-    """Returns the bytes of a receipt file.
+    """Reads a receipt file into memory.
 
-    Read, not mapped: a mapped file that somebody cuts meanwhile would end the program.
+    This avoids mmap, because concurrent truncation of a mapped file would crash the process.
 
     Raises:
-        ConfigError: MX1002 when it cannot be read, or is larger than any that a run writes.
+        ConfigError: MX1002 if the file is unreadable or exceeds `FILE_BYTES_MAX`.
     """
     try:
         return files.read_file(path, FILE_BYTES_MAX)

@@ -1,8 +1,8 @@
-"""Whether a node has minted more than its power cap and its operator allowed.
+"""Verifies that a node minted no more credits than its power cap and operator allowed.
 
-Each start of a node says in an event what the operator allows: opening funds and budgets, ever, and
-the power cap from then on. What is minted between two counts of all credits is at most what was
-allowed anew, and power times time.
+On each start, the daemon logs its cumulative opening funds and budgets, and its power cap. The
+credits minted between two ledger snapshots must not exceed the newly allowed funds plus the power
+cap multiplied by the elapsed time.
 """
 
 from __future__ import annotations
@@ -20,36 +20,36 @@ EVENT: Final = "allowed"
 CODE: Final = "MX1612"
 _PJ_PER_UJ: Final = 1_000_000
 _SLACK_NS: Final = 1_000_000_000
-"""Credits are counted between two epochs,"""
+"""Timing tolerance for ledger snapshots, which are taken between minting epochs."""
 _SLACK_DIVISOR: Final = 100
-"""and the calendar runs up to so much faster or slower than the clock by which they are minted."""
+"""Allows 1% drift between the wall clock and the clock used for minting."""
 
 
 class Allowed(msgspec.Struct, frozen=True):
-    """What an operator allows from a start of its node on."""
+    """The minting limits that a daemon logs at startup."""
 
     credits: int
-    """Opening funds and budgets, ever."""
+    """Cumulative opening funds and budgets."""
     power_mw: int
-    """The cap; 0 when there is none."""
+    """The power cap; 0 if there is none."""
     t_ns: int
 
 
 class Count(msgspec.Struct, frozen=True):
-    """What was minted until a time."""
+    """The total credits minted as of a timestamp."""
 
     minted: int
     t_ns: int
 
 
 def read_allowed(event: Event) -> Allowed:
-    """Reads the event."""
+    """Parses the minting limits from an `allowed` event."""
     credits = event.integer("opening_credits") + event.integer("budget_credits")
     return Allowed(credits, event.integer("power_mw"), event.t_ns)
 
 
 class SupplyTrail:
-    """Follows what is minted over the segments of a node."""
+    """Checks the minted total against the operator's limits across a node's segments."""
 
     def __init__(self) -> None:
         self._allowed: Allowed | None = None
@@ -64,17 +64,17 @@ class SupplyTrail:
         is_first: bool,
         what: str,
     ) -> None:
-        """Adds what a segment says.
+        """Checks the credits minted up to the end of one segment.
 
         Args:
-            allowed: with which a start of the node began it.
-            first: its first count of all credits,
-            last: and its last one.
-            is_first: whether nothing was minted before it.
-            what: the segment, for messages.
+            allowed: the new limits, if the daemon started in this segment.
+            first: the segment's first ledger snapshot.
+            last: the segment's last ledger snapshot.
+            is_first: whether this is the node's first segment, so nothing was minted before it.
+            what: names the segment in error messages.
 
         Raises:
-            BadReceipt: MX1612.
+            BadReceipt: MX1612 if too many credits were minted.
         """
         if is_first and allowed is not None:
             self._allowed, self._last = Allowed(0, 0, allowed.t_ns), Count(0, allowed.t_ns)
@@ -84,9 +84,9 @@ class SupplyTrail:
             return
         start, self._last = self._last or first, last
         if allowed is None:
-            return  # no start is known: it was before the oldest segment, or another version's
+            return  # the limits are in a deleted segment, or that version did not log them
         before = before or allowed
-        # Of the life before, the last minute was not counted; its cap may have been another.
+        # No snapshot covers the previous boot's last minute, and its power cap may have differed.
         turn_ns = min(max(start.t_ns, allowed.t_ns), last.t_ns)
         power_pj = before.power_mw * _at_most(turn_ns - start.t_ns)
         power_pj += allowed.power_mw * _at_most(last.t_ns - turn_ns)
@@ -99,5 +99,5 @@ class SupplyTrail:
 
 
 def _at_most(passed_ns: int) -> int:
-    """Returns the longest time that a node may have minted for."""
+    """Returns an upper bound on the minting time, allowing for clock drift and epoch timing."""
     return passed_ns + passed_ns // _SLACK_DIVISOR + _SLACK_NS

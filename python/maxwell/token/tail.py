@@ -1,4 +1,4 @@
-"""The end of a node's records, for a node that goes on behind them."""
+"""Finds the end of an existing audit log, so that a daemon can continue its hash chain."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def last_statement(folder: Path, segment: int) -> bytes:
-    """Returns the SHA-256 of the last whole statement of a segment; zeros when there is none."""
+    """Returns the SHA-256 of a segment's last complete statement, or zeros if there is none."""
     there = folder / segment_name(segment)
     try:
         return sha256((there / SEAL_FILE).read_bytes()).digest()
@@ -27,5 +27,5 @@ def last_statement(folder: Path, segment: int) -> bytes:
         for item in read_items(read_file(there / RECEIPTS_FILE), what=RECEIPTS_FILE):
             last = sha256(item.statement).digest()
     except MaxwellError:
-        pass  # it ends in the middle of a batch, or is no receipt file
+        pass  # the file is truncated, missing or invalid
     return last

@@ -1,8 +1,8 @@
-"""Verifying a receipt file: signatures, batches, trees, chains and sums, from the bytes alone.
+"""Verifies a receipt file's signatures, batch order, Merkle roots, hash chains and totals.
 
-The first violation ends it, and its message names the batch, the process and the receipt. What was
-signed is checked before what it says: a figure that was changed after the run is a change, and a
-figure that was signed false is a false figure.
+Verification stops at the first violation, and the error names the batch, process and receipt.
+Signatures are checked before values, which distinguishes later tampering from incorrect values that
+the node signed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NS: Final = 1_000_000_000
 
 
 class Chain(msgspec.Struct, kw_only=True):
-    """The receipts of one process, as far as they were read."""
+    """The state of one process's receipt chain, as verified so far."""
 
     last: Receipt
     count: int
@@ -38,33 +38,32 @@ class Chain(msgspec.Struct, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Name of the process."""
         return self.last.identity.name
 
 
 class Verified(msgspec.Struct, kw_only=True):
-    """A receipt file that verifies."""
+    """The state accumulated from the verified portion of a receipt file."""
 
     opening: Opening
     run_id: bytes
     last: bytes
-    """SHA-256 of the last statement,"""
+    """SHA-256 of the last statement."""
     signed: bytes
-    """which is this one."""
+    """The last signed statement."""
     batches: int = 0
     receipts: int = 0
     t_ns: int = 0
-    """Of the last batch."""
+    """Timestamp of the last batch."""
     chains: dict[int, Chain] = {}
 
 
 class Verifier:
-    """Reads a receipt file item by item.
+    """Verifies a receipt file item by item.
 
     Args:
-        key: the public key that the run must be signed with; None takes the one in the file.
-        heads: last hash by process, as a summary gives them; only to name a changed receipt.
-        what: the file, for messages.
+        key: the expected public key; None trusts the key in the file.
+        heads: the summary's final hash for each process; used only to identify a modified receipt.
+        what: names the file in error messages.
     """
 
     def __init__(
@@ -78,13 +77,13 @@ class Verifier:
         self._heads = heads or {}
         self._what = what
         self.state: Verified | None = None
-        """What verifies so far; None before the opening."""
+        """The state verified so far; None until the opening has been read."""
 
     def read(self, data: bytes | memoryview) -> Verified:
-        """Verifies a whole file; `state` says how far it got when this raises.
+        """Verifies an entire file. After an error, `state` holds the verified portion.
 
         Raises:
-            BadReceipt: the first violation.
+            BadReceipt: on the first violation.
         """
         for item in read_items(data, what=self._what):
             if self.state is None:
@@ -108,7 +107,7 @@ class Verifier:
     def _carry(
         self, state: Verified, segment: Segment, receipts: Sequence[bytes], what: str
     ) -> None:
-        """Takes the last receipts of those who lived when a node's segment began."""
+        """Initializes the chains from receipts carried over from the previous segment."""
         leaves = [leaf_hash(raw) for raw in receipts]
         if len(leaves) != segment.carried or root_of(leaves) != segment.root:
             raise BadReceipt(
@@ -155,10 +154,10 @@ class Verifier:
         self._took(state, batch)
 
     def _took(self, state: Verified, batch: Batch) -> None:
-        """Lets those who know more look at a batch that verifies."""
+        """Hook for subclasses, called after each batch is verified."""
 
     def _receipt(self, state: Verified, data: bytes, leaf: bytes, what: str) -> Chain:
-        """Takes the next receipt of a process; returns its chain."""
+        """Verifies a process's next receipt and returns its updated chain."""
         receipt = decode_receipt(data, what=what)
         identity = receipt.identity
         what = name_of(receipt)
@@ -169,7 +168,7 @@ class Verifier:
         check_sums(receipt, what=what)
         opening = state.opening
         about = (identity.engine, identity.price_table)
-        # On a node a process may be older than the segment, and than this version.
+        # In a daemon's log, a process may predate the segment and the current Maxwell version.
         if opening.segment is None and about != (opening.engine, opening.price_table):
             raise BadReceipt(f"{what}: its engine or price table is not the run's")
         if chain is not None:
@@ -186,7 +185,7 @@ class Verifier:
         leaves: Sequence[bytes],
         data: bytes | memoryview,
     ) -> str:
-        """Says what differs between a batch's receipts and those that were signed."""
+        """Describes how a batch's receipts differ from those that were signed."""
         counted = f"{len(leaves)} receipts where {batch.size} were signed"
         known = {process: (c.count, c.head) for process, c in state.chains.items()}
         found: dict[int, tuple[str, bytes]] = {}
@@ -226,7 +225,7 @@ class Verifier:
         return f"one of its receipts was changed or moved: {', '.join(unknown[:5])}"
 
     def _following(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
-        """Returns by process the hash that the next receipt, or the summary, has of the last."""
+        """Returns each process's expected hash at `item`, from its next receipt or the summary."""
         following: dict[int, bytes] = {}
         try:
             for later in read_items(data, what=self._what):
@@ -236,7 +235,7 @@ class Verifier:
                     receipt = decode_receipt(raw, what="")
                     following.setdefault(receipt.identity.process, receipt.previous)
         except BadReceipt:
-            # What comes later is damaged too; the first violation is the one to name.
+            # Ignore later corruption: only the first violation is reported.
             pass
         for process, head in self._heads.items():
             following.setdefault(process, head)
@@ -253,7 +252,7 @@ def _read_batch(payload: bytes, what: str, state: Verified) -> Batch:
 
 
 def _break_in(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | None:
-    """Says how a receipt fails to follow the one before it; None when it does."""
+    """Returns why a receipt does not continue its chain, or None if it does."""
     count = 0 if chain is None else chain.count
     if receipt.number > count:
         return f"number {count} is missing"
@@ -267,16 +266,16 @@ def _break_in(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | Non
 
 
 def name_of(receipt: Receipt) -> str:
-    """Names a receipt for people."""
+    """Describes a receipt for use in error messages."""
     return f"receipt {receipt.number} of {receipt.identity.name!r}"
 
 
 def verify_opening(statement: bytes, *, key: bytes | None, what: str) -> tuple[Opening, bytes]:
-    """Verifies the opening of a run; returns it and the run's id.
+    """Verifies a run's opening statement; returns it and the run ID.
 
     Raises:
-        BadReceipt: MX1605 when it is of another key than `key`, MX1604 when its signature is false,
-            MX1602 or MX1603.
+        BadReceipt: MX1605 if its key differs from `key`, MX1604 if the signature is invalid, MX1602
+            if it is malformed, MX1603 if its version is unsupported.
     """
     signed = read_sign1(statement, what=what)
     opening = read_opening(signed.payload, what=what)
