@@ -1,4 +1,4 @@
-"""Blocks added with a Biscuit library: their cost, expiry and amounts."""
+"""Tests the evaluation cost, expiry and amounts of blocks added with a Biscuit library."""
 
 import base64
 import random

@@ -1,7 +1,6 @@
-"""Goal: who has paid for a grant can check from files alone that it was not overspent, and that the
-rest came back; and who keeps a checkpoint sees whether a node has rewritten its past.
+"""Tests that audits detect overspent grants, incorrect refunds and rewritten history.
 
-Method: a node without cells (`receipts.a_node`) makes grants, spends them and lies about them.
+A simulated daemon (`receipts.a_node`) creates and spends grants, and logs false events about them.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ WHOLE = 100_000
 
 
 class Granting(ANode):
-    """Says of its grants what it is told to."""
+    """A simulated daemon that can log arbitrary, including false, grant events."""
 
     def make(self, credits: int = WHOLE, says: int | None = None) -> None:
         self.ledger.open_grant(GRANT, "a", Allowance(energy_uj=credits))
@@ -81,7 +80,7 @@ def test_a_grant_is_followed_to_its_end(node: Granting) -> None:
     node.turn(70)
     assert details(node.audit())["grants"] == "1 stand and 0 have ended: none was overspent"
     node.stop()
-    node.start()  # in another segment
+    node.start()  # starts a new segment
     node.run()
     node.finish()
     assert details(node.audit())["grants"] == "0 stand and 1 have ended: none was overspent"
@@ -181,7 +180,7 @@ def test_a_node_that_lies_about_grants_is_found_out(kind: str, node: Granting) -
     assert violation.code == "MX1612"
     assert any(word in violation.message for word in words.split("|")), violation
     node.stop()
-    # Who lives gives back what it was lent too much, and then nothing is wrong any more.
+    # Stopping refunds a live process's excess lease, which clears that violation.
     is_mended = node.audit().violation is None
     assert is_mended == ("living" in kind)
     with nullcontext() if is_mended else pytest.raises(Rejected):
@@ -206,7 +205,7 @@ def test_a_checkpoint_holds_as_long_as_nothing_is_rewritten(node: Granting) -> N
 
 
 def test_a_past_that_was_rewritten_is_found_out(tmp_path: Path) -> None:
-    """The same key signs two histories: each verifies by itself."""
+    """A checkpoint distinguishes two individually valid histories signed with the same key."""
     first, second = (Granting(tmp_path / name) for name in ("first", "second"))
     for seed, node in enumerate((first, second)):
         node.live(random.Random(seed), 40)
@@ -220,7 +219,7 @@ def test_a_past_that_was_rewritten_is_found_out(tmp_path: Path) -> None:
 
 
 def test_records_that_were_cut_are_found_out(node: Granting) -> None:
-    """Without a checkpoint, records that lack their newest segments verify."""
+    """Deletion of the newest segments is detectable only with a checkpoint."""
     node.live(random.Random(7), 60)
     node.stop()
     kept = node.audit().checkpoint

@@ -1,7 +1,6 @@
-"""Goal: a grant allows what its blocks say and nothing more, and whoever changes it has none.
+"""Tests that grant tokens enforce their limits and that tampering invalidates them.
 
-Method: tokens of a mint with a fixed key, changed in every way that a holder could think of; what
-is refused must say why.
+Tokens are signed with a fixed key and then modified. Each rejection must state its reason.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ def test_what_meets_its_conditions_is_allowed() -> None:
 
 
 def test_plain_blocks_are_judged_as_biscuit_judges_them() -> None:
-    """A check that is always true has the library's engine judge the same blocks."""
+    """Appending an always-true check forces evaluation by the library; the verdicts must match."""
     chance = random.Random(5)
 
     def verdict(token: str, module: str | None) -> str:
@@ -109,7 +108,7 @@ def test_plain_blocks_are_judged_as_biscuit_judges_them() -> None:
 
 
 def test_tokens_are_allowed_on_a_busy_machine() -> None:
-    """Biscuit's own limit is 1 ms by the clock: who waits longer for the processor is refused."""
+    """CPU contention must not trigger Biscuit's default 1 ms wall-clock timeout."""
     token = narrow(grant(Terms(modules=(A,))), Terms(energy_uj=7))
     block = BlockBuilder('check if module($any), $any.starts_with("sha256:");')
     token = Biscuit.from_base64(token, PublicKey(f"ed25519/{MINT.name}")).append(block).to_base64()
@@ -128,14 +127,14 @@ def test_a_grant_of_another_node_is_told_from_a_forged_one() -> None:
     other = Mint(bytes([1]) * 32)
     with pytest.raises(GrantError, match="of another node"):
         read_grant(other.sign("alice", WHOLE), MINT.name)
-    # Somebody signs with a key of his own what names our mint.
+    # Forge a token that names our mint but is signed with a different key.
     other.name = MINT.name
     with pytest.raises(GrantError, match="changed or forged"):
         read_grant(other.sign("alice", WHOLE), MINT.name)
 
 
 def test_whatever_is_changed_is_refused_or_still_the_same() -> None:
-    """Some bits mean nothing; none of them makes a grant larger, or a part a new one."""
+    """A mutated token is either rejected or parses to the identical grant."""
     token = grant(Terms(energy_uj=5), Terms(energy_uj=4))
     data = base64.urlsafe_b64decode(token)
     chance = random.Random(17)
@@ -156,7 +155,7 @@ def test_whatever_is_changed_is_refused_or_still_the_same() -> None:
 
 
 def test_a_signature_has_one_form() -> None:
-    """Parts are known by their signatures: another valid one would be a part that spent nothing."""
+    """Sub-grant IDs derive from signatures, so a malleable signature would reset their usage."""
     from biscuit_auth import UnverifiedBiscuit
 
     order = 2**252 + 27742317777372353535851937790883648493
@@ -171,7 +170,7 @@ def test_a_signature_has_one_form() -> None:
 
 
 def blocks_of(data: bytes) -> tuple[bytes, list[bytes], bytes]:
-    """Takes a token apart: protocol buffers with a length each (fields 2, 3 and 4)."""
+    """Splits a token into its authority, blocks and proof (protobuf fields 2, 3 and 4)."""
     parts: list[tuple[int, bytes]] = []
     at = 0
     while at < len(data):
@@ -218,7 +217,7 @@ def test_a_grant_is_narrowed_seven_times() -> None:
 
 
 def test_conditions_of_others_hold_and_are_bounded() -> None:
-    """Any Biscuit library can narrow a grant."""
+    """Checks added with a Biscuit library are enforced, within an evaluation cost limit."""
     from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 
     token = Biscuit.from_base64(grant(), PublicKey(f"ed25519/{MINT.name}"))

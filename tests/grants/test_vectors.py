@@ -1,5 +1,7 @@
-"""Goal: grants keep their form: what was signed once is read, and refused, in the same way.
-Method: published tokens, read by Maxwell and by a reader that was written from the manual."""
+"""Tests that the grant token format is stable.
+
+The published vectors are parsed both by Maxwell and by an independent reader based on the manual.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """Writes `vectors/grants.json`: `python tests/grants/vectors.py > vectors/grants.json`.
 
-Each block of a Biscuit is signed with a key that is made for it, so that another run writes other
-tokens; what they allow is the same.
+Biscuit signs blocks with ephemeral keys, so each run produces different tokens with equal limits.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from maxwell.token.grant import Mint, Terms, narrow, read_grant
 
 SECRET = bytes(range(32))
 EXPIRES_S = 4_102_444_800
-"""The first second of 2100."""
+"""2100-01-01T00:00:00Z."""
 MODULE = f"sha256:{'5a' * 32}"
 
 

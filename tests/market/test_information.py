@@ -1,7 +1,7 @@
-"""The arithmetic of information: integers that stay within a stated error of the real logarithms.
+"""Tests the error bounds of the fixed-point information arithmetic.
 
-Method: oracles that share nothing with the code. Logarithms in decimal arithmetic of 60 digits,
-probabilities in fractions, the density of primes by counting them.
+The oracles are independent of the implementation: 60-digit decimal logarithms, exact fractions for
+probabilities, and a direct count for the density of primes.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def test_a_logarithm_is_never_above_and_less_than_its_bound_below(number: int) -
         context.prec = 60
         error = exact_log2(number) - Decimal(log2_q32(number)) / ONE
         bound = Decimal(1) / ONE + Decimal(1) / 2**61
-        # The oracle itself is good to 1e-57.
+        # The oracle is accurate to 1e-57.
         assert Decimal("-1e-50") < error < bound
 
 
@@ -74,7 +74,7 @@ def test_the_public_belief_is_the_mixed_estimator(parts: list[bytes], outcomes: 
 
 
 def test_the_prior_of_primes_is_their_density() -> None:
-    """Among 20,000 numbers the expected count under the prior is near the count."""
+    """The prior predicts the number of primes among 20,000 integers to within 5%."""
     numbers = range(1_000_000, 1_020_000)
     expected = sum(prime_prior(n) for n in numbers) / ONE
     found = sum(is_prime(n) for n in numbers)

@@ -1,7 +1,4 @@
-"""Goal: repetition is told from news, in whatever pieces it comes.
-
-Method: logs as programs write them: a line again and again, a counter, noise, a flood.
-"""
+"""Tests repetition detection on chunked output: repeated lines, counters, noise and floods."""
 
 from __future__ import annotations
 
@@ -37,6 +34,6 @@ def test_little_is_not_judged_and_a_flood_in_part() -> None:
     assert looks(b"short") == [None]
     said = Novelty()
     said.hear(b"x" * (1 << 20))
-    assert said.look() is False  # a single letter
+    assert said.look() is False  # one repeated letter
     said.hear(random.Random(2).randbytes(10 * BLOCK_BYTES_MAX))
     assert said.look()

@@ -1,4 +1,4 @@
-"""Quality: bounded, earned by settled bits only, and worth no new name."""
+"""Tests that quality is bounded, depends only on settled usage and starts below average."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REFERENCE = 10_000
 
 
 def settled(rate: int, *, joules: int = 3, reference: int = REFERENCE) -> Quality:
-    """An account that gained `rate` bits a joule in steps of 50 mJ."""
+    """Returns the quality of an account that gained `rate` bits per joule in 50 mJ steps."""
     quality = Quality(reference)
     for step in range(1, joules * 20 + 1):
         quality.settle(bits_q32=rate * ONE * step // 20, energy_uj=50_000 * step)

@@ -1,8 +1,8 @@
-"""The explanation of the auction: its law, its incentives, and its agreement with the kernel's.
+"""Tests the reference auction's distribution, incentives and agreement with the kernel.
 
-Goal: ``maxwell.reference`` is right by itself, and ``vectors/auction.json``, which the Rust
-auction wrote and its own tests check, says the same. Method: exact integer arithmetic for the grid
-and the draws; fixed seeds and five standard errors for the law; counterfactual bids for incentives.
+``maxwell.reference`` is checked on its own and against ``vectors/auction.json``, which the Rust
+auction generates. The grid and draws use exact integer arithmetic. Distribution tests use fixed
+seeds and a tolerance of five standard errors. Incentive tests use counterfactual bids.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def shares(auction: Auction) -> dict[int, float]:
     return {account: rate / total for account, rate in rates.items()}
 
 
-# The grid.
+# The bid grid.
 
 
 @given(st.integers(1, 1 << 62))
@@ -172,7 +172,7 @@ def siphash(key: bytes, message: bytes, rounds: tuple[int, int], *, wide: bool) 
 
 @pytest.mark.parametrize("scenario", scenarios(), ids=lambda s: f"T=2^-{s['temperature_log2']}")
 def test_draws_can_be_audited(scenario: Scenario) -> None:
-    """Whoever knows the seed can compute each draw: the lottery is auditable."""
+    """Every random draw can be recomputed from the seed."""
     seed, cell = bytes.fromhex(scenario["seed"]), scenario["cell"].to_bytes(4, "little")
     key = siphash(seed, cell, (2, 4), wide=True)
     for account, draws in enumerate(scenario["draws"]):
@@ -183,11 +183,11 @@ def test_draws_can_be_audited(scenario: Scenario) -> None:
             assert int(draw) / 2**57 == pytest.approx(expected, rel=1e-9, abs=2**-42)
 
 
-# The law.
+# The distribution of winners.
 
 
 def test_winners_follow_the_softmax_whatever_changes() -> None:
-    """Bids, sleep, quality and re-entry change at random: each decision has its own softmax."""
+    """Winners follow the current softmax while bids, sleep, quality and membership change."""
     auction = race([1_200_000 + 300_000 * i for i in range(6)], temperature=0.5, seed=3)
     sums, variances = [0.0] * 6, [0.0] * 6
     random = reference.random.Random(4)
@@ -218,7 +218,7 @@ def test_winners_follow_the_softmax_whatever_changes() -> None:
 
 
 def test_a_naive_gumbel_race_would_fail() -> None:
-    """The rule of kept clocks matters: kept Gumbel scores let one winner run away."""
+    """Reusing Gumbel scores instead of residual clocks produces long winning streaks."""
 
     class NaiveGumbel(Auction):
         def decide(self, slots: int = 1) -> list[Decision]:
@@ -227,7 +227,7 @@ def test_a_naive_gumbel_race_would_fail() -> None:
             for decision in decisions:
                 kept.pop(decision.winner)
             for account, e in kept.items():
-                self.bidders[account].e = e  # the score, not the rest of the clock
+                self.bidders[account].e = e  # keeps the score instead of the residual clock
             return decisions
 
     def runs(auction: Auction) -> int:
@@ -286,7 +286,7 @@ def test_truth_is_dominant(
     slots: int,
     deviation: list[int],
 ) -> None:
-    """Individually rational, truthful, and the own bid does not move the price."""
+    """The auction is individually rational and truthful; a winner's bid does not set its price."""
     auction = race(bids, temperature=temperature, seed=seed)
     auction.set_quality(0, quality)
     for _ in range(seed % 7):

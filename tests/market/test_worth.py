@@ -1,7 +1,6 @@
-"""Goal: a result's bits are what it told the sponsor; guesses, failures and copies gain nothing.
+"""Tests result scoring for every resolver: guesses, failures and duplicates gain no bits.
 
-Method: judges of every kind against hand-made lines. For a guesser, the odds of its record against
-the public's are summed over all outcomes of eight tries, in exact fractions.
+The guessing test sums likelihood ratios over all outcomes of eight attempts, in exact fractions.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ def judge(kind: str, **options: Any) -> Resolver:
 
 
 def worth(resolver: Resolver, line: str, process: int = 1) -> float | None:
-    """The bits of an accepted line; None where it says none."""
+    """Returns an accepted line's score in bits, or None if it has no score."""
     verdict = resolver.judge(process, line)
     assert verdict.accepted, verdict
     return None if verdict.worth is None else verdict.worth.bits_q32 / ONE
@@ -34,14 +33,14 @@ def worth(resolver: Resolver, line: str, process: int = 1) -> float | None:
 def test_who_always_passes_gains_nearly_the_surprise_of_the_public() -> None:
     records = Records()
     bits = [records.passed("able", ONE // 16).bits_q32 / ONE for _ in range(500)]
-    assert bits[0] == 3  # nobody knows it yet: an even chance against 1 in 16
+    assert bits[0] == 3  # no history yet: 1/2 against a base rate of 1/16
     assert bits[:40] == sorted(bits[:40])
     assert 3.9 < min(bits[100:]) < max(bits) < 4
 
 
 @pytest.mark.parametrize("public", [ONE // 8, ONE // 2, ONE // 4 * 3])
 def test_who_guesses_gains_nothing_on_average(public: int) -> None:
-    """A guesser's odds against the public have mean one, so that their logarithm's is below 0."""
+    """A guesser's likelihood ratio has mean 1, so its expected log score is negative."""
     mean, bits = Fraction(0), 0.0
     for outcomes in product((True, False), repeat=8):
         records, chance, pairs = Records(), Fraction(1), list[tuple[int, int]]()
@@ -52,7 +51,7 @@ def test_who_guesses_gains_nothing_on_average(public: int) -> None:
                 pairs += zip(found.own, found.public, strict=True)
             else:
                 records.missed("guesser", public)
-        left = records.passed("guesser", public)  # shows the misses that wait
+        left = records.passed("guesser", public)  # flushes the pending failures
         pairs += zip(left.own[:-1], left.public[:-1], strict=True)
         odds = prod(Fraction(own, common) for own, common in pairs)
         mean += chance * odds
@@ -68,7 +67,7 @@ def test_who_fails_reliably_gains_nothing() -> None:
     found = records.passed("junk", ONE // 100)
     assert found.bits_q32 <= 0
     assert len(found.own) <= MISSES_MAX + 1
-    assert records.passed("junk", FLOOR).bits_q32 > 0  # and may begin anew
+    assert records.passed("junk", FLOOR).bits_q32 > 0  # the process can score again
 
 
 def test_a_record_moves_with_its_process_and_ends_with_it() -> None:
@@ -87,7 +86,7 @@ def test_a_prime_counts_against_the_density_of_primes() -> None:
     able = [worth(primes, str(n)) or 0 for n in found]
     surprise = -log2(len(found) / 1_001)
     assert abs(able[-1] - surprise) < 0.1
-    # One that tries every number of a fresh range passes as often as anybody would.
+    # A process that submits every number in the range passes only at the base rate.
     primes = judge("prime", **{"from": 1_000_000, "to": 1_001_000})
     verdicts = [primes.judge("guesser", str(n)) for n in range(1_000_000, 1_001_001)]
     guessed = sum(v.worth.bits_q32 for v in verdicts if v.worth) / ONE
@@ -98,11 +97,11 @@ def test_an_improvement_counts_against_those_seen_before() -> None:
     best = judge("regex", pattern=r"n=(\d+)", direction="down")
     assert worth(best, "n=100") is None
     first = worth(best, "n=90")
-    assert first == 0  # of two numbers, either is the lower one with an even chance
+    assert first == 0  # the second of two numbers is lower with probability 1/2
     bits = [worth(best, f"n={89 - i}") or 0 for i in range(60)]
     assert bits == sorted(bits)
-    assert bits[-1] > 5.8  # log2 of 62, nearly
-    # Another process that comes as far is paid, and tells nothing new.
+    assert bits[-1] > 5.8  # close to log2(62)
+    # A second process that only matches the overall best is paid but scores no bits.
     assert worth(best, "n=100", process=2) is None
     assert worth(best, "n=30", process=2) is None
     assert (worth(best, "n=29", process=2) or 0) > 0
@@ -129,7 +128,7 @@ def test_a_verdict_counts_against_its_base_rate() -> None:
     after_a_miss = resolver.judge(1, "b").worth
     assert after_a_miss is not None
     assert len(after_a_miss.own) == 2
-    odds = (3 * ONE // 4, 3 * ONE // 6)  # one of one, then one of two tries, by the rule
+    odds = (3 * ONE // 4, 3 * ONE // 6)  # estimates after passing 1 of 1, then 1 of 2
     expected = log2_q32(ONE - odds[0]) - log2_q32(ONE - ONE // 8) + log2_q32(odds[1])
     assert after_a_miss.bits_q32 == expected - log2_q32(ONE // 8)
 

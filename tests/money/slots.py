@@ -1,4 +1,4 @@
-"""A slot as a cell would write it: plain integers, and the moves that a cell can make."""
+"""A fake process slot that simulates a cell's updates to its credit counters."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class FakeSlot:
         setattr(self, kind, held + moved)
 
     def end(self) -> None:
-        """Gives everything back, as a cell does at death."""
+        """Returns all remaining credits, as a cell does when the process exits."""
         self.returned += self.purse + self.escrow + self.bond + self.stake
         self.purse = self.escrow = self.bond = self.stake = 0
 

@@ -1,7 +1,7 @@
-"""Goal: no part of a grant spends more than its limit, and all together no more than the grant.
+"""Tests that no sub-grant exceeds its limit and that their total never exceeds the grant.
 
-Method: random leases, calls and returns on random trees of parts, compared with sums kept beside;
-copies and a thousand children that are each allowed the whole; books that are written and read.
+Random leases, calls and refunds on random sub-grant trees are compared with a reference model.
+Other tests cover oversubscription and restoring persisted state.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def granted(energy_uj: int = WHOLE) -> Ledger:
 
 
 def slot(pid: int, given: int, **spent: int) -> SimpleNamespace:
-    """A meter that was given so much and has spent some of it."""
+    """Returns a fake slot funded with `given` credits and charged the amounts in `spent`."""
     names = "escrow bond stake uncollected_uj burned premium rent tax sent staked returned"
     figures = dict.fromkeys(names.split(), 0) | spent
     purse = given - sum(spent.values())
@@ -77,7 +77,7 @@ def test_a_thousand_children_that_may_have_all_have_it_once() -> None:
 
 
 def test_what_others_gave_is_not_drawn_from_the_grant() -> None:
-    """A process that was sent credits gives more back than it had from its grant."""
+    """A refund that includes transferred credits does not raise the grant's available amount."""
     ledger = granted()
     ledger.grants.open("g.a", Allowance(parent="g", energy_uj=500))
     ledger.lease(1, "g.a", 500)
@@ -157,7 +157,7 @@ def test_no_part_spends_more_than_its_limit(seed: int) -> None:
 
 
 def test_books_that_are_read_again_go_on() -> None:
-    """As a node that was killed: leases are closed into their part of the grant."""
+    """After a crash, restored leases are settled against their original sub-grant."""
     ledger = granted()
     ledger.grants.open("g.a", Allowance(parent="g", energy_uj=900))
     ledger.lease(1, "g.a", 700)

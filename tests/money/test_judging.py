@@ -1,4 +1,4 @@
-"""Judging results: whoever is dear to judge waits for itself, in order, and nobody else does."""
+"""Tests that slow result verification delays only the responsible process and preserves order."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MS = 1_000_000
 
 
 class Clock:
-    """Time that passes only while lines are judged."""
+    """A fake clock that advances only during verification."""
 
     def __init__(self) -> None:
         self.now_ns = 0
@@ -30,7 +30,7 @@ class Clock:
 
 
 class Bench:
-    """A queue whose judge takes as long as the line says, in milliseconds."""
+    """A queue harness in which each line's text is its verification time in milliseconds."""
 
     def __init__(self, *, bounded: bool = True) -> None:
         self.clock = Clock()
@@ -61,7 +61,7 @@ def test_a_dear_process_does_not_delay_the_others() -> None:
         start = bench.clock.now_ns
         bench.queue.epoch()
         bench.add(2, "1")
-        # Whatever waits, an epoch's judging stays below half an epoch.
+        # Verification stays within the epoch's budget regardless of the backlog.
         assert bench.clock.now_ns - start <= PROCESS_NS + MS
         assert len(bench.of(2)) == 2 + epoch
     assert len(bench.of(1)) == (1 + 10) * PROCESS_NS // (5 * MS)
@@ -143,7 +143,7 @@ def test_every_line_is_judged_once_and_in_order(lines: list[str], cuts: random.R
 
 
 class Dear:
-    """A resolver that accepts every number, in time that is its own."""
+    """A slow resolver that accepts any number and advances the fake clock by 30 ms per line."""
 
     streams = frozenset[Stream]({"report", "stdout"})
 
@@ -192,7 +192,7 @@ def test_in_deterministic_mode_all_are_paid_at_once(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_dropped_chunk_never_joins_two_lines(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`12` + a gap + `5` is not the number 125."""
+    """`12` and `5` on either side of a dropped chunk must not be read as 125."""
     made = dear_book(monkeypatch)
     made.on_output(1, "stdout", b"1\n2\n12")
     big = b"7" * (BACKLOG_BYTES_MAX - 600)

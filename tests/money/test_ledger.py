@@ -1,4 +1,4 @@
-"""The ledger: what each entry moves, what it refuses, and that refusals book nothing."""
+"""Tests ledger entries, their validation, and that rejected entries change no balance."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from money.slots import FakeSlot
 
 @pytest.fixture
 def ledger() -> Ledger:
-    """An account of 100, a sponsor of 50, a treasury of 10."""
+    """A ledger with 100 credits in an account, 50 in a sponsor's escrow and 10 in the treasury."""
     ledger = Ledger()
     ledger.mint(160, line="budget")
     ledger.open_account("a")
@@ -34,7 +34,7 @@ def leased(ledger: Ledger, credits: int = 60) -> FakeSlot:
 
 
 def test_a_life(ledger: Ledger) -> None:
-    """Goal: every credit of one life ends where the contracts say."""
+    """Every credit is accounted for from admission to exit."""
     ledger.lease(1, "a", 60)
     ledger.admission(1, 4)
     assert ledger.lease_balance(1) == 56
@@ -52,7 +52,7 @@ def test_a_life(ledger: Ledger) -> None:
         minted=160, held=50, leased=16, escrowed=60, burned=20, commons=14, expired=0
     )
     assert ledger.reward(1, "s", 30) == 30
-    assert ledger.totals([slot]).leased == 46  # on its way to the purse
+    assert ledger.totals([slot]).leased == 46  # includes the reward in transit to the purse
     slot.fund(30)
     slot.end()
     assert ledger.close(1, slot) == 56
@@ -120,7 +120,7 @@ def test_a_slot_with_credits_from_nowhere_is_a_bug(ledger: Ledger) -> None:
     stranger.fund(1)
     with pytest.raises(InternalError, match="without a lease"):
         ledger.check([stranger])
-    ledger.check([FakeSlot(pid=9)])  # a free slot is nobody's
+    ledger.check([FakeSlot(pid=9)])  # an unused slot needs no lease
 
 
 def test_uncollected_joules_are_not_money(ledger: Ledger) -> None:
@@ -222,7 +222,7 @@ def test_admission_comes_before_the_purse(ledger: Ledger) -> None:
 
 
 def test_basic_income(ledger: Ledger) -> None:
-    """Goal: 30 % of the inflow since the last call, floored twice; dust stays in the commons."""
+    """Pays 30% of the new inflow, rounded down twice; the remainder stays in the commons."""
     slot = leased(ledger)
     slot.spend("rent", 25)
     ledger.settle(1, slot)
@@ -232,12 +232,12 @@ def test_basic_income(ledger: Ledger) -> None:
     slot.spend("premium", 10)
     ledger.settle(1, slot)
     assert ledger.basic_income([]) == 0
-    assert ledger.basic_income(["a"]) == 0  # that epoch is over
+    assert ledger.basic_income(["a"]) == 0  # the previous call consumed the inflow
     ledger.check([slot])
 
 
 def test_the_journal_replays_to_the_same_balances() -> None:
-    """Goal: the entries are the whole truth. Method: replay them into another book."""
+    """Replaying the journal reconstructs every balance."""
     entries: list[Entry] = []
     ledger = Ledger(journal=entries.append)
     ledger.mint(100, line="budget")
@@ -283,7 +283,7 @@ def test_insufficient_names_both_figures() -> None:
 
 
 def test_a_damaged_book_is_found() -> None:
-    """Goal: `check` recounts. Method: damage a balance behind the book's back."""
+    """`check` detects a balance that was modified without an entry."""
     book = Book()
     book.mint(5, kind="x")
     balances: dict[object, int] = book._balances  # type: ignore[assignment]  # pyright: ignore

@@ -1,8 +1,7 @@
-"""A random economy against a plain model: conservation after every step.
+"""Model-based test of credit conservation in the ledger.
 
-Method: a hypothesis state machine moves credits as cells, sponsors and the mint do, in any order,
-and settles at any time. A second, simpler count of where every credit must be is kept beside the
-ledger and compared after each step.
+A Hypothesis state machine performs cell, sponsor, mint and settlement operations in random order.
+After each step, the ledger's totals are compared with a simple reference model.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ AMOUNTS = st.integers(0, 200) | st.integers(0, 2**64)
 
 
 class Economy(RuleBasedStateMachine):
-    """The model keeps held, sponsored, commons and burned of its own, and the slots the rest."""
+    """Drives the ledger alongside a reference model made of plain counters and fake slots."""
 
     @initialize(opening=st.integers(0, 10**6))
     def start(self, opening: int) -> None:

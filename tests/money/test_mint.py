@@ -1,4 +1,4 @@
-"""The mint: never more than the cap, nothing lost to rounding, nothing minted twice."""
+"""Tests that minting respects the cap, loses nothing to rounding and never double-counts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_second_of_power() -> None:
     books = ledger("a", "b")
     mint = PowerMint(12_000, 2_000, {"a": 500_000, "b": 250_000})
     income = mint.epoch(books, elapsed_ns=10**9, system_uj=2_000_000)
-    assert income == {"a": 4_000_000, "b": 2_000_000}  # of (12 - 2) J - 2 J; a quarter unminted
+    assert income == {"a": 4_000_000, "b": 2_000_000}  # 75% of (12 - 2) J - 2 J
     assert books.minted("power") == 6_000_000
     assert books.treasury() == 0
     assert mint.epoch(books, elapsed_ns=10**9, system_uj=2_000_000) == {}
@@ -53,7 +53,7 @@ def test_a_second_of_power() -> None:
 def test_epochs_add_up_to_the_whole(
     power: int, idle: int, shares: list[int], steps: list[tuple[int, int]]
 ) -> None:
-    """Goal: epoch by epoch is the same as once at the end, and never beyond the cap."""
+    """Per-epoch minting matches the cumulative formula and never exceeds the cap."""
     power += idle
     names = {f"a{i}": share for i, share in enumerate(shares)}
     books, mint = ledger(*names), PowerMint(power, idle, names)
@@ -74,7 +74,7 @@ def test_a_system_that_draws_too_much_stops_the_mint_until_it_is_made_up_for() -
     mint = PowerMint(2_000, 1_000, {"a": 1_000_000})
     assert mint.epoch(books, elapsed_ns=10**9, system_uj=3_000_000) == {}
     assert mint.epoch(books, elapsed_ns=3 * 10**9, system_uj=3_000_000) == {}
-    # An estimate that sinks mints nothing for what was thought spent.
+    # Lowering the system energy estimate does not mint extra credits.
     assert mint.epoch(books, elapsed_ns=4 * 10**9, system_uj=0) == {"a": 1_000_000}
 
 

@@ -1,7 +1,6 @@
-"""Goal: conservation is checked under `python -O` too, which removes `assert`.
+"""Tests that conservation checks still run under `python -O`, which removes `assert`.
 
-Method: a child interpreter with `-O` damages the books in each way that a check guards against,
-and prints the code of what the check raised.
+A child interpreter violates each invariant in turn and prints the resulting error code.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Questions: nobody is paid twice for a bit, nobody is in debt, and no claim is taken on trust."""
+"""Tests prediction rewards: claims are verified, bits are paid once and stakes cap losses."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_true_claim_earns_its_surprise_and_a_false_one_loses_no_more_than_its_
     found = claim(book, b"1000003")
     prior = prime_prior(1_000_003)
     assert (found.holds, found.public) == (True, prior)
-    # Certain but for 2^-16, of something with 1 in 13.8: 3.79 bits.
+    # A probability of 1 - 2^-16 against a prior of 1 in 13.8 scores 3.79 bits.
     assert 3.7 < found.score.bits / ONE < 3.8
     assert found.score.paid_credits == gain_credits(KAPPA, found.score.bits) > 0
     results, back = book.on_report(1, b"1000001", staked=STAKE, now_ns=0)
@@ -147,9 +147,10 @@ blocks = st.lists(
 def test_a_block_is_bought_once_whoever_sells_it(
     tmp_path_factory: pytest.TempPathFactory, blocks: list[tuple[int, int, int]], escrow: int
 ) -> None:
-    """Goal: payments for a block telescope. Method: blocks in any order from two processes; what
-    the sponsor pays for a block is never more than its best bits are worth, and the escrow never
-    pays what it does not hold."""
+    """Total payments for a block never exceed the value of its best score, or the escrow.
+
+    Two processes submit blocks in arbitrary order.
+    """
     folder = tmp_path_factory.getbasetemp()
     (folder / "text").write_bytes(b"x" * 2048)
     books = ledger(escrow, funds=2_000_000)
@@ -178,7 +179,7 @@ def test_a_block_is_bought_once_whoever_sells_it(
 
 
 def test_what_was_staked_and_never_booked_goes_back() -> None:
-    """A cell that is killed after a stake left a purse: the lease still holds it."""
+    """If a cell is killed before a stake is posted, the stake is refunded with the lease."""
     books = ledger(0)
     slot = FakeSlot(pid=1)
     slot.fund(10_000)

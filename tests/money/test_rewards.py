@@ -1,4 +1,4 @@
-"""Rewards: verified results are paid once, from the escrow, whatever a guest writes."""
+"""Tests that verified results are paid once from the escrow, for arbitrary guest output."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_primes_against_a_sieve() -> None:
 
 @pytest.mark.parametrize(
     "n",
-    # ψ_1 to ψ_12: each passes all bases but one of the list; and Carmichael numbers.
+    # The strong pseudoprimes ψ_1 to ψ_12 (ψ_k passes the first k bases), then Carmichael numbers.
     [
         2047, 1373653, 25326001, 3215031751, 2152302898747, 3474749660383, 341550071728321,
         3825123056546413051, 318665857834031151167461, 561, 1105, 41041, 825265, 321197185,
@@ -136,7 +136,7 @@ def test_an_empty_escrow_closes_the_reward() -> None:
     assert made.on_report(1, b"7") == []
     assert whys(made) == ["the sponsor's escrow is empty"]
     assert books.lease_balance(1) == 25
-    assert not made.is_open(9)  # works for nobody
+    assert not made.is_open(9)  # not subscribed to any reward
 
 
 def test_a_result_that_could_not_be_paid_is_not_used_up() -> None:
@@ -212,7 +212,7 @@ def test_an_optional_group_that_took_no_part() -> None:
 def test_catastrophic_backtracking_is_given_up() -> None:
     made, _ = book(reward("regex", pattern=r"^((?:a|a|aa)+)+$(?<=1)", direction="down"))
     assert made.on_output(1, "stdout", b"a" * 4000 + b"b\n") == []
-    # Either the engine sees through it or it is stopped; it never hangs and never pays.
+    # The search either fails quickly or times out; it never hangs or pays.
     assert all("longer than" in why for why in whys(made))
 
 
@@ -322,7 +322,7 @@ def test_the_last_line_without_an_end_pays_at_the_finish() -> None:
     assert made.finish(1) == []
 
 
-# The book.
+# Reward bookkeeping.
 
 
 def test_several_rewards_for_one_line() -> None:
@@ -365,7 +365,7 @@ def test_refusals_are_bounded_for_all_and_for_each() -> None:
 
 @given(st.lists(st.binary(max_size=30), max_size=20), st.sampled_from(["prime", "regex"]))
 def test_any_bytes_conserve(lines: list[bytes], resolver: str) -> None:
-    """Goal: whatever a guest writes, payouts are what left the escrow, and nothing raises."""
+    """For arbitrary output, nothing raises and payouts equal the decrease in the escrow."""
     options: dict[str, object] = (
         {} if resolver == "prime" else {"pattern": "(.+)", "direction": "up"}
     )

@@ -1,5 +1,7 @@
-"""A node's life without its cells: the real ledger, recorder and files, and processes that spend
-what a test says. Its store is a dictionary that forgets what was not committed."""
+"""A simulated daemon with a real ledger, audit log and files, but scripted processes.
+
+Its state database is an in-memory fake that loses uncommitted changes on restart.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ TRUE = admitted_program("true", {})
 
 
 class Table:
-    """Rows that are encoded by the next commit, as they are then."""
+    """A fake table whose rows are serialized at commit time, not on assignment."""
 
     def __init__(self, kind: Any, rows: dict[Any, bytes]) -> None:
         self.kind = kind
@@ -49,7 +51,7 @@ class Table:
 
 
 class MemoryStore:
-    """The interface of the node's store."""
+    """An in-memory fake of the daemon's state database."""
 
     def __init__(self, disk: dict[str, dict[Any, bytes]] | None = None) -> None:
         self.disk = {} if disk is None else disk
@@ -76,7 +78,7 @@ class MemoryStore:
 
 
 class AtOnce(Executor):
-    """Does what it is given before it returns."""
+    """An executor that runs each task synchronously."""
 
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
         done: Future[Any] = Future()
@@ -88,7 +90,7 @@ class AtOnce(Executor):
 
 
 class ANode:
-    """Lives, and is killed, as a test says."""
+    """A simulated daemon that tests can advance, stop, kill and restart."""
 
     def __init__(
         self, state: Path, open_store: Callable[[], Any] | None = None, **options: Any
@@ -98,7 +100,7 @@ class ANode:
         self.options = {"segment_bytes": 20_000, "executor": AtOnce(), "signer": signer()} | options
         self.now_ns = 1_700_000_000 * S
         self.set_ns = 0
-        """By how much somebody has set the clock."""
+        """Offset applied to the wall clock, to simulate clock adjustments."""
         self.said: list[str] = []
         self.ledger = Ledger()
         self.ledger.open_account("a")
@@ -125,7 +127,7 @@ class ANode:
         self.said.append(text)
         self.records.event("warning", {"text": text})
 
-    # What becomes of processes.
+    # Process lifecycle.
 
     def spawn(self, funds: int = 100_000, account: str = "a") -> int:
         self.last_pid += 1
@@ -168,10 +170,10 @@ class ANode:
             metered_uj=10**6, idle_uj=0, system_cpu_ns=0, interval_uj=10**5, provenance="simulated"
         )
 
-    # The driver's loop.
+    # The event loop.
 
     def turn(self, seconds: float = 1) -> None:
-        """One epoch, and the commit that covers it."""
+        """Runs one epoch and commits it."""
         self.now_ns += int(seconds * S)
         for pid, slot in self.slots.items():
             self.ledger.settle(pid, slot)
@@ -195,7 +197,7 @@ class ANode:
         self.commit()
 
     def kill(self, *, power: bool = False) -> None:
-        """Ends it as SIGKILL does, or a power cut: then its meters are gone; starts it again."""
+        """Simulates SIGKILL and a restart. With `power`, slots are lost too, as in a power cut."""
         self.ledger = copy.deepcopy(self.saved)
         self._begin()
         for pid, entry in self.entries.items():
@@ -212,7 +214,7 @@ class ANode:
         self.commit()
 
     def live(self, draw: random.Random, turns: int) -> None:
-        """Some time of random work."""
+        """Runs `turns` epochs of a random workload."""
         for _ in range(turns):
             if draw.random() < 0.4:
                 self.spawn(draw.randrange(10_000, 200_000))

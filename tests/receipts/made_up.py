@@ -1,4 +1,4 @@
-"""A run's receipts without a run: a fixed key, a few processes, figures that grow."""
+"""Generates synthetic receipt files, signed with a fixed test key."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ def identity(process: int) -> Identity:
 
 @dataclass
 class Life:
-    """A process whose money is conserved."""
+    """A simulated process whose credit totals always balance."""
 
     leased: int
     spent: list[int] = field(default_factory=lambda: [0, 0, 0, 0, 0])
-    """Admission, burned, premium, rent, tax."""
+    """Credits spent on admission, energy, premium, rent and tax, in that order."""
     returned: int = 0
 
     def spend(self, amounts: list[int]) -> None:

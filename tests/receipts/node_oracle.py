@@ -1,11 +1,11 @@
-"""A second auditor of a node's records, written from docs/reference/receipts.md and run-files.md.
+"""An independent auditor for node records, based on docs/reference/receipts.md and run-files.md.
 
-Like `oracle`, whose CBOR and signatures it uses, it shares no code with Maxwell, and answers yes or
-no. It reads records that are whole: from the first segment on, and without gaps.
+It reuses the CBOR and signature code of `oracle`, shares no code with Maxwell, and reports only
+pass or fail. It requires complete records: all segments from the first, without gaps.
 """
 
 # pyright: basic
-# What is decoded has no types before it is checked.
+# Decoded values are untyped until validated.
 from __future__ import annotations
 
 import json
@@ -25,7 +25,7 @@ def tree(leaves: list[bytes]) -> bytes:
 
 
 class Auditor:
-    """What was read so far, over all segments."""
+    """Verifies segments in order, accumulating state across them."""
 
     def __init__(self) -> None:
         self.key: bytes | None = None
@@ -127,7 +127,7 @@ class Auditor:
         self.counts.append((t_ns, c[1]))
 
     def close(self) -> None:
-        """Checks what only the whole shows."""
+        """Checks the grant and minting limits, which require all segments to have been read."""
         for raw in self.living.values():
             r = whole(raw)
             self.draw(r[5], r[17][1] - r[17][10])

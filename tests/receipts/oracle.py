@@ -1,11 +1,11 @@
-"""A second verifier, written from docs/reference/receipts.md alone: it shares no code with Maxwell.
+"""An independent receipt verifier, based only on docs/reference/receipts.md.
 
-It answers yes or no. What it has of others is SHA-256, Ed25519 and nothing else; CBOR is decoded
-here.
+It shares no code with Maxwell and reports only pass or fail. It implements CBOR itself and uses
+libraries for SHA-256 and Ed25519.
 """
 
 # pyright: basic
-# What is decoded has no types before it is checked.
+# Decoded values are untyped until validated.
 from __future__ import annotations
 
 import hashlib
@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 
 class Rejected(Exception):
-    """It does not verify."""
+    """Verification failed."""
 
 
 def need(condition: object, why: str) -> None:
@@ -31,7 +31,7 @@ def sha(*parts: bytes) -> bytes:
 
 
 class Cbor:
-    """Decodes, and writes what it decoded again: equal bytes mean deterministic encoding."""
+    """A minimal CBOR decoder. Callers check for deterministic encoding by re-encoding."""
 
     def __init__(self, data: bytes) -> None:
         self.data, self.at = data, 0
@@ -73,7 +73,7 @@ class Cbor:
 
 
 def again(value: Any) -> bytes:
-    """Encodes deterministically."""
+    """Encodes a value as deterministic CBOR."""
 
     def head(kind: int, n: int) -> bytes:
         for info, width in ((24, 1), (25, 2), (26, 4), (27, 8)):
@@ -118,7 +118,7 @@ def items(data: bytes) -> list[Any]:
 
 
 def statement(data: bytes, key: bytes | None, kind: int) -> Any:
-    """Verifies a statement under a key; of an opening, under the one that it names."""
+    """Verifies a statement with `key`, or with an opening's embedded key if `key` is None."""
     value = whole(data)
     need(isinstance(value, tuple) and len(value[1]) == 4, "no COSE_Sign1")
     protected, unprotected, payload, signature = value[1]
@@ -139,7 +139,7 @@ def statement(data: bytes, key: bytes | None, kind: int) -> Any:
 
 
 def root(leaves: list[bytes]) -> bytes:
-    """RFC 9162, section 2.1.1, as it is written: recursive, split at the largest power of two."""
+    """Computes a Merkle root by the recursive definition in RFC 9162, section 2.1.1."""
     if len(leaves) == 1:
         return leaves[0]
     k = 1
@@ -170,7 +170,7 @@ NOW = {(16, 7), (17, 11), (17, 12), (17, 13), (18, 3), (18, 4), (19, 1), (19, 2)
 
 
 def verify_file(data: bytes, key: bytes | None = None) -> tuple[Any, dict[int, list[Any]], Any]:
-    """Verifies a receipt file; returns the opening, the receipts by process, and what remains."""
+    """Verifies a receipt file; returns the opening, receipts by process and final chain state."""
     read = items(data)
     need(read and all(isinstance(i, list) and len(i) == 2 for i in read), "items")
     first, none = read[0]
@@ -207,7 +207,7 @@ def verify_file(data: bytes, key: bytes | None = None) -> tuple[Any, dict[int, l
 
 
 def verify_folder(folder: Path, key: bytes | None = None) -> None:
-    """Verifies a run's folder."""
+    """Verifies a run directory."""
     opening, chains, (run, last, heads, batches) = verify_file(
         (folder / "receipts.cbor").read_bytes(), key
     )
@@ -235,7 +235,7 @@ def verify_folder(folder: Path, key: bytes | None = None) -> None:
 
 
 def verify_single(data: bytes, key: bytes | None = None) -> Any:
-    """Verifies a receipt on its own; returns it."""
+    """Verifies and returns a standalone receipt."""
     value = whole(data)
     need(isinstance(value, list) and len(value) == 6 and value[0] == "maxwell.receipt", "mark")
     _, first, signed, index, path, raw = value

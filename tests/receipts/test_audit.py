@@ -1,4 +1,4 @@
-"""The audit of real runs: clean ones of each kind pass, and each edit of a folder is named."""
+"""Tests auditing of real runs: unmodified runs pass, and each kind of tampering is reported."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PRIMES = [{"sponsor": "s", "name": "primes", "resolver": "prime", "pays": "2 mJ"
 
 
 def a_run(out: Path, **node: Any) -> Path:
-    """A worker that is paid, a loop that goes bankrupt, a sleeper: about half a second."""
+    """Runs a rewarded worker, a loop that goes bankrupt and a sleeper. Takes about 0.5 s."""
     keys: dict[str, Any] = {"duration": "2500 ms", "budget": "12 J", **node}
     run(
         [
@@ -96,18 +96,18 @@ def repack(folder: Path, change: Callable[[list[list[Any]]], None]) -> None:
     path.write_bytes(b"".join(encode(item) for item in items))
 
 
-# Clean runs.
+# Unmodified runs.
 
 
 def test_a_deterministic_run_passes(clean: Path) -> None:
     passes(clean)
     state = Verifier().read((clean / "receipts.cbor").read_bytes())
     counts = {chain.name: chain.count for chain in state.chains.values()}
-    # One a second and one at the end.
+    # One receipt per second, plus one on exit.
     assert counts == {"scientist": 1, "loop": 2, "sleeper": 3}
     endings = {chain.name: chain.last.ending for chain in state.chains.values()}
     assert endings == {"scientist": "finished", "loop": "bankrupt", "sleeper": "deadline"}
-    # The sleeper's epochs are the seconds, and they leave no gap.
+    # The sleeper's receipts cover contiguous one-second intervals.
     receipts = [
         oracle.whole(raw)
         for item in read_items((clean / "receipts.cbor").read_bytes(), what="")
@@ -119,7 +119,7 @@ def test_a_deterministic_run_passes(clean: Path) -> None:
 
 
 def test_receipts_agree_with_what_events_say_of_each_second(clean: Path) -> None:
-    """Energy and balance of the receipts against the samples of the same epoch: two readings."""
+    """Each receipt's energy and balance match the `sample` event of the same epoch."""
     samples: dict[tuple[str, int], list[Any]] = {}
     for line in (clean / "events.jsonl").read_text().splitlines():
         event = json.loads(line)
@@ -191,7 +191,7 @@ def test_a_run_that_kept_no_report_has_no_summary(tmp_path: Path) -> None:
     assert "its receipts verify up to" in message
 
 
-# Edits. Each is made on a copy of the same folder.
+# Tampering. Each edit is applied to a fresh copy of the same run directory.
 
 
 def flip_receipt(folder: Path, other: Path) -> None:
@@ -255,7 +255,7 @@ def cut_file(folder: Path, other: Path) -> None:
 
 
 def other_key(folder: Path, other: Path) -> None:
-    """Everything signed anew, consistently, by a key of somebody else."""
+    """Re-signs all records consistently with a different key."""
     del other
     sign_anew(folder, signer(b"\5" * 32))
 
@@ -404,7 +404,7 @@ def test_the_key_is_taken_on_trust_and_says_so(clean: Path, copy: Path, other: P
     assert audit.key != audit_folder(clean).key
 
 
-# A dishonest node: it signs what it likes.
+# A dishonest node that signs incorrect values.
 
 
 def summary_of(folder: Path) -> Summary:
@@ -413,7 +413,7 @@ def summary_of(folder: Path) -> Summary:
 
 
 def sign_anew(folder: Path, made: Signer, **fields: Any) -> None:
-    """Signs a folder's opening, batches and summary with a key, and changes the summary."""
+    """Re-signs a run's opening, batches and summary, overriding summary values with `fields`."""
     from hashlib import sha256
 
     from msgspec.structs import replace
@@ -540,7 +540,7 @@ def test_files_that_cannot_be_read(copy: Path) -> None:
 def test_random_edits_never_pass(
     clean: Path, file: str, edits: list[tuple[int, int]], cut: int
 ) -> None:
-    """Goal: whatever bytes change in whichever file, the audit fails, by a MaxwellError only."""
+    """Changing any bytes in any signed file fails the audit, raising at most a `MaxwellError`."""
     folder = clean.parent / "edited"
     if not folder.exists():
         shutil.copytree(clean, folder)

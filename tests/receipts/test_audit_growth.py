@@ -1,5 +1,7 @@
-"""Goal: the work of an audit, and of listing receipts, grows with the number of processes.
-Method: two runs, one of ten times the processes of the other; calls are counted."""
+"""Tests that auditing and listing receipts scale linearly with the number of processes.
+
+The test compares function call counts for runs of 40 and 400 processes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CBOR, COSE and the tree: against other implementations, published vectors, and hostile bytes."""
+"""Tests CBOR, COSE and Merkle trees with other implementations, test vectors and bad input."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def depth_of(value: Any) -> int:
 
 @given(VALUES)
 def test_encoding_is_deterministic_and_read_back(value: Any) -> None:
-    """Goal: the bytes are those of `cbor2`'s canonical form and of the second encoder."""
+    """The encoding matches both `cbor2`'s canonical form and the independent encoder."""
     data = cbor.encode(value)
     assert data == cbor2.dumps(value, canonical=True) == oracle.again(value)
     if depth_of(value) <= cbor.DEPTH_MAX:
@@ -55,7 +55,7 @@ def test_encoding_is_deterministic_and_read_back(value: Any) -> None:
 @given(st.binary(max_size=60))
 @example(b"\xd2\x00")
 def test_any_bytes_are_refused_or_deterministic(data: bytes) -> None:
-    """Goal: what the strict decoder takes, `cbor2` takes too, and encodes to the same bytes."""
+    """Any input that the strict decoder accepts round-trips unchanged through `cbor2`."""
     try:
         value = cbor.decode(data, what="x")
     except BadReceipt:
@@ -151,7 +151,7 @@ def test_every_path_leads_to_the_root_and_no_other(size: int, data: st.DataObjec
 
 
 def test_sign1_is_what_cose_says() -> None:
-    """The structure, taken apart by `cbor2`; the signature, checked by the second verifier."""
+    """`cbor2` parses the expected COSE_Sign1 structure, and the signature verifies."""
     made = signer()
     data = made.sign(b"\x01")
     tag = cbor2.loads(data)

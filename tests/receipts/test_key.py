@@ -1,4 +1,4 @@
-"""The node's key: made once, for its owner only; a damaged one is an error, never replaced."""
+"""Tests that the signing key is created once, is private, and is never replaced if corrupt."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_folder_in_its_place_and_a_place_that_cannot_be(tmp_path: Path) -> Non
     refused(Path("/proc/maxwell/node.key"))
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "pipe").chmod(0o600)
-    # Reading a pipe would wait for a writer for ever.
+    # A blocking open of the FIFO would hang.
     assert "is not a file" in refused(tmp_path / "pipe").message
 
 

@@ -1,6 +1,7 @@
-"""Goal: the records of a node are whole over months: segments, restarts, kills, failing files, and
-whatever is changed in them afterwards is named.
-Method: a node without cells (`a_node`) lives at random from a seed; the audit reads its files."""
+"""Tests a daemon's audit log across rotation, restarts, crashes, I/O errors and tampering.
+
+A simulated daemon (`a_node`) runs a seeded random workload, and its files are then audited.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +74,7 @@ def _lines(node: ANode) -> list[str]:
 
 
 def _damage_tails(node: ANode, draw: random.Random) -> None:
-    """Takes from the files, at random, what the store still has, as a power cut may."""
+    """Simulates a power cut by randomly discarding file data that is still in the outbox."""
     pieces = list(node.store.table("outbox", Piece).load().values())
     if not pieces:
         return
@@ -96,11 +97,11 @@ def _damage_tails(node: ANode, draw: random.Random) -> None:
 
 
 class Failing(SegmentFiles):
-    """A disk that is full, or fails, as long as a test says; some of each write is there."""
+    """A segment writer that fails after a partial write while `error` is set."""
 
     error = 0
     is_late = False
-    """Whether it fails only when the data is to be on the disk itself."""
+    """Whether to fail on fsync instead of on write."""
 
     def write(self, piece: Piece) -> None:
         if self.error and not self.is_late:
@@ -202,7 +203,7 @@ def test_a_clock_that_is_set_back_holds_nothing_up(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def lived(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The records of a node that was stopped after some segments."""
+    """The state directory of a stopped daemon with at least four segments."""
     node = ANode(tmp_path_factory.mktemp("lived"))
     node.live(random.Random(7), 60)
     node.stop()
@@ -324,7 +325,7 @@ def test_the_oldest_go_and_the_others_verify(tmp_path: Path) -> None:
     node.start()
     node.live(random.Random(9), 60)
     for _ in range(2):
-        # By age all go but what the database had something of; these go on from what they state.
+        # Old segments expire unless they had data in the outbox; the rest still verify.
         assert segments_in(tmp_path / "records")[0] > numbers[0]
         assert audit(node).violation is None
         node.kill()

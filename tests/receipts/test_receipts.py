@@ -1,4 +1,4 @@
-"""Receipt files: what is written verifies, under two verifiers; what is changed is named."""
+"""Tests that receipt files pass two independent verifiers and that tampering is reported."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def refused(data: bytes, **keys: Any) -> BadReceipt:
     return caught.value
 
 
-# What is written.
+# Valid files.
 
 
 @given(processes=st.integers(1, 9), epochs=st.integers(1, 6), seed=st.integers(0, 99))
@@ -123,7 +123,7 @@ def test_registered_keys_are_unique_and_documented() -> None:
 
 
 def test_later_components_are_ignored_and_stay_signed(tmp_path: Path) -> None:
-    """A receipt with a component and a field of a later version verifies; its figures are kept."""
+    """A receipt with an unknown component and field verifies, and their values are preserved."""
     book, file = new_book(tmp_path)
     figures = Life(100).figures()
     figures[16][99] = 5
@@ -160,7 +160,7 @@ def test_a_full_batch_is_sealed_by_itself(tmp_path: Path, monkeypatch: pytest.Mo
     assert (state.receipts, state.batches) == (18, 6)
 
 
-# Edits, by name.
+# Tamper detection.
 
 
 @pytest.mark.parametrize(
@@ -197,7 +197,7 @@ def repacked(data: bytes, change: Callable[[list[list[Any]]], None]) -> bytes:
 
 
 def resigned(data: bytes, batch_number: int, *, key: bytes = SEED, **fields: Any) -> bytes:
-    """Signs one batch anew with changed fields: what a dishonest node could do."""
+    """Re-signs one batch with modified fields, as a dishonest node could."""
     from msgspec.structs import replace
 
     from maxwell.token.cose import read_sign1
@@ -210,7 +210,7 @@ def resigned(data: bytes, batch_number: int, *, key: bytes = SEED, **fields: Any
 
 
 def test_a_changed_receipt_is_found_by_what_follows_it(made: Path) -> None:
-    """A balance cut and the premium raised: the sums hold, but the next receipt names another."""
+    """An edit that keeps the totals balanced is located through the next receipt's hash link."""
     data = (made / "receipts.cbor").read_bytes()
 
     def change(items: list[list[Any]]) -> None:
@@ -300,7 +300,7 @@ def test_a_dishonest_node_is_found_out(made: Path, fields: dict[str, Any], code:
 
 
 def false_run(tmp_path: Path, change: Callable[[dict[int, Any]], None]) -> bytes:
-    """Signs two receipts of which the second is false."""
+    """Returns a signed file of two receipts, the second of which is modified by `change`."""
     book, file = new_book(tmp_path)
     life = Life(1_000)
     life.spend([5, 100, 20, 10, 2])
@@ -368,7 +368,7 @@ def test_another_version(version: int) -> None:
 
 
 def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
-    """Of each structure each key once left out, and once of another type."""
+    """Omits each key of each structure in turn, then replaces its value with other types."""
     from maxwell.token.cose import read_sign1
 
     items = list(read_items((made / "receipts.cbor").read_bytes(), what=""))
@@ -391,7 +391,7 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
                         continue
                     fields = dict(sorted({**fields, key: value}.items()))
                 if read is read_summary and key == 19 and value is None:
-                    continue  # a run without events
+                    continue  # valid for a run without an event log
                 with pytest.raises(BadReceipt) as caught:
                     read(oracle.again(fields), what=f"{read} {key} {value}")
                 assert caught.value.code in {"MX1602", "MX1603"}, (read, key, value)
@@ -399,11 +399,11 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
     assert tried > 200
 
 
-# Files that fail.
+# Write failures.
 
 
 class Disk:
-    """A file of limited room; `torn` keeps what did not fit, as a device that cannot be cut."""
+    """A fake file with limited space. With `torn`, truncation fails and partial writes remain."""
 
     def __init__(self, room: int, *, torn: bool = False) -> None:
         self.data = bytearray()
@@ -467,7 +467,7 @@ def test_a_file_that_cannot_be_made(tmp_path: Path) -> None:
 
 
 def test_every_cut_is_torn_or_at_a_boundary(made: Path) -> None:
-    """kill -9 may leave any prefix: all whole batches of it verify."""
+    """SIGKILL can leave any prefix of the file; its complete batches must still verify."""
     data = (made / "receipts.cbor").read_bytes()
     starts = [item.offset for item in read_items(data, what="")] + [len(data)]
     for end in range(1, len(data), 29):
@@ -483,7 +483,7 @@ def test_every_cut_is_torn_or_at_a_boundary(made: Path) -> None:
         assert batches == whole - 1
 
 
-# Receipts on their own.
+# Standalone receipts.
 
 
 def test_a_receipt_of_nobody(made: Path) -> None:
@@ -533,7 +533,7 @@ def test_a_receipt_on_its_own_that_was_changed(made: Path) -> None:
 )  # fmt: skip
 @settings(max_examples=120, deadline=None)
 def test_random_edits_never_verify(made: Path, edits: list[tuple[str, int, int, int]]) -> None:
-    """Goal: no edit of the files verifies, and nothing but a MaxwellError is raised."""
+    """Every edit fails verification, and only `MaxwellError` is raised."""
     heads = verify((made / "receipts.cbor").read_bytes())
     data = edited(original := (made / "receipts.cbor").read_bytes(), edits)
     if data != original:
@@ -542,7 +542,7 @@ def test_random_edits_never_verify(made: Path, edits: list[tuple[str, int, int, 
         except MaxwellError:
             pass
         else:
-            # Cut between two batches it is whole; the summary counts what is missing.
+            # Truncation at a batch boundary is detected only by the summary.
             assert original.startswith(data)
             with pytest.raises(MaxwellError):
                 check_summary(read_summary_file(RunFolder(made)), state)
@@ -599,7 +599,7 @@ def edited(data: bytes, edits: list[tuple[str, int, int, int]]) -> bytes:
 def test_openings_differ_by_every_field() -> None:
     base = opening(signer())
     fields: dict[str, Any] = {n: getattr(base, n) for n in Opening.__struct_fields__}
-    del fields["segment"]  # only a node has one
+    del fields["segment"]  # set only by a daemon
     seen = {base.encoded()}
     for name, value in fields.items():
         other: Any = not value if isinstance(value, bool) else value * 2

@@ -1,6 +1,6 @@
 """Writes `vectors/receipts.json`: `PYTHONPATH=python:tests python -m receipts.vectors`.
 
-The key is the fixed one of `made_up`; nothing else may ever be signed with it.
+The vectors use the fixed test key from `made_up`. Never sign real data with it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ FILE: Final = Path(__file__).resolve().parents[2] / "vectors" / "receipts.json"
 
 
 def tampered(data: bytes) -> dict[str, tuple[bytes, str]]:
-    """Returns edits of a receipt file, each with the code that it must be refused with."""
+    """Returns tampered copies of a receipt file, each with its expected error code."""
     items: list[list[Any]] = [[item.statement, item.receipts] for item in read_items(data, what="")]
 
     def joined(made: list[list[Any]]) -> bytes:
@@ -49,7 +49,6 @@ def tampered(data: bytes) -> dict[str, tuple[bytes, str]]:
 
 
 def vectors() -> dict[str, object]:
-    """Returns the vectors."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder)
         book = write_run(path)
