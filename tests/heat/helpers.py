@@ -1,4 +1,4 @@
-"""What the tests of the heat planes share."""
+"""Factories for heat nodes, gossip entries and sensor readings."""
 
 from __future__ import annotations
 

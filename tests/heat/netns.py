@@ -1,8 +1,8 @@
-"""Where the processes of a test listen: a network namespace each where permitted, else loopback.
+"""Gives each test process a network namespace if permitted, otherwise a loopback port.
 
-Namespaces are joined by a bridge in one of their own; each lives as long as a sleeping process in
-it, so that nothing is left behind on the host. Loss is made by the kernel (tc netem) where it has
-that, else by the node's own transport.
+A bridge in a separate namespace connects them. Each namespace is held open by a sleeping process,
+so nothing remains on the host. Packet loss uses `tc netem` if available, otherwise the node's
+transport.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ LOSS_PERCENT = 10
 
 
 class Place(NamedTuple):
-    """Where one process runs."""
+    """The network configuration of one test process."""
 
     prefix: tuple[str, ...]
-    """Put before its command."""
+    """Command prefix that enters the network namespace."""
     address: str
     loss: str
-    """For `--loss`; 0 where the kernel loses packets."""
+    """Value for `--loss`; 0 if the kernel drops packets instead."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns UDP ports of loopback that are free now."""
+    """Returns currently unused loopback UDP ports."""
     sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(count)]
     for s in sockets:
         s.bind(("127.0.0.1", 0))
@@ -49,7 +49,7 @@ def permitted() -> bool:
 
 @contextmanager
 def places(count: int) -> Generator[list[Place]]:
-    """Makes places for so many processes."""
+    """Creates network endpoints for `count` processes."""
     if not permitted():
         yield [Place((), f"127.0.0.1:{port}", f"0.{LOSS_PERCENT}") for port in free_ports(count)]
         return
@@ -86,7 +86,7 @@ def _connect(pids: list[int]) -> list[Place]:
 
 
 def _await_namespace(pid: int) -> None:
-    """Waits until the keeper has left this process's namespace."""
+    """Waits until process `pid` has entered its new network namespace."""
     here, there = "$(readlink /proc/self/ns/net)", f"$(readlink /proc/{pid}/ns/net)"
     line = f'until [ "{here}" != "{there}" ]; do :; done'
     assert _run("timeout", "20", "sh", "-c", line), "the namespace was not made"

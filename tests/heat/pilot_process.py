@@ -1,8 +1,8 @@
-"""One node as a process: a pilot on the clock of the wall, whose jobs are processes, too.
+"""A test subprocess that runs a `Pilot` in real time, with OS processes as jobs.
 
-Takes a JSON object a line: `{"meet": port}`, `{"host": [job, mW]}`, `{"lose_fan": true}`. Prints
-`{"node": …, "port": …}` first, `{"move": [job, node]}` when a job has left, and twice a second how
-it is. Ends with its input.
+Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`, `{"lose_fan": true}`. Prints
+`{"node": …, "port": …}` at startup, `{"move": [job, node]}` for each migration, and its status
+twice per second. Exits on EOF.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def say(**what: Any) -> None:
 
 
 class Node:
-    """The pilot and its jobs."""
+    """Applies a thermal controller's decisions to real job processes."""
 
     def __init__(self, pilot: Pilot) -> None:
         self.pilot = pilot
@@ -72,7 +72,7 @@ class Node:
                 *lines, rest = (rest + read).split(b"\n")
                 for line in lines:
                     self.take(json.loads(line))
-            if self.jobs or turn:  # Its part has settled at the power of its first jobs.
+            if self.jobs or turn:  # Wait for the first jobs, which set the initial temperature.
                 for decision in self.pilot.turn(time.monotonic_ns() // 1_000_000):
                     self.do(decision)
                 turn += 1

@@ -1,4 +1,4 @@
-"""Some pilots on loopback, their jobs, and a clock of the test's own."""
+"""A test cluster of thermal controllers on loopback, driven by a virtual clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PPM: Final = 1_000_000
 
 
 def make_pilot(number: int = 1, *, nodes: int = 1, heat: HeatConfig = HEAT) -> Pilot:
-    """A node of two cores of 5 W, with a simulated part."""
+    """Creates a controller for a node with two 5 W cores and a simulated sensor."""
     key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
     return Pilot(key, CLUSTER_KEY, heat, idle_mw=IDLE_MW, full_mw=FULL_MW, boot=1, nodes=nodes)
 
@@ -35,9 +35,9 @@ def lose_fan(pilot: Pilot) -> None:
 
 
 class Cluster:
-    """Does what pilots decide: a job that moves is nowhere for a while, then starts elsewhere.
+    """Applies the controllers' decisions, restarting migrated jobs after a delay.
 
-    Sockets are real, time is not: datagrams on loopback arrive between two turns.
+    Sockets are real but time is virtual: loopback datagrams arrive between polls.
     """
 
     def __init__(self, pilots: list[Pilot], *, restart_ms: int = 2_000) -> None:
@@ -69,14 +69,14 @@ class Cluster:
         return job
 
     def end(self, job: int) -> None:
-        """A job ends where it runs."""
+        """Terminates a job on its current node."""
         pilot = self.where.pop(job)
         assert pilot is not None
         pilot.drop(job)
         self.frozen.discard(job)
 
     def load_mw(self, pilot: Pilot) -> int:
-        """What the jobs draw that run there."""
+        """Returns the total power of a node's running jobs."""
         running = [j for j, at in self.where.items() if at is pilot and j not in self.frozen]
         return sum(self.power_mw[job] for job in running)
 
@@ -94,7 +94,7 @@ class Cluster:
             self._arrive()
 
     def _measure(self) -> None:
-        """Jobs that want more than a node can draw share that."""
+        """Reports job power to each controller, scaled down on oversubscribed nodes."""
         for pilot in self.pilots:
             ratio = min(1.0, (FULL_MW - IDLE_MW) / max(1, self.load_mw(pilot)))
             for job, at in self.where.items():

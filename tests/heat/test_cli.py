@@ -1,4 +1,4 @@
-"""`maxwell lab heat` and `maxwell heat`: output, errors, pictures."""
+"""Tests the output, errors and plots of `maxwell lab heat` and `maxwell heat`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Price law, sensors, guard, admission, offers, machine: rules and their bounds."""
+"""Tests thermal pricing, sensor filtering, throttling, admission and evacuation."""
 
 from __future__ import annotations
 
@@ -61,12 +61,12 @@ def test_margins_agree_with_the_theory() -> None:
     loop = margins(0.1, 5.0)
     assert loop.phase_margin_deg == pytest.approx(90 - math.degrees(0.5), abs=1e-6)
     assert loop.gain_margin == pytest.approx(pi / 2 / 0.5, rel=1e-6)
-    # On current temperature the lag eats the phase: about two degrees at K 0.17, τ 60, D 5.
+    # Without prediction, thermal lag cuts the phase margin to about 2° (K 0.17, τ 60, D 5).
     assert margins(0.17, 5.0, 60.0).phase_margin_deg == pytest.approx(2, abs=2)
 
 
 def distressed(seed: int, *, dead_fan: bool) -> bool:
-    """Whether a warm node is in distress within 80 s of 120 W more, or of its fan's death."""
+    """Returns whether a warm node enters distress within 80 s of a 120 W load step."""
     plant = Plant(1, PlantModel(supply_c=28.0), np.random.Generator(np.random.PCG64(seed)))
     estimate, machine = ThermalEstimate(SETTINGS, HeatCounters()), DistressMachine(SETTINGS)
     plant.load_w[:] = 100.0
@@ -85,8 +85,8 @@ def distressed(seed: int, *, dead_fan: bool) -> bool:
 
 
 def test_a_step_of_load_is_no_distress_and_a_dead_fan_is() -> None:
-    # Two of these eight used to be: fans speed up, R falls, and a reading that an even load held
-    # for ten seconds looked stuck; the model in its place was too warm by a steep rise.
+    # Regression: for two of these seeds, faster fans lowered R and a steady reading looked stuck.
+    # The substituted model value then caused a false temperature spike.
     assert not any(distressed(seed, dead_fan=False) for seed in range(8))
     assert all(distressed(seed, dead_fan=True) for seed in range(8))
 
@@ -101,7 +101,7 @@ def test_nonsense_readings_are_counted_and_not_used() -> None:
     ):
         estimate.update(now, bad, bad, bad)
         assert not estimate.trusted
-    assert counters.readings_bad == 6 * 3 - 1  # 900 W is a power
+    assert counters.readings_bad == 6 * 3 - 1  # 900 is a valid power reading.
     assert 55 < estimate.t_c < 80
     assert math.isfinite(estimate.t_hat_c)
 
@@ -149,7 +149,7 @@ def test_a_step_of_load_is_no_failed_fan_and_a_failed_fan_is() -> None:
 
 @pytest.mark.parametrize("die_c", [5.0, 15.0, 60.0])
 def test_the_guard_holds_silicon_faster_than_gossip(die_c: float) -> None:
-    # Method: full load at once, no fan to speak of, thermal time constants from a second on.
+    # Apply full load suddenly, with poor cooling and time constants as short as a second.
     model = PlantModel(die_c_j_per_k=die_c, sink_c_j_per_k=40.0, sink_r_k_per_w=0.4)
     plant = Plant(1, model, np.random.Generator(np.random.PCG64(1)))
     for _ in range(3_000):
@@ -326,7 +326,7 @@ def test_the_outlet_tells_on_hidden_power() -> None:
     w = OutletWitness()
     assert not any(w.check(1, seq, 250.0, 262.0) for seq in range(50))
     assert any(w.check(2, seq, 120.0, 300.0) for seq in range(10))
-    # A node that is emptied within ten seconds and speaks of it three seconds later does not lie.
+    # A report that lags a ten-second evacuation by three seconds is still honest.
     drawn = [350.0] * 10 + [350.0 - 33.0 * k for k in range(11)] + [20.0] * 20
     for seq in range(3, len(drawn)):
         assert not w.check(4, seq, drawn[seq - 3], drawn[seq])
@@ -361,8 +361,8 @@ def test_the_plant_reaches_the_analytical_steady_state() -> None:
 
 
 def test_recirculation_conserves_heat() -> None:
-    # Method: all exhaust that is taken in by others raises their inlets; without interference
-    # nothing does. D of a symmetric ring has equal rows.
+    # Recirculated exhaust must account for the whole inlet temperature rise. For a symmetric ring,
+    # all rows of D have the same sum.
     n = 6
     a = np.zeros((n, n))
     flow = np.full(n, 0.05)
@@ -386,7 +386,7 @@ def test_cooling_gets_better_with_warmer_supply() -> None:
 def test_the_fit_finds_the_constants_of_a_plant() -> None:
     from maxwell.heat.calibrate import fit_rc
 
-    # Method: a one-node model with known constants and a load that steps.
+    # Generate data from a one-node RC model with known constants and a stepped load.
     r, c, t_c = 0.2, 300.0, 45.0
     t: list[float] = []
     temperatures: list[float] = []

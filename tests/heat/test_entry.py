@@ -1,4 +1,4 @@
-"""The wire contract of entries: sizes, layout, rounding, refusal of nonsense."""
+"""Tests the gossip entry wire format: size, layout, rounding and validation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_sizes_are_those_of_the_contract() -> None:
 
 
 def test_layout_is_little_endian_in_the_order_of_the_contract() -> None:
-    # Method: an independent reading of the documented layout, field by field.
+    # Decode each field independently, following the documented layout.
     body = entry_body(0x0102030405060708, 9, t_ms=0x0A0B0C0D0E0F, ln_price=-0.25, t_c=-1.5)
     assert body[0] == 1
     assert body[1] == State.OK

@@ -1,4 +1,4 @@
-"""Bad input: any bytes, mutated packets, wrong kinds. Ignored, counted, never a crash."""
+"""Fuzzes packet handling. Invalid packets must be counted and dropped without a crash."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def sign(data: bytes) -> bytes:
 
 
 def corpus() -> list[bytes]:
-    """One good packet of each kind."""
+    """Returns one valid packet of each kind."""
     distress = signed(2, state=State.DISTRESS, wanted_w=200) + bytes(6)
     deals = [
         sign(packet(kind, DEAL.pack(1, 5, 30, 100, 7)))
@@ -95,7 +95,7 @@ def test_mutated_packets_change_no_foreign_entry(data: st.DataObject) -> None:
 
 
 def test_a_long_storm_of_mutations_leaves_bounded_state() -> None:
-    # Goal: no growth, no crash over many packets; a seeded storm of 20,000.
+    # State must stay bounded over 20,000 randomly mutated packets.
     rng = Random(5)
     n = node()
     good = corpus()

@@ -1,4 +1,4 @@
-"""The last step of a move: named, confirmed, repeated when lost, and once each time."""
+"""Tests the migration handshake's retries, timeout and idempotency."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from maxwell.heat.wire import Deal, header_of
 
 
 class Side:
-    """A node that takes what it has room for."""
+    """A test node that accepts processes with a valid reservation."""
 
     def __init__(self, number: int) -> None:
         self.node = stand_in_node(number)
@@ -63,7 +63,7 @@ def test_a_lost_answer_takes_nothing_twice_and_silence_ends_the_move() -> None:
     a.node.add(0, Hosted(5, 30.0, 1.0, 0))
     a.hands.start(promised(b, a))
     a.send(b)
-    b.node.out.clear()  # lost
+    b.node.out.clear()  # Drop the response.
     for _ in range(2):
         a.hands.retry()
     a.send(b)

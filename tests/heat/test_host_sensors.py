@@ -1,6 +1,8 @@
-"""Goal: `auto` follows the processor's own temperature, whatever else a machine shows.
-Method: folders with the names, labels and figures that the kernel's drivers give on real machines
-(docs: hwmon/coretemp, hwmon/k10temp, hwmon/drivetemp, hwmon/sysfs-interface)."""
+"""Tests that `sensor = "auto"` selects the CPU temperature.
+
+The fake sysfs trees use names, labels and values from real kernel drivers (kernel docs:
+hwmon/coretemp, hwmon/k10temp, hwmon/drivetemp, hwmon/sysfs-interface).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 Chip = dict[str, float | int]
-"""Labels and what they show, °C; `!LABEL` is a channel whose fault file says 1."""
+"""Temperatures in °C by channel label. A `!` prefix sets the channel's fault flag."""
 
 DISK: Chip = {"": 61}
 COMMON: dict[str, Chip] = {"drivetemp": DISK, "nvme": {"Composite": 78.9}, "acpitz": {"": 27.8}}
@@ -112,7 +114,7 @@ def test_zones_stand_in_for_drivers(tmp_path: Path) -> None:
 def test_disks_are_never_asked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chips: dict[str, Chip]
 ) -> None:
-    """A reading resets the time after which some disks sleep."""
+    """Reading the temperature resets the spin-down timer of some disks."""
     write(tmp_path, chips)
     zone(tmp_path, 0, "drivetemp", 60)
     opened: list[str] = []
@@ -131,7 +133,7 @@ def test_disks_are_never_asked(
 
 
 def test_a_channel_that_fails_later_blinds(tmp_path: Path) -> None:
-    """Also one that its user named."""
+    """The fault flag also applies to explicitly configured sensors."""
     write(tmp_path, {"k10temp": {"Tdie": 41}})
     file = tmp_path / "hwmon/hwmon0/temp1_input"
     for read in (sensor_reader(str(tmp_path)), sensor_reader(str(file))):

@@ -1,4 +1,4 @@
-"""Real jobs of a real cluster leave the node whose fan dies."""
+"""Tests that a real cluster migrates jobs off a node whose fan fails."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ FUNDS = "60 J"
 def test_a_hot_node_hands_its_jobs_over_and_keeps_those_that_cannot_go(
     tmp_path: Path, jobs: int
 ) -> None:
-    # Goal: what pilots decide is done: each job runs on, elsewhere, in one place; one that is never
-    # to be started again stays. Method: three nodes with JetStream; the part of one loses its fan.
+    # One of three JetStream-connected nodes loses its simulated fan. Each restartable job must end
+    # up on exactly one other node, and the non-restartable job must stay.
     file = tmp_path / "node.toml"
     file.write_text(NODE)
     with cluster(tmp_path, "a", "b", "c", options=(str(file),)) as (a, b, c):

@@ -1,4 +1,4 @@
-"""A real node follows a temperature: reserve and cap rise and fall, blind sensors are safe."""
+"""Tests how a node's reserve price and power cap respond to heat and sensor failure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CONFIG = HeatConfig(sensor="auto")
 
 
 class Sensor:
-    """A temperature that the test sets."""
+    """A fake sensor with a settable temperature."""
 
     def __init__(self) -> None:
         self.t_c = 50.0
@@ -116,7 +116,7 @@ def test_the_mint_never_exceeds_the_capped_power(steps: list[tuple[int, int]]) -
 
 
 def tree(folder: Path, t_c: float) -> Path:
-    """Writes a tree as under `/sys/class`; the second sensor is cool."""
+    """Writes a fake `/sys/class` tree with one sensor at `t_c` and one at 30 °C."""
     for name, value in (("temp1_input", t_c), ("temp2_input", 30.0)):
         file = folder / "hwmon" / "hwmon0" / name
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -153,7 +153,7 @@ def put_zeros(path: Path) -> None:
 def test_what_is_no_sensor_blinds_and_neither_hangs_nor_fails(
     tmp_path: Path, put: Callable[[Path], object], *, alone: bool
 ) -> None:
-    """Somebody who can write there puts something else in the sensor's place."""
+    """Replaces the sensor file with garbage, a device, a FIFO or a directory."""
     file = tree(tmp_path, 61.5) / "hwmon/hwmon0/temp1_input"
     file.with_name("temp2_input").unlink()
     read = sensor_reader(str(file if alone else tmp_path))
@@ -170,9 +170,9 @@ def test_what_is_no_sensor_blinds_and_neither_hangs_nor_fails(
 @pytest.mark.native
 @pytest.mark.slow
 def test_a_fleet_in_a_hot_tree_pays_more_and_low_bidders_wait(tmp_path: Path) -> None:
-    # Goal: with real cells, the price of joules follows a sensor up and down, who bids less waits,
-    # and less is minted; then all is as before. Method: one run whose fake sensor is cool, hot,
-    # broken and cool again by the run's own clock; each phase is judged by its last second.
+    # Real cells run while a fake sensor reads cool, hot, broken and cool again. Heat must raise the
+    # price, pause the low bidder and reduce minting, and all must then recover. Each phase is
+    # checked near its end.
     folder = tree(tmp_path / "class", 50.0)
     phases = [(3.0, 50.0), (6.0, 88.5), (8.5, None), (40.0, 50.0)]
 
@@ -201,7 +201,7 @@ def test_a_fleet_in_a_hot_tree_pays_more_and_low_bidders_wait(tmp_path: Path) ->
     samples = result.events("sample")
 
     def energy(name: str, start_s: float, end_s: float) -> float:
-        """µJ a second of a process."""
+        """Returns a process's mean power over an interval, in µW."""
         at: list[tuple[float, int]] = []
         for event in samples:
             rows = cast("list[list[Any]]", event.fields["processes"])

@@ -1,4 +1,4 @@
-"""A real node's pilot: the simulator's core decides for jobs, alone and among others."""
+"""Tests the thermal controller's job decisions, standalone and in a cluster."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from maxwell.heat.signing import node_number
 
 
 def test_a_node_without_others_freezes_what_it_cannot_cool() -> None:
-    # Method: a clock of the test's own; the part is heated by what the jobs draw.
+    # The jobs' power heats a simulated CPU in virtual time.
     node = make_pilot()
     key = Ed25519PrivateKey.from_private_bytes(bytes([1]) * 32)
     assert node.node == node_number(key.public_key().public_bytes_raw())
@@ -69,8 +69,8 @@ def test_a_node_that_is_too_hot_has_no_room_and_no_price() -> None:
 
 @pytest.mark.parametrize(("jobs", "load_mw"), [(5, 5_000), (60, 4_200)])
 def test_the_load_of_a_heated_node_goes_to_the_others(jobs: int, load_mw: int) -> None:
-    # Goal: a node whose fan dies is emptied in time. Method: three pilots on loopback sockets;
-    # a job that moves is nowhere for two seconds. Time is that of the simulated parts.
+    # Three controllers gossip over loopback in virtual time, and a migration takes two seconds. The
+    # node whose fan fails must be evacuated before it overheats.
     async def scene() -> None:
         async with Cluster([make_pilot(n, nodes=3) for n in (1, 2, 3)]) as cluster:
             for pilot in cluster.pilots:
@@ -94,7 +94,7 @@ def test_the_load_of_a_heated_node_goes_to_the_others(jobs: int, load_mw: int) -
 
 
 def test_full_nodes_share_their_power_with_those_who_flee() -> None:
-    # Method: each node has jobs for twice its power, and would settle at 75 °C with all of it.
+    # Each node is oversubscribed twofold and settles at 75 °C at full power.
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=75)
         async with Cluster([make_pilot(n, nodes=3, heat=heat) for n in (1, 2, 3)]) as cluster:
@@ -116,7 +116,7 @@ def test_full_nodes_share_their_power_with_those_who_flee() -> None:
 
 
 def test_a_part_that_is_warm_at_rest_has_room_all_the_same(tmp_path: Path) -> None:
-    # Method: a sensor file that says 50 °C, as of a processor among other things that are warm.
+    # The sensor reads 50 °C at idle, like a CPU heated by nearby components.
     file = tmp_path / "temp1_input"
     file.write_text("50000\n")
     node = make_pilot(heat=HeatConfig(sensor=str(file)))
@@ -173,7 +173,7 @@ def test_a_job_that_does_not_leave_stays_and_one_that_does_not_come_is_forgotten
 
 
 def test_jobs_that_are_told_to_go_and_stay_do_not_burn_the_node() -> None:
-    # Method: whoever runs the jobs freezes and thaws them, and cannot move any.
+    # Ignore all Move decisions, like a caller that can only freeze and thaw jobs.
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=100)
         pilots = [make_pilot(n, nodes=2, heat=heat) for n in (1, 2)]
@@ -212,9 +212,9 @@ def test_a_job_that_is_started_on_a_sleeping_node_is_frozen_at_once() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_pilots_know_what_runs_whatever_happens(seed: int) -> None:
-    # Goal: no job is forgotten, doubled or left frozen by mistake, and no part is too hot. Method:
-    # jobs come and end, nodes are drained and taken back, fans die, up to 40 % of packets are lost,
-    # and often there is more work than the nodes can cool.
+    # Randomly start and stop jobs, drain and resume nodes, and fail fans, with up to 40 % packet
+    # loss and frequent overload. No job may be lost, duplicated or wrongly frozen, and no node may
+    # overheat.
     async def scene() -> None:
         rng = Random(seed)
         count = rng.randint(2, 5)
@@ -251,7 +251,7 @@ def lose_packets(pilot: Pilot, loss: float, rng: Random) -> None:
 
 
 def happens(cluster: Cluster, pilot: Pilot, rng: Random) -> None:
-    """One thing that people or machines do."""
+    """Applies one random job, operator or hardware event."""
     what = rng.random()
     running = [job for job, at in cluster.where.items() if at is not None]
     if what < 0.5:

@@ -1,4 +1,4 @@
-"""Three nodes as processes on loopback, one of which loses its fan."""
+"""Tests evacuation after a fan failure, using three controller processes on loopback."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TESTS = Path(__file__).parents[1]
 
 
 class Process:
-    """One node, and the last that it said of itself."""
+    """A handle to a controller subprocess and its latest status."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
@@ -61,8 +61,8 @@ async def until(what: Callable[[], bool]) -> None:
 
 @pytest.mark.slow
 def test_real_jobs_leave_the_node_whose_fan_dies() -> None:
-    # Goal: what the virtual clock shows holds for processes on the real one. Method: ten jobs a
-    # node, each a process that is killed here and started there; 45 % of what a node can draw.
+    # Confirms the virtual-time results in real time. Each node runs ten job processes at 45 % load;
+    # a migration kills the process and restarts it on the target.
     async def scene() -> None:
         environment = {**os.environ, "PYTHONPATH": str(TESTS)}
         by_node: dict[int, Process] = {}

@@ -1,4 +1,4 @@
-"""Views, rumours, membership: what spreads, how far, at what cost."""
+"""Tests the reach and cost of gossip, distress propagation and failure detection."""
 
 from __future__ import annotations
 
@@ -44,8 +44,7 @@ def test_views_are_bounded_and_messages_are_of_constant_size() -> None:
 
 
 def test_a_dead_thermal_neighbour_is_hardly_spoken_to() -> None:
-    # Goal: copies are not wasted on neighbours that are not in view. Method: of six neighbours
-    # three say nothing; count who is spoken to in four hundred seconds.
+    # Three of six neighbours are silent. Over 400 seconds they should receive few messages.
     node = stand_in_node(1, near=tuple(range(2, 8)))
     to_the_dead = to_the_living = 0
     for second in range(1, 401):
@@ -159,7 +158,7 @@ def test_the_queue_keeps_the_sixteen_most_urgent() -> None:
 
 
 def test_swim_finds_the_dead_and_spares_the_living() -> None:
-    # Ten detectors; packets of 1 ms; one of them stops answering.
+    # One of ten failure detectors stops responding.
     numbers = list(range(1, 11))
     swims = {n: Swim(n, Random(n)) for n in numbers}
     for n, swim in swims.items():
@@ -196,7 +195,7 @@ def test_a_suspected_node_refutes() -> None:
     a.watch([2])
     b.watch([1])
     a.tick(0)
-    a.tick(PERIOD_MS * 2)  # no answer came
+    a.tick(PERIOD_MS * 2)  # The probe times out.
     assert a.suspected() == [2]
     ping = a.tick(PERIOD_MS * 6)
     assert ping
@@ -209,10 +208,10 @@ def test_a_suspected_node_refutes() -> None:
 
 
 def accused(*hearsay: tuple[int, int]) -> int:
-    """Returns when node 1 takes node 9 for dead, whose probe of it failed.
+    """Returns the time at which node 1 declares node 9 dead after a failed probe.
 
     Args:
-        hearsay: who says that 9 is suspected, and whose probe had failed.
+        hearsay: suspicion reports about node 9, as (sender, node whose probe failed).
     """
     swim = Swim(1, Random(1))
     swim.watch([9])
@@ -232,7 +231,7 @@ def accused(*hearsay: tuple[int, int]) -> int:
 
 
 def test_only_witnesses_of_their_own_shorten_a_suspicion() -> None:
-    """Neither the first accuser nor whoever repeats what it heard confirms anything."""
+    """Neither the original report nor a relayed copy counts as a confirmation."""
     alone = accused()
     assert accused((2, 1)) == alone, "its own word, come back"
     assert accused((2, 1), (3, 1), (4, 1)) == alone
@@ -254,7 +253,7 @@ def test_who_repeats_a_suspicion_names_its_witness() -> None:
 
 
 def test_a_refutation_is_passed_on() -> None:
-    """Whoever suspects a node may never hear from it, and must hear that it lives."""
+    """A node may never hear from a suspect directly, so refutations must be relayed."""
     swim = Swim(2, Random(2))
     swim.watch([1, 9])
     for told in (UPDATE.pack(9, 0, SUSPECT), UPDATE.pack(9, 1, ALIVE)):

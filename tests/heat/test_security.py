@@ -1,4 +1,4 @@
-"""Signatures, sealing, replays, equivocation."""
+"""Tests gossip signatures, encryption, replay protection and equivocation proofs."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_the_window_takes_reordered_packets_and_refuses_old_ones() -> None:
     assert b.open(sealed[70]) is not None
     assert b.open(sealed[69]) is not None
     assert b.open(sealed[7]) is not None
-    assert b.open(sealed[6]) is None  # 64 behind
+    assert b.open(sealed[6]) is None  # Just outside the 64-packet window.
     assert b.open(sealed[99]) is not None
     assert b.open(sealed[30]) is None
 
@@ -115,7 +115,7 @@ def test_entries_age_by_the_receivers_clock() -> None:
         ages |= {
             AGE.unpack_from(payload, at + 118)[0] for at in range(0, len(payload), ENTRY_BYTES)
         }
-    # The own entry, then three seconds and two, and a tenth and two; each hop adds a unit.
+    # Ages are 0 for the local entry, 3 s + 2 s and 0.1 s + 2 s, plus one unit per hop.
     assert ages == {0, 501, 211}
 
 
@@ -144,7 +144,7 @@ def test_a_false_proof_bans_nobody() -> None:
 
 
 def test_nobody_can_speak_of_a_node_in_its_stead() -> None:
-    # Two nodes with real keys; the relay changes the temperature in a third's entry.
+    # With real keys, a relay tampers with the temperature in another node's entry.
     nodes = real_nodes(3)
     network = MemoryNetwork(nodes)
     network.run_until(5_000)
@@ -152,7 +152,7 @@ def test_nobody_can_speak_of_a_node_in_its_stead() -> None:
     known = relay.plane.table[victim.node]
     body = bytearray(known.wire)
     body[26] ^= 0x40
-    body[16] += 1  # a newer number
+    body[16] += 1  # Increment the sequence number.
     before = receiver.counters.forged
     receiver.plane.receive(5_001, message(bytes(body)), 1)
     assert receiver.counters.forged == before + 1

@@ -1,4 +1,4 @@
-"""The simulator runs the shipped cores: determinism, conservation, and what it must show."""
+"""Tests the thermal simulator's determinism and each scenario's targets."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run(scenario: str, *, nodes: int = 10, seed: int = 1, policy: str = "ours") 
 
 
 def check(report: HeatReport) -> None:
-    """What every scenario in which something fails must show."""
+    """Asserts the targets that apply to every failure scenario."""
     slack = 1.0 if report.scenario in TIGHT else 0.0
     assert report.peak_failing_c <= report.trip_c + slack
     assert report.node_seconds_above_trip == 0 or slack
@@ -101,7 +101,7 @@ def test_the_vectorised_model_agrees_with_the_cores(nodes: int) -> None:
 
 @pytest.mark.slow
 def test_the_vectorised_model_agrees_closely_in_the_mean_of_seeds() -> None:
-    # Equal seeds place processes differently in the two, so that one run says little.
+    # The two models place processes differently for the same seed, so compare means.
     names = ("peak_failing_c", "peak_absorber_c", "shed90_after_fault_s", "spatial_sd_k")
     means: list[list[float]] = []
     models: tuple[Callable[[SimConfig], HeatReport], ...] = (run_vector, lambda c: run_config(c)[0])

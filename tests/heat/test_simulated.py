@@ -1,4 +1,4 @@
-"""A fleet on a host without sensors heats a simulated part, and everybody is told so."""
+"""Tests the simulated temperature sensor, and that output labels it as simulated."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def part(start_w: float = 2.0) -> SimulatedPart:
 
 
 def exact(power_w: float, seconds: float) -> float:
-    """The die after a step of power from rest: the two linear equations, solved by eigenvalues."""
+    """Returns the analytical die temperature after a power step, by eigendecomposition."""
     r = 75.0 / 12.0
     r_die, r_sink = DIE_SHARE * r, (1 - DIE_SHARE) * r
     c_die, c_sink = DIE_TAU_S / r_die, SINK_TAU_S / r_sink
@@ -92,7 +92,7 @@ def test_no_power_breaks_a_simulated_node(epochs: list[tuple[int, int]]) -> None
 
 
 def fleet(tmp_path: Path) -> Run:
-    """A part so small that a second of one core heats it."""
+    """Runs a fleet on a simulated CPU that heats up within a second."""
     return run(
         [
             process("rich", "samples:spin.wasm", account="a", funds="50 J", bid_ppm=250_000_000),
@@ -111,8 +111,8 @@ def fleet(tmp_path: Path) -> Run:
 
 @pytest.mark.native
 def test_a_deterministic_fleet_heats_itself_the_same_twice(tmp_path: Path) -> None:
-    # Goal: what a fleet burns heats the part, prices rise, less is minted, and equal runs are
-    # equal. Method: two virtual runs of a second and a half, their events compared.
+    # The fleet's energy use must raise the temperature and price and reduce minting. Two 1.5 s runs
+    # in virtual time must produce identical events.
     first, second = fleet(tmp_path / "one"), fleet(tmp_path / "two")
     heats = first.events("heat")
     assert max(e.integer("reserve_ppm") for e in heats) > 3 * PPM // 2, "dearer than poor bids"

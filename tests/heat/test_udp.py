@@ -1,4 +1,4 @@
-"""Real sockets: processes of `maxwell heat node` on loopback, with loss and a dying fan."""
+"""Tests `maxwell heat node` over real UDP sockets, with packet loss and fan failure."""
 
 from __future__ import annotations
 
@@ -88,10 +88,9 @@ def read(path: Path) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_twenty_processes_evacuate_a_dying_node(tmp_path: Path) -> None:
-    # Goal: over real sockets, with 10 % loss, a node whose fan dies says so, gets tickets, and its
-    # load arrives at the others. Method: 20 processes of the shipped command, in a network
-    # namespace each where that is permitted; time is real, so that the plant and the planes run as
-    # they would.
+    # Twenty real CLI processes run in real time with 10 % packet loss, in separate network
+    # namespaces if permitted. The node whose fan fails must announce distress, receive offers and
+    # migrate its load.
     count, dying = 20, 7
     key = tmp_path / "key"
     key.write_text(secrets.token_hex(32))
@@ -137,6 +136,6 @@ def test_twenty_processes_evacuate_a_dying_node(tmp_path: Path) -> None:
         assert view["counters"]["forged"] == 0
         if i != dying:
             assert view["true_c"] < 82
-    # The others see that the node is gone or closed.
+    # Peers either no longer list the node or see it as closed.
     closed = [r for v in views for r in v["view"] if r["node"] == asleep["node"]]
     assert all(r["ln_price"] > 32 for r in closed)

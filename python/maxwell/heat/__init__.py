@@ -1,8 +1,7 @@
-"""Heat: gossip of temperatures and prices, distress, thermal control, and their simulator.
+"""Thermal control: temperature and price gossip, evacuation, and a simulator.
 
-The cores are sans-I/O: `HeatNode.step(now_ms, input)` returns packets, timers and decisions.
-
-Names are loaded when they are first used.
+The core is sans-I/O: `HeatNode.step(now_ms, input)` returns packets, timers and decisions. Public
+names are imported lazily.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""What a node lets in: thermal headroom, a deficit bucket, reservations, a ramp after distress.
+"""Admission control for processes that migrate to a node.
 
-A node admits what keeps its steady state below trip − 8 K by its learnt resistance. Ordinary
-moves also need tokens: 5 % of the headroom a second, at most 60 W, spent into debt, so that stale
-cheapness cannot draw a herd. Offers to evacuees are reservations and need no tokens.
+A node admits load only if its learned thermal resistance predicts a steady state below trip − 8 K.
+Voluntary migrations are also rate-limited by a token bucket (5 % of the headroom per second, capped
+at 60 W, may go negative), so a stale low price cannot cause a thundering herd. Evacuation offers
+reserve capacity but need no tokens.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
 MODEL_MARGIN_K: Final = 3.0
-"""For what neighbours add to the inlet after the move, and for errors of R."""
+"""Safety margin for inlet heating by neighbours and for error in the thermal resistance."""
 DEALS_MAX: Final = 64
 RESERVE_TTL_MS: Final = 10_000
 
 
 class Deal:
-    """Watts that are promised to somebody until a time."""
+    """Power capacity reserved for a peer, with an expiry time."""
 
     __slots__ = ("expires_ms", "left_w", "other")
 
@@ -32,7 +33,7 @@ class Deal:
 
 
 class Admission:
-    """The gate of one node."""
+    """Tracks a node's headroom, reservations and migration rate limit."""
 
     __slots__ = ("_at_ms", "_next_deal", "_settings", "_tokens_w", "closed", "deals", "ramp")
 
@@ -44,14 +45,14 @@ class Admission:
         self.deals: dict[int, Deal] = {}
         self.closed = False
         self.ramp = 1.0
-        """Share of the headroom open after a distress, 0 to 1."""
+        """Fraction of the headroom available while recovering from distress, 0 to 1."""
 
     def reserved_w(self) -> float:
-        """Watts promised and not yet arrived."""
+        """Returns the power reserved for processes that have not arrived yet."""
         return sum(deal.left_w for deal in self.deals.values())
 
     def step(self, now_ms: int, headroom_w: float) -> None:
-        """Refills tokens and forgets expired promises; `headroom_w` before reservations."""
+        """Refills tokens and expires reservations. `headroom_w` includes reserved power."""
         dt = max(0.0, (now_ms - self._at_ms) / 1_000)
         self._at_ms = now_ms
         self._tokens_w = refilled_w(self._settings, self._tokens_w, headroom_w, dt)
@@ -62,7 +63,7 @@ class Admission:
     def headroom_w(
         self, *, inlet_c: float, resistance_k_per_w: float, power_w: float, load_w: float
     ) -> float:
-        """Returns the watts that may still come, before reservations."""
+        """Returns the additional power the node can accept, ignoring reservations."""
         settings = self._settings
         full_w = settings.idle_w + settings.dynamic_w_max
         if settings.shared_w_max and inlet_c + resistance_k_per_w * full_w <= target_c(settings):
@@ -77,7 +78,7 @@ class Admission:
         return whole * self.ramp
 
     def promise(self, other: int, watts: float, expires_ms: int) -> int | None:
-        """Books a promise and returns its number; None when there are too many."""
+        """Creates a reservation and returns its ID, or None if the table is full."""
         if len(self.deals) >= DEALS_MAX:
             return None
         number = self._next_deal
@@ -86,13 +87,14 @@ class Admission:
         return number
 
     def request(self, now_ms: int, other: int, watts: float, free_w: float) -> int | None:
-        """Answers an ordinary request: a promise of ten seconds, or None.
+        """Reserves capacity for a voluntary migration for ten seconds.
 
         Args:
-            now_ms: monotonic time.
-            other: who asks.
-            watts: how much.
-            free_w: headroom less reservations.
+            other: ID of the requesting node.
+            free_w: headroom minus existing reservations.
+
+        Returns:
+            The reservation ID, or None if the request is rejected.
         """
         if self.closed or self._tokens_w <= 0 or watts > free_w:
             return None
@@ -102,7 +104,7 @@ class Admission:
         return number
 
     def arrive(self, other: int, number: int, watts: float) -> bool:
-        """Redeems a promise for one process; False when there is none for it."""
+        """Charges an arriving process to a reservation; returns False if none covers it."""
         deal = self.deals.get(number)
         if deal is None or deal.other != other or deal.left_w + 1.0 < watts:
             return False
@@ -112,7 +114,7 @@ class Admission:
         return True
 
     def release(self, other: int, number: int, watts: float) -> None:
-        """Frees what its holder does not need of a promise; moves under way keep the rest."""
+        """Releases the unused part of a reservation. In-flight migrations keep the rest."""
         deal = self.deals.get(number)
         if deal is not None and deal.other == other:
             deal.left_w -= watts
@@ -121,7 +123,7 @@ class Admission:
 
 
 def target_c(settings: HeatSettings) -> float:
-    """Returns where the steady state of a node is to stay below."""
+    """Returns the highest steady-state temperature that admission control allows."""
     return settings.trip_c - settings.absorber_margin_k - MODEL_MARGIN_K
 
 
@@ -129,13 +131,13 @@ def room_w(
     settings: HeatSettings, *, inlet_c: Number, resistance_k_per_w: Number, power_w: Number,
     load_w: Number,
 ) -> Number:  # fmt: skip
-    """Returns the watts that may come to a node without a ramp, before reservations."""
+    """Returns a node's power headroom, ignoring reservations and the recovery ramp."""
     drawn_w = at_least(power_w, settings.idle_w + load_w)
     thermal_w = (target_c(settings) - inlet_c) / resistance_k_per_w - drawn_w
     return at_least(at_most(thermal_w, settings.dynamic_w_max - load_w), 0.0)
 
 
 def refilled_w(settings: HeatSettings, tokens_w: Number, headroom_w: Number, dt_s: float) -> Number:
-    """Returns the tokens of the deficit bucket after `dt_s`."""
+    """Returns the token bucket's level after refilling for `dt_s`."""
     refill_w = settings.token_refill_per_s * headroom_w * dt_s
     return at_most(tokens_w + refill_w, settings.token_w_max)

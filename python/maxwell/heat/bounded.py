@@ -1,8 +1,7 @@
-"""Limits and filters of the control rules, for one node's number or an array of many nodes'.
+"""Clamping and low-pass filtering for both scalars and NumPy arrays.
 
-Every rule that is built on these is written once: `HeatNode` calls it with floats, and
-`maxwell.heat.sim.vector` with a cluster's arrays. Here is no numpy, which a run of Maxwell without
-heat simulation never loads.
+These let each control rule be written once: `HeatNode` passes floats and `maxwell.heat.sim.vector`
+passes arrays. NumPy is not imported at run time, so only thermal simulations pay for loading it.
 """
 
 from __future__ import annotations
@@ -14,25 +13,25 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 Number = TypeVar("Number", float, "NDArray[np.float64]")
-"""A node's value, or those of all nodes."""
+"""A scalar for one node, or an array with one element per node."""
 Truth: TypeAlias = "bool | NDArray[np.bool_]"
-"""What a comparison of these is."""
+"""The result of comparing `Number` values."""
 
 
 def at_least(value: Number, limit: Number | float) -> Number:
-    """Returns the value, or the limit where the value is below it; also for a float that is NaN."""
+    """Clamps `value` to a lower bound. A scalar NaN becomes the bound."""
     if isinstance(value, (float, int)):
         return max(limit, value)  # pyright: ignore[reportReturnType] a number's limit is one
     return value.clip(min=limit)
 
 
 def at_most(value: Number, limit: Number | float) -> Number:
-    """Returns the value, or the limit where the value is above it; also for a float that is NaN."""
+    """Clamps `value` to an upper bound. A scalar NaN becomes the bound."""
     if isinstance(value, (float, int)):
         return min(limit, value)  # pyright: ignore[reportReturnType] as above
     return value.clip(max=limit)
 
 
 def filtered(value: Number, new: Number, dt_s: float, tau_s: float) -> Number:
-    """Returns a filter's value after a new one that holds for `dt_s`."""
+    """Advances a first-order low-pass filter with time constant `tau_s` by one sample."""
     return value + (new - value) * dt_s / (tau_s + dt_s)

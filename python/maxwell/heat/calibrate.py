@@ -1,7 +1,7 @@
-"""Fits the thermal constants of this host from its own readings: `maxwell calibrate --thermal`.
+"""Fits the host's thermal constants to sensor data for `maxwell calibrate --thermal`.
 
-Least squares of C dT/dt = P − (T − T_in)/R in the form (T' − T)/Δt = a P + b (T − T_in), with
-C = 1/a and R = −a/b. It needs a temperature that moves; a flat record is refused.
+Solves C dT/dt = P − (T − T_in)/R by least squares in the form (T' − T)/Δt = a P + b (T − T_in),
+with C = 1/a and R = −a/b. Data with a nearly constant temperature is rejected.
 """
 
 from __future__ import annotations
@@ -33,16 +33,10 @@ class ThermalFit(msgspec.Struct, frozen=True, kw_only=True):
 def fit_rc(
     t_s: Sequence[float], t_c: Sequence[float], power_w: Sequence[float], inlet_c: Sequence[float]
 ) -> ThermalFit:
-    """Fits resistance and capacity.
-
-    Args:
-        t_s: times of the readings, s, rising.
-        t_c: temperatures, °C.
-        power_w: powers, W.
-        inlet_c: inlet temperatures, °C.
+    """Fits thermal resistance and heat capacity to samples at increasing times `t_s`.
 
     Raises:
-        EnergyError: MX1401 when the readings do not determine the constants.
+        EnergyError: MX1401 if the samples do not determine the constants.
     """
     if not len(t_s) == len(t_c) == len(power_w) == len(inlet_c):
         raise EnergyError("readings of different lengths", code="MX1401")

@@ -1,4 +1,4 @@
-"""What a node counts of its heat planes; the same fields feed the command line and Prometheus."""
+"""Thermal gossip counters, shared by the CLI and the Prometheus exporter."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from maxwell.observe.exposition import HEAT_HELP, metric_lines
 
 
 class HeatCounters(msgspec.Struct):
-    """Counts since the node's start; each only grows."""
+    """Monotonic gossip counters since the node started."""
 
     packets_in: int = 0
     packets_out: int = 0
     bytes_out: int = 0
-    """Packets before sealing."""
+    """Bytes sent, excluding encryption overhead."""
     malformed: int = 0
-    """Packets that do not parse: truncated, oversized, of another version, implausible fields."""
+    """Packets with an invalid size, version or field value."""
     forged: int = 0
     """Signatures that do not verify."""
     unknown_key: int = 0
     stale: int = 0
-    """Entries and rumours known already, replays among them."""
+    """Duplicate or outdated entries and distress messages, including replays."""
     expired: int = 0
     """Entries older than their time to live."""
     accepted: int = 0
     equivocations: int = 0
-    """Proofs that a node signed two bodies under one number."""
+    """Proofs that a node signed two different entries with the same sequence number."""
     banned: int = 0
     """Packets and entries of banned nodes."""
     rumours: int = 0
     rumours_dropped: int = 0
-    """Rumours refused: one per node and minute, sixteen in the queue."""
+    """Distress messages dropped by the rate limit (one per node per minute) or a full queue."""
     offers_made: int = 0
     offers_taken: int = 0
     reserves: int = 0
@@ -40,9 +40,9 @@ class HeatCounters(msgspec.Struct):
     clock_jumps: int = 0
     readings_bad: int = 0
     quarantined: int = 0
-    """Neighbours whose metered outlet this node found at odds with what they claim."""
+    """Neighbours quarantined because their reported power contradicted their metered outlet."""
     doubted: int = 0
-    """Nodes that three others accused."""
+    """Nodes distrusted after accusations from three peers."""
 
 
 _COUNTERS: Final = {
@@ -82,18 +82,18 @@ _GAUGES: Final = {
 
 
 def prometheus_lines(counters: HeatCounters, gauges: dict[str, float]) -> list[str]:
-    """Returns the node's figures as Prometheus text lines.
+    """Formats a node's metrics in the Prometheus text format.
 
     Args:
-        counters: become `maxwell_heat_<field>_total`.
-        gauges: become `maxwell_heat_<name>`; names end in their unit.
+        counters: exported as `maxwell_heat_<field>_total`.
+        gauges: exported as `maxwell_heat_<name>`; names end in their unit.
     """
     lines: list[str] = []
     for name, value in msgspec.structs.asdict(counters).items():
         metric = f"maxwell_heat_{name}_total"
         lines += metric_lines(metric, "counter", _COUNTERS[name], [({}, str(value))])
     for name, number in gauges.items():
-        # The file may be of another version's node.
+        # A status file written by another version may contain unknown gauges.
         text = _GAUGES.get(name, "A figure of the heat node")
         lines += metric_lines(f"maxwell_heat_{name}", "gauge", text, [({}, f"{number:.6g}")])
     return lines

@@ -1,8 +1,8 @@
-"""Who is where: public keys and addresses of other nodes, bounded, learnt from records.
+"""A bounded cache of peers' public keys and addresses.
 
-A record is `public key 32 · address 16 (IPv6, or IPv4 mapped) · port u16` = 50 bytes. The node's
-number follows from the key, so that a record cannot give somebody another's key. The address is
-not signed: whoever holds the cluster key can misdirect packets, which are then lost and not read.
+A record is `public key 32 · address 16 (IPv6, or IPv4 mapped) · port u16` = 50 bytes. The node ID
+is derived from the key, so a record cannot bind an ID to the wrong key. Addresses are unsigned: a
+holder of the cluster key can misroute packets, causing packet loss.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Address = tuple[str, int]
 
 
 def pack_address(address: Address) -> tuple[bytes, int]:
-    """Returns an address as 16 bytes and a port."""
+    """Encodes an address as a 16-byte IPv6 address and a port."""
     host = ip_address(address[0])
     if isinstance(host, IPv4Address):
         return b"\0" * 10 + b"\xff\xff" + host.packed, address[1]
@@ -31,16 +31,16 @@ def pack_address(address: Address) -> tuple[bytes, int]:
 
 
 def unpack_address(packed: bytes, port: int) -> Address:
-    """Returns the address of 16 bytes and a port."""
+    """Decodes a 16-byte IPv6 or IPv4-mapped address and a port."""
     host = IPv6Address(packed)
     return str(host.ipv4_mapped or host), port
 
 
 class Directory:
-    """The keys and addresses that a node knows.
+    """Maps node IDs to public keys and addresses.
 
     Args:
-        keys: verifies signatures with the same keys.
+        keys: the key ring that is also used to verify signatures.
     """
 
     def __init__(self, keys: KeyRing) -> None:
@@ -48,18 +48,18 @@ class Directory:
         self._addresses: OrderedDict[int, Address] = OrderedDict()
 
     def address(self, node: int) -> Address | None:
-        """Returns where a node was last heard, if anywhere."""
+        """Returns a node's last known address, or None."""
         return self._addresses.get(node)
 
     def seen_at(self, node: int, address: Address) -> None:
-        """Remembers where a node speaks from."""
+        """Records a node's source address."""
         self._addresses[node] = address
         self._addresses.move_to_end(node)
         if len(self._addresses) > KEYS_MAX:
             self._addresses.popitem(last=False)
 
     def record(self, node: int) -> bytes | None:
-        """Returns a node's record, if it is known."""
+        """Encodes a node's key and address, or returns None if either is unknown."""
         key, address = self.keys.public_key(node), self._addresses.get(node)
         if key is None or address is None:
             return None
@@ -67,7 +67,7 @@ class Directory:
         return RECORD.pack(key, packed, port)
 
     def learn(self, payload: bytes) -> list[int] | None:
-        """Takes records in and returns their nodes; None when they do not parse."""
+        """Stores received records and returns their node IDs, or None if malformed."""
         if not payload or len(payload) % RECORD_BYTES or len(payload) > RECORDS_MAX * RECORD_BYTES:
             return None
         nodes: list[int] = []
@@ -85,5 +85,5 @@ class Directory:
         return nodes
 
     def known(self) -> list[int]:
-        """Returns the nodes whose address is known, the latest last."""
+        """Returns the nodes with a known address, most recently seen last."""
         return list(self._addresses)

@@ -1,10 +1,12 @@
-"""The distress plane: "I am dying", pushed every 200 ms to three nodes, sans I/O.
+"""Sans-I/O gossip of distress messages and zone alarms (together, rumours).
 
-An ordinary distress stops after four hops, about 120 nodes, and is handed on once by each of
-them: a thousand nodes that fail together must not flood the others. A zone alarm has no hop
-limit and is sent at least eighteen times by everyone it reaches; of a distress each copy that
-comes back saves one. Queue: sixteen rumours, the
-shortest time to trip first; one distress per node and minute; a packet holds eight.
+Rumours are pushed to three peers every 200 ms. A distress message is relayed once per node and
+stops after four hops (about 120 nodes), so a mass failure cannot flood the cluster. Each duplicate
+received cancels one retransmission. A zone alarm reaches the whole cluster, and each recipient
+sends it at least eighteen times.
+
+The queue holds sixteen rumours, shortest time to trip first, and a packet holds eight. Each node
+may originate one distress message per minute.
 """
 
 from __future__ import annotations
@@ -47,11 +49,11 @@ OWN_FAN_OUT: Final = 3 * FAN_OUT
 SMALL_CLUSTER: Final = 30
 ALARM_COPIES_MIN: Final = 6 * FAN_OUT
 HOPS_MAX: Final = 64
-"""A zone alarm in more hops than this is a loop, not news."""
+"""Hop count at which a zone alarm is assumed to be looping and is dropped."""
 
 
 class Rumour:
-    """A distress or an alarm, and how often it is still to be sent."""
+    """A distress message or zone alarm with its remaining transmission count."""
 
     __slots__ = ("birth_ms", "copies", "entry", "hops", "time_to_trip_ds", "wire")
 
@@ -67,28 +69,24 @@ class Rumour:
 
     @property
     def alarm(self) -> bool:
-        """Whether the whole cluster is to hear of it."""
+        """Whether this is a zone alarm, which is broadcast to the whole cluster."""
         return self.entry.state == State.ALARM
 
 
 def alarm_copies(nodes: int) -> int:
-    """Returns how often each node sends a zone alarm: 4·log10(n + 1), and never less than eighteen.
+    """Returns the transmissions per node of a zone alarm: max(18, 4·log10(n + 1)).
 
-    memberlist's rule alone leaves a node of ten uninformed in one of five runs at 30 % loss;
-    twelve copies still miss one node of a hundred now and then. Eighteen are six rounds.
+    With memberlist's formula alone, one run in five misses a node in a ten-node cluster at 30 %
+    loss. Twelve copies still occasionally miss one node in a hundred. Eighteen take six rounds.
     """
     return max(ALARM_COPIES_MIN, ceil(4 * log10(nodes + 1)))
 
 
 class DistressPlane:
-    """One node's rumours.
+    """Queues, deduplicates and relays distress messages and zone alarms for one node.
 
     Args:
-        node: this node's number.
-        verifier: checks signatures.
-        rng: injected randomness.
-        counters: where events are counted.
-        interval_ms: at most one distress of a node is spread in this time.
+        interval_ms: minimum time between distress messages from the same node.
     """
 
     __slots__ = (
@@ -125,19 +123,19 @@ class DistressPlane:
         self._deck: list[int] = []
         self._zones: dict[int, int] = {}
         self.nodes = 1
-        """How many nodes there are, for the number of copies."""
+        """Cluster size, which determines the retransmission count."""
 
     @property
     def busy(self) -> bool:
-        """Whether something is to be sent at the next tick."""
+        """Whether any messages are queued for the next tick."""
         return bool(self._queue)
 
     def knows(self, node: int, boot: int, seq: int) -> bool:
-        """Whether a rumour has come by."""
+        """Returns whether the given message has been received."""
         return (node, boot, seq) in self._seen
 
     def start(self, now_ms: int, wire: bytes, time_to_trip_s: float) -> bool:
-        """Spreads this node's own distress or alarm; False within a minute of the last one."""
+        """Queues this node's own distress message or alarm; returns False if rate-limited."""
         entry = Entry._make(BODY.unpack_from(wire))
         if not self._admit(now_ms, entry):
             return False
@@ -148,7 +146,7 @@ class DistressPlane:
         return True
 
     def _admit(self, now_ms: int, entry: Entry) -> bool:
-        """Remembers a rumour; False when its node had one within the interval."""
+        """Applies the per-node rate limit; returns False if the message must be dropped."""
         key = (entry.node, entry.state == State.ALARM)
         last = self._last.get(key)
         if last is not None and now_ms - last < self._interval_ms:
@@ -168,7 +166,7 @@ class DistressPlane:
             self._counters.rumours_dropped += 1
 
     def receive(self, now_ms: int, data: bytes, count: int) -> list[Rumour]:
-        """Takes rumours in and returns those that are news to this node."""
+        """Processes a distress packet and returns the messages not seen before."""
         counters = self._counters
         if not 0 < count <= PER_PACKET_MAX or len(data) != HEADER_BYTES + count * RUMOUR_BYTES:
             counters.malformed += 1
@@ -195,7 +193,7 @@ class DistressPlane:
         return news
 
     def _heard_again(self, key: tuple[int, int, int]) -> None:
-        """Others spread it as well, so that this node sends a copy less; alarms are spared."""
+        """Cancels one retransmission of a duplicate distress message. Alarms are exempt."""
         for rumour in self._queue:
             entry = rumour.entry
             if (entry.node, entry.boot, entry.seq) == key and not rumour.alarm:
@@ -227,7 +225,7 @@ class DistressPlane:
                 counters.forged += 1
             return None
         if alarm:
-            # A second alarm of the same zone tells little: it is handed on once.
+            # A repeated alarm for the same zone adds little, so relay it for one round only.
             known = now_ms - self._zones.get(entry.zone, -self._interval_ms) < self._interval_ms
             copies = FAN_OUT if known else alarm_copies(self.nodes)
             self._zones[entry.zone] = now_ms
@@ -240,15 +238,15 @@ class DistressPlane:
         )
 
     def _relay_copies(self) -> int:
-        """Three; in a small cluster, which four hops cover anyway, nine."""
+        """Returns the relay count: three, or nine if four hops cover the cluster anyway."""
         return OWN_FAN_OUT if self.nodes <= SMALL_CLUSTER else FAN_OUT
 
     def tick(self, now_ms: int, peers: Sequence[int]) -> list[tuple[int, bytes, int]]:
-        """Returns what to send now: to whom, the payload, the number of rumours."""
+        """Returns the packets to send now as (recipient, payload, message count)."""
         if not self._queue or not peers:
             return []
         chosen = self._queue[:PER_PACKET_MAX]
-        # Whoever raises a rumour speaks to nine at once: sixteen must hear within three rounds.
+        # The originator sends to nine peers so that sixteen are reached within three rounds.
         own = any(rumour.hops == 0 for rumour in chosen)
         targets = self._deal(peers, OWN_FAN_OUT if own else FAN_OUT)
         messages: list[tuple[int, bytes, int]] = []
@@ -267,9 +265,9 @@ class DistressPlane:
         return messages
 
     def _deal(self, peers: Sequence[int], wanted: int) -> list[int]:
-        """Returns peers from a shuffled deck, so that nobody is told twice while others wait.
+        """Selects peers in shuffled round-robin order, skipping any that have left.
 
-        The deck is made anew when it runs out; peers that left meanwhile are skipped.
+        The order is reshuffled after every peer has been selected once.
         """
         here = set(peers)
         targets: list[int] = []
@@ -286,7 +284,7 @@ class DistressPlane:
 
 
 def _urgency(rumour: Rumour) -> tuple[bool, int, int]:
-    """Alarms first, then the shortest time to trip; equal ones by node, for determinism."""
+    """Sort key: alarms first, then shortest time to trip, then node ID for determinism."""
     return (not rumour.alarm, rumour.time_to_trip_ds, rumour.entry.node)
 
 

@@ -1,15 +1,15 @@
-"""The heat entry: what a node says about itself, 54 bytes, signed by its subject.
+"""Wire format of a gossip entry: a node's self-signed, 54-byte thermal report.
 
-Layout (little-endian), constant for ever under version 1::
+The version 1 layout is fixed (little-endian)::
 
     version u8 · state u8 · zone u16 · node u64 · boot u32 · seq u32 · t_ms u48 · T i16 · T̂ i16
     T_in i16 · P u16 · P_meter u16 · headroom u16 · ln p i16 · R̂ u16 · wanted u16 · offer u16
     prev u64
 
-On the wire an entry is body (54) + signature (64) + age (2) = 120 bytes. Temperatures are
-centi-°C, powers watts, `ln p` thousandths, R̂ 0.1 mK/W, the age hundredths of a second. The age
-is not signed: every relay adds the time that it held the entry, so that no clock is trusted.
-Entries of one node are ordered by (boot, seq) only.
+On the wire an entry is body (54) + signature (64) + age (2) = 120 bytes. Units are 0.01 °C for
+temperatures, watts for power, 0.001 for `ln p`, 0.1 mK/W for R̂ and 10 ms for age. The age is
+not signed: each relay adds its holding time, so no remote clock is trusted. A node's entries are
+ordered by (boot, seq) only.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from typing import Final, NamedTuple
 VERSION: Final = 1
 BODY: Final = Struct("<BBHQIIIHhhhHHHhHHHQ")
 IDENTITY: Final = Struct("<BBHQII")
-"""The first 20 bytes: enough to know whether an entry is news."""
+"""The first 20 bytes of an entry, enough to detect duplicates."""
 AGE: Final = Struct("<H")
 BODY_BYTES: Final = 54
 SIGNATURE_BYTES: Final = 64
 SIGNED_BYTES: Final = BODY_BYTES + SIGNATURE_BYTES
 ENTRY_BYTES: Final = SIGNED_BYTES + 2
 LN_PRICE_CLOSED: Final = 32_767
-"""`ln p` of a node that takes nothing: the price is infinite."""
+"""Encoding of the infinite price of a node that accepts no work."""
 CENTI_C_MIN: Final = -5_000
 CENTI_C_MAX: Final = 20_000
 AGE_UNIT_MS: Final = 10
@@ -39,7 +39,7 @@ assert BODY.size == BODY_BYTES, "the body is part of the wire contract"
 
 
 class State(IntEnum):
-    """What a node is doing; the number is the wire's."""
+    """A node's thermal state. The values are part of the wire format."""
 
     OK = 0
     WARM = 1
@@ -47,11 +47,11 @@ class State(IntEnum):
     DRAINING = 3
     ASLEEP = 4
     ALARM = 5
-    """Not a state of a node: the entry is a zone alarm that its subject raises."""
+    """Marks the entry as a zone alarm raised by its author; not an actual node state."""
 
 
 class Entry(NamedTuple):
-    """One node's word about itself, as the wire's integers."""
+    """A node's thermal report, in the integer units of the wire format."""
 
     version: int
     state: int
@@ -104,7 +104,7 @@ def make_entry(
     offer_w: float,
     prev: int,
 ) -> Entry:
-    """Rounds a node's figures to the wire's integers; what does not fit is clamped."""
+    """Builds an entry, rounding and clamping each metric to its wire field."""
     closed = ln_price >= LN_PRICE_CLOSED / 1_000
     return Entry(
         VERSION,
@@ -134,7 +134,7 @@ def _clamp(value: float, low: int, high: int) -> int:
 
 
 def plausible(entry: Entry) -> bool:
-    """Whether the fields are ones that a node of this version can have sent."""
+    """Returns whether the entry's version, state and temperatures are valid."""
     return (
         entry.version == VERSION
         and entry.state <= State.ALARM
@@ -145,5 +145,5 @@ def plausible(entry: Entry) -> bool:
 
 
 def entry_hash(body: bytes) -> int:
-    """Returns the 64-bit link to a previous entry (BLAKE2b)."""
+    """Returns the 64-bit BLAKE2b hash that chains an entry to its successor."""
     return int.from_bytes(hashlib.blake2b(body, digest_size=8).digest(), "little")

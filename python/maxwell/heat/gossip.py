@@ -1,18 +1,17 @@
-"""The heat plane: signed entries of constant size, spread through partial views, sans I/O.
+"""Sans-I/O gossip of fixed-size, signed thermal entries over partial views.
 
-Each second a node sends three messages of six entries (its own, in one of them the two hottest of
-its zone, and for the rest those that are youngest and that it has sent least often) and three
-*calls*, which carry its own entry alone. A view holds 48 nodes, up to 16 of them thermal
-neighbours, the freshest that came by.
+Each second a node sends three full messages and three *calls*, which carry only its own entry. A
+full message has six entries: the sender's, then the newest and least often relayed ones. One
+message also includes the two hottest nodes of the zone. A view keeps the freshest entries of 48
+nodes, up to 16 of them thermal neighbours.
 
-How many views hold a node is a branching process: copies from its own hand are the immigrants,
-relays the births. Its spread over nodes and time comes from the births, so that many own copies
-and few relays even it out (docs/design/heat.md has the measurement): without calls, and eight
-entries in a message, one node of a thousand falls to six views now and then at 30 % loss; with
-them the least was in eighteen.
+The number of views that contain a node is a branching process with immigration. Relaying causes its
+variance, so more direct copies and fewer relays even it out (see docs/design/heat.md). With 1,000
+nodes at 30 % loss, the minimum was six views with eight-entry messages and no calls, and eighteen
+with calls.
 
-A message is 24 + 6 · 120 = 744 bytes and a call 144; three of each a second are 3.1 kB/s with
-sealing and UDP, at any number of nodes. Memory is 48 entries, 1,024 remembered numbers, 256 bans.
+A message is 24 + 6 · 120 = 744 bytes and a call 144, totalling 3.1 kB/s with encryption and UDP at
+any cluster size. Memory is bounded to 48 entries, 1,024 sequence numbers and 256 bans.
 """
 
 from __future__ import annotations
@@ -61,13 +60,13 @@ BANS_MAX: Final = 256
 GOOD_MAX: Final = 65_536
 HOTTEST: Final = 2
 NEAR_RETRY: Final = 1 / 8
-"""Chance that a thermal neighbour who is not in view is spoken to when it is its turn."""
+"""Probability of contacting a scheduled thermal neighbour that is missing from the view."""
 SENT_PER_MS: Final = 1 / 1_000
-"""A second of age weighs as much as having been sent once."""
+"""Relay priority weight: one second of age counts as one previous transmission."""
 
 
 class Known:
-    """An entry in a view: its bytes, its fields, when it was made by this node's clock."""
+    """A peer's latest entry, with its wire bytes and creation time on the local clock."""
 
     __slots__ = ("birth_ms", "boot", "entry", "node", "sent", "seq", "wire")
 
@@ -82,22 +81,17 @@ class Known:
 
 
 SUBJECT: Final = Struct("<4xQII")
-"""Node, boot and number of an entry: what tells whether it is news."""
+"""The node ID, boot count and sequence number of an entry, used to detect duplicates."""
 _subject = SUBJECT.unpack_from
 _age = AGE.unpack_from
 _birth = attrgetter("birth_ms")
 
 
 class HeatPlane:
-    """One node's view and what it says of it.
+    """Maintains a node's partial view of the cluster and builds its gossip messages.
 
     Args:
-        node: this node's number.
-        zone: its zone.
-        near: its thermal neighbours, at most 16, who have slots of their own.
-        verifier: checks signatures.
-        rng: injected randomness.
-        counters: where events are counted.
+        near: up to 16 thermal neighbours, which have reserved slots in the view.
     """
 
     __slots__ = (
@@ -143,33 +137,32 @@ class HeatPlane:
         self._deck: list[int] = []
         self._floor_ms = -ENTRY_TTL_MS
         self._oldest_ms = 0
-        """No entry in view is older; it may be that none is as old."""
+        """Lower bound on the creation time of the entries in the view."""
         self.good: dict[bytes, tuple[bytes, Entry]] | None = None
-        """Entries found good before, where many nodes of one process share them."""
+        """Optional cache of verified entries, shared by simulated nodes in one process."""
         self.proofs: list[bytes] = []
-        """Proofs of equivocation found and not yet told, 236 bytes each."""
+        """Equivocation proofs waiting to be sent, 236 bytes each."""
         self.unknown: list[int] = []
-        """Nodes whose key is to be asked for."""
+        """Nodes whose public keys need to be requested."""
 
     def ban(self, node: int) -> None:
-        """Drops a node and refuses what it says from now on."""
+        """Removes a node from the view and rejects its future entries."""
         self._bans[node] = None
         self.table.pop(node, None)
         if len(self._bans) > BANS_MAX:
             self._bans.popitem(last=False)
 
     def banned(self, node: int) -> bool:
-        """Whether a node is banned."""
         return node in self._bans
 
     def receive(self, now_ms: int, data: bytes, count: int, offset: int = HEADER_BYTES) -> int:
-        """Takes the entries of a message in; returns how many were news."""
+        """Merges a message into the view and returns the number of new entries."""
         counters = self._counters
         if len(data) != offset + count * ENTRY_BYTES or not 0 < count <= ENTRIES_MAX:
             counters.malformed += 1
             return 0
-        # Names of this function are found faster than attributes: it runs six times a second and
-        # node, its loop 21 times.
+        # Locals are faster than attributes. Each node runs this function six times per second, and
+        # the loop body 21 times.
         table, seen, good, myself = self.table, self._seen, self.good, self._node
         news = stale = 0
         for at in range(offset, len(data), ENTRY_BYTES):
@@ -196,7 +189,7 @@ class HeatPlane:
                 if node in self._bans:
                     counters.banned += 1
                     continue
-                # What is older than all that a full view holds would be forgotten at once.
+                # An entry older than everything in a full view would be evicted immediately.
                 (age,) = _age(data, at + SIGNED_BYTES)
                 if now_ms - age * AGE_UNIT_MS <= self._floor_ms and node not in self._near_set:
                     stale += 1
@@ -225,7 +218,7 @@ class HeatPlane:
         return news
 
     def _verified(self, node: int, wire: bytes) -> Entry | None:
-        """Returns an entry whose fields and signature are good; counts what is wrong otherwise."""
+        """Parses and verifies an entry. On failure, counts the cause and returns None."""
         counters = self._counters
         entry = Entry._make(BODY.unpack_from(wire))
         if not plausible(entry) or entry.state == State.ALARM:
@@ -243,7 +236,7 @@ class HeatPlane:
         return None
 
     def keep(self, birth_ms: int, wire: bytes, entry: Entry, known: Known | None) -> None:
-        """Puts news into the view."""
+        """Inserts or updates a peer's entry in the view."""
         if birth_ms < self._oldest_ms:
             self._oldest_ms = birth_ms
         if known is None:
@@ -257,7 +250,7 @@ class HeatPlane:
         known.sent = 0
 
     def _shrink(self) -> None:
-        """Forgets the oldest entries beyond the view's size; neighbours stay."""
+        """Evicts the oldest entries from an overfull view, except thermal neighbours."""
         table = self.table
         near = self._near_set
         others = sorted([k for k in table.values() if k.node not in near], key=_birth)
@@ -276,12 +269,12 @@ class HeatPlane:
             seen.popitem(last=False)
 
     def _differs(self, first: bytes, second: bytes) -> None:
-        """Two signed entries of one number differ: in their bodies, or in a signature alone."""
+        """Checks two entries with the same sequence number for conflicting bodies."""
         if first[:BODY_BYTES] != second[:BODY_BYTES]:
             self._equivocation(first, second)
 
     def _equivocation(self, first: bytes, second: bytes) -> None:
-        """Bans a node that signed two bodies under one number, if both signatures are its own."""
+        """Bans the author of two conflicting entries if both signatures are valid."""
         node = IDENTITY.unpack_from(first)[3]
         for signed in (first, second):
             verdict = self._verifier.verify(node, signed[:BODY_BYTES], signed[BODY_BYTES:])
@@ -294,7 +287,7 @@ class HeatPlane:
             self.proofs.append(first + second)
 
     def receive_proof(self, data: bytes) -> None:
-        """Checks a proof of equivocation and bans its subject; a false proof changes nothing."""
+        """Verifies an equivocation proof and bans the offender. Ignores invalid proofs."""
         if len(data) != 2 * SIGNED_BYTES:
             self._counters.malformed += 1
             return
@@ -307,7 +300,7 @@ class HeatPlane:
             self._equivocation(first, second)
 
     def expire(self, now_ms: int) -> None:
-        """Forgets entries older than their time to live."""
+        """Evicts expired entries."""
         limit = now_ms - FRESH_MS
         if self._oldest_ms >= limit:
             return
@@ -323,7 +316,7 @@ class HeatPlane:
         self._floor_ms = limit
 
     def messages(self, now_ms: int, own: bytes) -> list[tuple[int, bytes, int]]:
-        """Returns this second's messages: to whom, the payload, the number of entries."""
+        """Returns one gossip round's messages as (recipient, payload, entry count)."""
         self.expire(now_ms)
         table = self.table
         if not table:
@@ -362,16 +355,16 @@ class HeatPlane:
         return messages
 
     def _targets(self, wanted: int) -> list[int]:
-        """One thermal neighbour in turn, the others at random; all different."""
+        """Selects distinct recipients: the next thermal neighbour, then random peers."""
         table = self.table
         targets: list[int] = []
         if self.near:
             self._near_turn = (self._near_turn + 1) % len(self.near)
             near = self.near[self._near_turn]
-            # One that says nothing may be dead: most of its turns are worth more elsewhere.
+            # A silent neighbour may be dead, so usually give its slot to another peer.
             if near in table or self._rng.random() < NEAR_RETRY:
                 targets.append(near)
-        # From a shuffled deck: over the seconds that an entry lives it goes to different nodes.
+        # Shuffled round-robin sends an entry to different peers over its lifetime.
         for _ in range(2):
             while self._deck and len(targets) < wanted:
                 node = self._deck.pop()
@@ -393,9 +386,10 @@ def _hottest(known: Known) -> tuple[int, int]:
 
 
 def trimmed_mean(values: Sequence[float], trim: float) -> float | None:
-    """Returns the mean without the lowest and highest `trim` share; None of nothing.
+    """Returns the mean without the top and bottom `trim` fractions, or None if empty.
 
-    One liar among many moves it by at most the spread of the honest over their number.
+    One false value shifts the result by at most the range of the honest values divided by their
+    count.
 
     >>> trimmed_mean([1.0, 2.0, 3.0, 1000.0], 0.25)
     2.5

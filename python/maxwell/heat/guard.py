@@ -1,9 +1,9 @@
-"""The fast inner loop: the node shrinks its own power cap, within one epoch of 100 ms.
+"""Local thermal throttle that lowers the power cap within one 100 ms epoch.
 
-Silicon can be faster than any gossip. The guard looks three seconds ahead on a temperature of its
-own filter; when that exceeds the brake point below trip, the cap falls by up to 30 % an epoch; it
-comes back slowly. It needs no network, and what it takes away is work, not safety. The cap is
-the mint's: fewer credits are minted, and where the host allows it the quota is cut too.
+A die can overheat faster than gossip can react. The guard extrapolates its own filtered temperature
+three seconds ahead. Above the throttle threshold, the cap falls by up to 30 % per epoch; it
+recovers slowly. The guard needs no network and trades throughput for safety. The cap limits how
+many credits are minted and, where the host allows, the CPU quota.
 """
 
 from __future__ import annotations
@@ -15,22 +15,21 @@ from maxwell.heat.bounded import Number, at_least, at_most, filtered
 
 LOOK_AHEAD_S: Final = 3.0
 BRAKE_K: Final = 2.5
-"""The cap falls when the prediction is closer to trip than this; half is sensor error."""
+"""Margin below the trip point at which throttling starts; half covers sensor error."""
 RELEASE_K: Final = 6.0
 FILTER_S: Final = 0.4
 SLOPE_FILTER_S: Final = 1.0
 FALL_MAX: Final = 0.30
 RISE_PER_S: Final = 0.05
 NEVER_MS: Final = -1_000_000
-"""Before the first reading, from which no slope follows."""
+"""Initial timestamp, old enough that the first reading yields no slope."""
 
 
 class Guard:
-    """One node's power cap.
+    """Adjusts a node's power cap to keep it below the thermal trip point.
 
     Args:
-        trip_c: where the silicon trips.
-        dynamic_w_max: the cap when nothing is wrong; also the lowest power of full speed.
+        dynamic_w_max: the unthrottled cap, which is the lowest that allows full speed.
     """
 
     __slots__ = ("_at_ms", "_dynamic_w_max", "_slope", "_t_c", "_trip_c", "cap_w")
@@ -49,12 +48,12 @@ class Guard:
         return self.cap_w < self._dynamic_w_max
 
     def step(self, now_ms: int, t_c: float, load_w: float) -> float:
-        """Takes a raw reading and returns the cap of dynamic power, W.
+        """Processes a sensor reading and returns the dynamic power cap in watts.
 
         Args:
             now_ms: monotonic time.
-            t_c: raw temperature; what is no number brakes.
-            load_w: what the processes would draw without a cap.
+            t_c: unfiltered temperature; a non-finite value lowers the cap.
+            load_w: the processes' unthrottled power.
         """
         dt = (now_ms - self._at_ms) / 1_000
         self._at_ms = now_ms
@@ -76,16 +75,16 @@ class Guard:
 
 
 def over_brake_k(t_c: Number, slope_k_per_s: Number, trip_c: float) -> Number:
-    """Returns by how much the temperature that the guard foresees is above the brake point."""
+    """Returns how far the predicted temperature exceeds the throttle threshold."""
     return t_c + LOOK_AHEAD_S * at_least(slope_k_per_s, 0.0) - (trip_c - BRAKE_K)
 
 
 def braked_w(drawn_w: Number, over_k: Number, dt_s: float) -> Number:
-    """Returns the cap of a node that draws `drawn_w` and is above the brake point."""
+    """Returns the reduced power cap of a node above the throttle threshold."""
     fall = at_most(0.06 * over_k, FALL_MAX) * dt_s / 0.1
     return at_least(drawn_w * (1 - at_most(fall, 1.0)), 0.0)
 
 
 def released_w(cap_w: Number, dynamic_w_max: float, dt_s: float) -> Number:
-    """Returns the cap of a node that is cool again."""
+    """Returns the increased power cap of a node that has cooled down."""
     return at_most(cap_w + RISE_PER_S * dt_s * dynamic_w_max, dynamic_w_max)

@@ -1,7 +1,7 @@
-"""The last step of a move between nodes: a process goes when its target says that it may come.
+"""The handshake that commits a process migration.
 
-The target has promised room before; now the process is named, and the target confirms it or not.
-Packets that are lost are repeated, and a process that is named twice comes once.
+The target has already reserved capacity. The source now identifies the process, and the target
+accepts or rejects it. Lost requests are retried, and duplicates are idempotent.
 """
 
 from __future__ import annotations
@@ -22,12 +22,11 @@ TAKEN_MAX: Final = 4_096
 
 
 class HandOvers:
-    """The hand-overs of one node.
+    """Runs one node's incoming and outgoing migration handshakes.
 
     Args:
-        node: its core.
-        take: called with a sender and what it hands over; says whether that may come.
-        done: called with a move and whether its target takes it.
+        take: called with the sender and an incoming request; returns whether to accept it.
+        done: called with an outgoing move and whether the target accepted it.
     """
 
     def __init__(
@@ -44,7 +43,7 @@ class HandOvers:
         self._taken: dict[tuple[int, int, int], None] = {}
 
     def start(self, move: Move) -> None:
-        """Names a process to its target."""
+        """Sends a handover request to the migration target."""
         self._open[move.process] = (move, 0)
         self._name(move)
 
@@ -57,7 +56,7 @@ class HandOvers:
             self._node.send_signed(move.target, Kind.HANDOVER, payload)
 
     def retry(self) -> None:
-        """Repeats what was not answered, and gives up after a while; due with each reading."""
+        """Retries unanswered requests up to `TRIES` times. Call once per sensor reading."""
         for number, (move, tries) in list(self._open.items()):
             if tries >= TRIES:
                 del self._open[number]
@@ -68,7 +67,7 @@ class HandOvers:
                     self._name(move)
 
     def receive(self, kind: int, sender: int, data: bytes) -> None:
-        """Takes a packet that names a process, or an answer."""
+        """Handles a handover request or response."""
         deal = Deal._make(DEAL.unpack_from(data, HEADER_BYTES))
         if deal.other != self._node.node:
             return
@@ -78,7 +77,7 @@ class HandOvers:
                 del self._open[deal.process]
                 self._done(found[0], deal.deal != 0)
             return
-        # A process may come back, under another promise.
+        # Include the reservation ID: the same process may return under a new reservation.
         named = (sender, deal.deal, deal.process)
         taken = named in self._taken or self._take(sender, deal)
         if taken:

@@ -1,18 +1,17 @@
-"""Which of a host's temperatures is its processor's: what `sensor = "auto"` follows.
+"""Discovers the host's CPU temperature sensors for `sensor = "auto"`.
 
-A host shows many: disks, network cards, the board, and the processor under several names. Read are
-only those that are chosen, by the names that the kernel's drivers give them:
+Sensors are ranked by their kernel driver names and labels:
 
-1. the processor's package or die: `Package id N` of coretemp, `Tdie` of k10temp;
-2. its chiplets, `TccdN`;
-3. what else its drivers show: cores, and AMD's `Tctl`, which is for fans and on some processors 10
-   to 27 K above the die;
-4. chips and thermal zones that are named after a processor;
-5. inputs of the board that are labelled so;
-6. the rest of the board.
+1. CPU package or die: `Package id N` (coretemp), `Tdie` (k10temp).
+2. Chiplets: `TccdN`.
+3. Other CPU driver inputs: cores, and AMD's `Tctl`, a fan control value that is 10 to 27 K above
+   the die on some models.
+4. Chips and thermal zones with a CPU-like name.
+5. Motherboard inputs with a CPU-like label.
+6. Other motherboard inputs.
 
-Disks and cards are never asked: a reading can keep them from sleeping. Nor does a channel count
-whose `_fault` file says 1, or that shows what no running processor has.
+Disks and expansion cards are never read, because polling can keep them awake. Channels with
+`_fault` set or an implausible value are ignored.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ CLASSES: Final = Path("/sys/class")
 SENSORS_MAX: Final = 4_096
 """64 sockets with 64 inputs each."""
 PROCESSOR_C_MAX: Final = 125.0
-"""Processors switch off below; 127, 127.5 and 255 °C are what an open input shows."""
+"""Plausibility limit. CPUs shut down below it; unconnected inputs read 127, 127.5 or 255 °C."""
 
 _PACKAGE, _CHIPLET, _PROCESSOR, _CHIP, _ZONE, _LABELLED, _BOARD = range(7)
 _DRIVERS: Final = frozenset({"coretemp", "k10temp", "k8temp", "zenpower", "via_cputemp"})
@@ -46,18 +45,17 @@ _OTHERS: Final = re.compile(
     r"|bat|ucsi",
     re.IGNORECASE,
 )
-"""How disks, graphics, networks and batteries begin: no part of the board, with a sleep of their
-own."""
+"""Name prefixes of disks, GPUs, network cards and batteries, which polling could wake."""
 
 
 class HostSensor(msgspec.Struct, frozen=True):
-    """One input, with a name such as `k10temp Tdie`."""
+    """A sysfs temperature input, with a name such as `k10temp Tdie`."""
 
     name: str
     path: Path
 
     def read(self) -> float:
-        """Returns °C; NaN when it cannot be read now, or says itself that it is faulty."""
+        """Returns the temperature in °C, or NaN if it is unreadable or flagged as faulty."""
         if self.path.name.startswith("temp") and self.path.name.endswith("_input"):
             fault = self.path.with_name(f"{self.path.name.removesuffix('input')}fault")
             if read_sensor(fault) > 0:
@@ -66,34 +64,30 @@ class HostSensor(msgspec.Struct, frozen=True):
 
 
 class Thermometer:
-    """Reads the hottest of some sensors.
-
-    Args:
-        sensors: one, or one of each part of a processor.
-    """
+    """Reads the maximum temperature of a set of sensors."""
 
     def __init__(self, sensors: tuple[HostSensor, ...]) -> None:
         self._sensors = sensors
 
     @property
     def name(self) -> str:
-        """What is read, such as `coretemp Package id 0 and 1 more`."""
+        """Display name, such as `coretemp Package id 0 and 1 more`."""
         if not self._sensors:
             return "none"
         more = len(self._sensors) - 1
         return self._sensors[0].name + (f" and {more} more" if more else "")
 
     def __call__(self) -> float:
-        """Returns °C; NaN when none can be read now."""
+        """Returns the highest temperature in °C, or NaN if no sensor is readable."""
         readings = [sensor.read() for sensor in self._sensors]
         return max((t_c for t_c in readings if math.isfinite(t_c)), default=math.nan)
 
 
 def processor_thermometer(classes: Path = CLASSES) -> Thermometer:
-    """Returns what shows the processor's temperature; it reads nothing where there is none.
+    """Returns a reader for the best available CPU sensors; it reads NaN if none exist.
 
     Args:
-        classes: a folder with `hwmon` and `thermal`, as `/sys/class`.
+        classes: a directory containing `hwmon` and `thermal`, like `/sys/class`.
     """
     found = sorted([*_inputs(classes / "hwmon"), *_zones(classes / "thermal")])[:SENSORS_MAX]
     for rank in range(_BOARD + 1):
@@ -105,7 +99,7 @@ def processor_thermometer(classes: Path = CLASSES) -> Thermometer:
 
 
 def _inputs(hwmon: Path) -> Iterator[tuple[int, Path, str]]:
-    """Yields rank, file and name of each input that may be asked."""
+    """Yields the rank, path and name of each eligible hwmon input."""
     for path in hwmon.glob("*/temp*_input"):
         chip = _text(path.with_name("name"))
         label = _text(path.with_name(f"{path.name.removesuffix('input')}label"))
@@ -121,7 +115,7 @@ def _inputs(hwmon: Path) -> Iterator[tuple[int, Path, str]]:
 
 
 def _zones(thermal: Path) -> Iterator[tuple[int, Path, str]]:
-    """Yields rank, file and name of each thermal zone that may be asked."""
+    """Yields the rank, path and name of each eligible thermal zone."""
     for path in thermal.glob("thermal_zone*/temp"):
         kind = _text(path.with_name("type"))
         if not _OTHERS.match(kind):
@@ -133,19 +127,19 @@ def _text(path: Path) -> str:
 
 
 def usable(t_c: float) -> bool:
-    """Whether a reading is a temperature that a part can have."""
+    """Returns whether a temperature reading is physically plausible."""
     return math.isfinite(t_c) and READING_C_MIN <= t_c <= READING_C_MAX
 
 
 def sensor_reader(sensor: str) -> Thermometer:
-    """Returns what reads a sensor in °C; NaN when it cannot be read now.
+    """Returns a reader for the configured sensor. It yields °C, or NaN on a failed read.
 
     Args:
-        sensor: `auto` for this host's processor, a file with thousandths of a degree (as in
-            hwmon), or a folder in which such files lie as under `/sys/class`.
+        sensor: `auto` for the host CPU, a file containing millidegrees (as in hwmon), or a
+            directory laid out like `/sys/class`.
 
     Raises:
-        EnergyError: MX1402 when there is nothing to read.
+        EnergyError: MX1402 if no temperature is available.
     """
     path = Path(sensor)
     if sensor == "auto":

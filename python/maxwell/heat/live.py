@@ -1,8 +1,7 @@
-"""A heat node on a real socket with a simulated plant and workload: `maxwell heat node`.
+"""`maxwell heat node`: a simulated server and workload gossiping on a real socket.
 
-The plant is one server of `maxwell.heat.thermal` stepped by the real clock; its processes are
-numbers with watts. A move hands the number over in a signed packet that the target confirms; the
-cluster's mechanics will move real processes through the same decisions.
+One `maxwell.heat.thermal` server is stepped in real time. A process is only an ID and a power draw;
+migrating it sends the ID in a signed packet, which the target acknowledges.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ if TYPE_CHECKING:
 
 STEP_S: Final = 0.1
 SECRET_FILE_BYTES_MAX: Final = 4_096
-"""Of which a secret takes 64, or twice that in UTF-16."""
+"""Size limit of a key file. A key takes 64 bytes, or 128 in UTF-16."""
 
 
 class LiveConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What `maxwell heat node` is told."""
+    """Options of `maxwell heat node`."""
 
     bind: Address
     cluster_key: bytes
@@ -55,16 +54,16 @@ class LiveConfig(msgspec.Struct, frozen=True, kw_only=True):
     fan_dies_after_s: float | None = None
     loss: float = 0.0
     status: Path | None = None
-    """File that is replaced each second with the node's view."""
+    """Status file, rewritten every second."""
     speed: float = 1.0
-    """The plant runs this much faster than the clock."""
+    """Speed of the thermal simulation relative to real time."""
 
 
 def read_secret(path: Path, what: str) -> bytes:
-    """Reads 32 bytes in hexadecimal from a file.
+    """Reads a hex-encoded 32-byte key from a file.
 
     Raises:
-        HeatError: MX1802 when it is not that.
+        HeatError: MX1802 if the file is unreadable or malformed.
     """
     hint = "64 hexadecimal digits; make one with `openssl rand -hex 32`"
     try:
@@ -79,7 +78,7 @@ def read_secret(path: Path, what: str) -> bytes:
     try:
         secret = bytes.fromhex(text)
     except ValueError as error:
-        # The text itself is a secret, even one that was mistyped.
+        # Never echo the contents: even a mistyped key is sensitive.
         raise HeatError(
             f"the {what} is not hexadecimal: {path}", code="MX1802", hint=hint
         ) from error
@@ -91,11 +90,7 @@ def read_secret(path: Path, what: str) -> bytes:
 
 
 class LiveNode:
-    """One node, its plant and its workload.
-
-    Args:
-        config: see `LiveConfig`.
-    """
+    """Runs a heat node over UDP with simulated hardware and processes."""
 
     def __init__(self, config: LiveConfig) -> None:
         self.config = config
@@ -126,7 +121,7 @@ class LiveNode:
         self._fill(rng)
 
     def _fill(self, rng: random.Random) -> None:
-        """Makes processes of about 22 W until the load is reached."""
+        """Creates processes of about 22 W each up to the configured load."""
         number = self.node.node & 0xFFFFFFFF
         left = self.config.load_w
         while left >= 5:
@@ -140,10 +135,10 @@ class LiveNode:
     # --- running ----------------------------------------------------------------------------
 
     async def run(self, duration_s: float | None = None) -> None:
-        """Serves until the duration is over, or for ever.
+        """Runs the node for `duration_s`, or indefinitely if None.
 
         Raises:
-            HeatError: MX1801 when the address cannot be used.
+            HeatError: MX1801 if the address cannot be bound.
         """
         loop = asyncio.get_running_loop()
         try:
@@ -171,7 +166,7 @@ class LiveNode:
             await asyncio.sleep(max(0.0, (due_ms - self.udp.now_ms()) / 1_000))
 
     def _tick(self, tick: int) -> None:
-        """A tenth of a second: plant, guard, reading, hand-overs, status."""
+        """Advances the thermal model and controller by one 100 ms tick."""
         plant, node, now = self.plant, self.node, self.udp.now_ms()
         dies = self.config.fan_dies_after_s
         if dies is not None and now >= dies * 1_000 and not plant.fan_dead[0]:
@@ -211,7 +206,7 @@ class LiveNode:
             self._log(type(decision).__name__.lower())
 
     def _handed(self, move: Move, taken: bool) -> None:
-        """The target has a process, or does not take it."""
+        """Completes an outgoing migration that the target accepted or rejected."""
         if taken:
             self.node.remove(move.process)
             self._log(f"moved {move.process}")
@@ -220,7 +215,7 @@ class LiveNode:
             self._log(f"bounce {move.process}")
 
     def _take(self, sender: int, deal: Deal) -> bool:
-        """A process comes under a promise."""
+        """Admits an incoming process if it has a valid reservation."""
         if not self.node.arrive(sender, deal.deal, deal.watts):
             return False
         now = self.udp.now_ms()
@@ -228,10 +223,10 @@ class LiveNode:
         self._log(f"took {deal.process} {deal.watts}")
         return True
 
-    # --- what is shown ----------------------------------------------------------------------
+    # Status reporting.
 
     def status(self, now_ms: int) -> dict[str, object]:
-        """Returns the node's view with ages, its figures and counters."""
+        """Returns the node's metrics, counters and peer entries with their ages."""
         node = self.node
         rows = [
             {

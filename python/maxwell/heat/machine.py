@@ -1,7 +1,7 @@
-"""The distress machine: when a node says that it is dying, sleeps, and comes back.
+"""State machine for overheating, suspension and recovery.
 
-OK/WARM → DISTRESS (everything leaves) → ASLEEP (suspended, 10 W) → OK with a ramp. A feed that
-lost capacity makes a node DRAINING instead: only what exceeds its new share leaves.
+OK/WARM → DISTRESS (full evacuation) → ASLEEP (suspended, 10 W) → OK, with a gradual ramp-up. A
+derated power feed leads to DRAINING instead, which evacuates only the excess load.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ WAKE_BACKOFF_MAX: Final = 16
 
 
 def is_hot(settings: HeatSettings, t_c: Number) -> Truth:
-    """Whether a node is so near to trip that it is in distress whatever comes."""
+    """Returns whether the temperature alone is close enough to trip to trigger distress."""
     return t_c > settings.trip_c - settings.distress_below_trip_k
 
 
 def is_warming(settings: HeatSettings, t_c: Number, slope_k_per_s: Number) -> Truth:
-    """Whether a node is warm and gets warmer fast enough to look how long it has."""
+    """Returns whether the node is warm and heating fast enough to check its time to trip."""
     return (t_c > settings.distress_floor_c) & (slope_k_per_s > settings.distress_slope_k_per_s)
 
 
 class DistressMachine:
-    """The state of one node."""
+    """Tracks a node's thermal state and recovery backoff."""
 
     __slots__ = (
         "_cool_since_ms",
@@ -51,7 +51,7 @@ class DistressMachine:
         self._ramp_from_ms: int | None = None
 
     def why_distress(self, estimate: ThermalEstimate) -> str:
-        """Returns why the node must go into distress now, or an empty text."""
+        """Returns the reason to enter distress, or an empty string if there is none."""
         settings = self._settings
         if not estimate.ready:
             return ""
@@ -67,17 +67,17 @@ class DistressMachine:
         return ""
 
     def enter(self, now_ms: int, state: State, reason: str) -> None:
-        """Changes the state."""
+        """Transitions to `state` and resets the cool-down timer."""
         self.state = state
         self.entered_ms = now_ms
         self.reason = reason
         self._cool_since_ms = None
 
     def cooled(self, now_ms: int, estimate: ThermalEstimate) -> bool:
-        """Whether it has been cool for long enough to come back.
+        """Returns whether the node has been cool for long enough to resume.
 
-        A failed fan is remembered in the learnt resistance: while idling alone would be too hot,
-        the node stays asleep. Each relapse doubles the waiting time, up to sixteen-fold.
+        The learned resistance reflects a failed fan, so the node stays suspended while even idling
+        would overheat it. Each relapse doubles the wait, up to a factor of sixteen.
         """
         settings = self._settings
         idle_c = estimate.inlet_c + estimate.resistance_k_per_w * settings.idle_w
@@ -91,13 +91,13 @@ class DistressMachine:
         return held_s >= settings.exit_hold_s * self.backoff
 
     def come_back(self, now_ms: int) -> None:
-        """Returns to OK and starts the ramp."""
+        """Transitions to OK and starts ramping up admission."""
         self.enter(now_ms, State.OK, "cooled")
         self.backoff = min(self.backoff * 2, WAKE_BACKOFF_MAX)
         self._ramp_from_ms = now_ms
 
     def ramp(self, now_ms: int) -> float:
-        """Returns the share of the headroom that is open: 10 % more each ten seconds."""
+        """Returns the available fraction of the headroom, which grows 10 % every 10 s."""
         if self._ramp_from_ms is None:
             return 1.0
         share = self._settings.ramp_per_10s * (1 + (now_ms - self._ramp_from_ms) // 10_000)

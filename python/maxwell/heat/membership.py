@@ -1,16 +1,16 @@
-"""Who is alive: SWIM with Lifeguard's suspicion, over the nodes in view only, sans I/O.
+"""Sans-I/O SWIM failure detector with the Lifeguard extensions.
 
 SWIM: Das, Gupta, Motivala, DSN 2002. Lifeguard: Dadgar, Phillips, Currey, 2018 (local health
-multiplier, suspicion shortened by independent confirmations). Our deviation: a node probes the
-nodes of its view, at most 64, instead of all, so that its memory does not grow with the cluster;
-a period is 2.5 seconds, so that all planes together stay below 3.4 kB/s.
+multiplier, suspicion timeout shortened by independent confirmations). Unlike in SWIM, a node probes
+only its view (at most 64 peers), so memory is independent of cluster size. The 2.5 s period keeps
+total gossip traffic below 3.4 kB/s.
 
-A suspicion is shortened by witnesses: nodes whose own probe failed. What a packet says of a node is
-its sender's own finding, unless the next update names another witness: `(witness, 0, ALIVE)`, which
-says nothing by itself and which nodes that do not know of it pass over.
+A witness is a node whose own probe of a suspect failed. An update's witness is the packet's sender,
+unless the next update is `(witness, 0, ALIVE)`. That marker is a no-op for nodes that do not
+support it.
 
-Nothing of this is signed: whoever holds the cluster key can call a node dead, which costs that
-node a refutation. Prices and distress do not look here; entries simply age out.
+Messages are unsigned: any holder of the cluster key can declare a node dead, forcing it to refute
+the claim. Pricing and distress handling rely on entry expiry instead of this detector.
 """
 
 from __future__ import annotations
@@ -34,33 +34,33 @@ HEALTH_MAX: Final = 8
 MEMBERS_MAX: Final = 64
 UPDATES_MAX: Final = 4
 COPIES: Final = 8
-"""Packets that tell a change: 4·log10(n + 1), SWIM's rule, for a full view of 64."""
+"""Transmissions per membership update: SWIM's 4·log10(n + 1) for a full view of 64."""
 UPDATE: Final = Struct("<QIB")
 ALIVE, SUSPECT, DEAD = 0, 1, 2
 _WITNESS: Final = (0, ALIVE)
-"""Incarnation and status of an update that names the witness of the one before it."""
+"""Incarnation and status that mark an update as naming the previous update's witness."""
 
 Message = tuple[int, int, bytes]
-"""To whom, of which kind, the payload."""
+"""An outgoing packet: (recipient, kind, payload)."""
 
 
 class Membership(Protocol):
-    """What the heat node needs of a failure detector; a library can stand behind it."""
+    """The failure detector interface that `HeatNode` requires."""
 
     def watch(self, nodes: Iterable[int]) -> None:
-        """Sets whom to probe."""
+        """Sets the nodes to probe."""
         ...
 
     def tick(self, now_ms: int) -> list[Message]:
-        """Probes the next node and ends what has timed out."""
+        """Handles timeouts and probes the next node."""
         ...
 
     def receive(self, now_ms: int, kind: int, sender: int, data: bytes) -> list[Message] | None:
-        """Answers a packet; None when it does not parse."""
+        """Returns the responses to a packet, or None if it is malformed."""
         ...
 
     def next_ms(self, now_ms: int) -> int:
-        """Returns when `tick` wants to be called next."""
+        """Returns the time at which `tick` is next due."""
         ...
 
     def dead(self, node: int) -> bool:
@@ -77,16 +77,11 @@ class _Member:
         self.since_ms = 0
         self.deadline_ms = 0
         self.witnesses: list[int] = []
-        """Whose probes failed: the accuser, then at most `INDIRECT` who confirm it."""
+        """Nodes whose probes failed: the first reporter and up to `INDIRECT` confirmers."""
 
 
 class Swim:
-    """The failure detector of one node.
-
-    Args:
-        node: this node's number.
-        rng: injected randomness.
-    """
+    """One node's SWIM failure detector."""
 
     __slots__ = (
         "_acked",
@@ -119,11 +114,11 @@ class Swim:
         self._relays: dict[int, int] = {}
         self._updates: dict[int, int] = {}
         self.health = 0
-        """Lifeguard's local health: 0 is well; each step lengthens this node's time-outs."""
+        """Lifeguard's local health score. Zero is healthy; higher values extend timeouts."""
         self.incarnation = 0
 
     def watch(self, nodes: Iterable[int]) -> None:
-        """Sets whom to probe; those who left the view are forgotten unless they are suspected."""
+        """Sets the nodes to probe. Unlisted members are dropped unless suspected or dead."""
         wanted = list(nodes)[:MEMBERS_MAX]
         here = set(wanted)
         for node in [n for n, m in self._members.items() if n not in here and m.status == ALIVE]:
@@ -142,13 +137,13 @@ class Swim:
         return [node for node, member in self._members.items() if member.status == SUSPECT]
 
     def next_ms(self, now_ms: int) -> int:
-        """Returns when `tick` wants to be called next."""
+        """Returns the time at which `tick` is next due."""
         if self._target is not None and not self._acked and not self._indirect_sent:
             return self._probe_ms + PROBE_TIMEOUT_MS * (1 + self.health)
         return max(self._period_end_ms, now_ms + 1)
 
     def tick(self, now_ms: int) -> list[Message]:
-        """Probes the next node and ends what has timed out."""
+        """Handles timeouts and probes the next node."""
         self._expire(now_ms)
         if self._target is not None and not self._acked:
             if now_ms < self._period_end_ms:
@@ -179,7 +174,7 @@ class Swim:
         return [self._message(self._target, Kind.PING, self._target)]
 
     def _message(self, to: int, kind: Kind, subject: int) -> Message:
-        """Builds a packet; the last two fields of PROBE say whom it is about."""
+        """Builds a probe packet about `subject`, with piggybacked membership updates."""
         return to, kind, PROBE.pack(subject, self.incarnation) + self._gossip(to)
 
     def _ask_others(self, target: int) -> list[Message]:
@@ -188,7 +183,7 @@ class Swim:
         return [self._message(other, Kind.PING_REQUEST, target) for other in chosen]
 
     def _fail(self, now_ms: int, target: int) -> None:
-        """A probe without answer: this node may be ill itself, and the target is suspected."""
+        """Handles a probe timeout: worsens local health and suspects the target."""
         self.health = min(self.health + 1, HEALTH_MAX)
         self._target = None
         member = self._members.get(target)
@@ -196,7 +191,7 @@ class Swim:
             self._suspect(now_ms, target, member, self._node)
 
     def _suspect(self, now_ms: int, node: int, member: _Member, by: int) -> None:
-        """Takes the word of a witness; one who is known already adds nothing."""
+        """Records that `by` suspects `node`. Duplicate reports are ignored."""
         if member.status == ALIVE:
             member.status = SUSPECT
             self._ill[node] = None
@@ -205,8 +200,8 @@ class Swim:
         if by in member.witnesses or len(member.witnesses) > INDIRECT:
             return
         member.witnesses.append(by)
-        # Lifeguard: from the longest to the shortest time-out as confirmations come in; the first
-        # witness confirms nobody.
+        # Lifeguard: each confirmation shortens the timeout. The first report does not count as a
+        # confirmation.
         shortest = SUSPICION_MULTIPLIER * max(1.0, log10(max(2, len(self._members)))) * PERIOD_MS
         share = log10(len(member.witnesses)) / log10(INDIRECT + 1)
         member.deadline_ms = member.since_ms + int(shortest * (1 + self.health) * (2 - share))
@@ -226,13 +221,13 @@ class Swim:
                 del self._ill[node]
 
     def _tell(self, node: int) -> None:
-        """Puts a change into the next few packets."""
+        """Queues a node's status for piggybacking on the next few packets."""
         self._updates[node] = COPIES
         while len(self._updates) > MEMBERS_MAX:
             del self._updates[next(iter(self._updates))]
 
     def _gossip(self, to: int) -> bytes:
-        """Returns the latest changes; who is suspected hears of that first, and can refute it."""
+        """Encodes pending updates. A suspicion of the recipient goes first, for refutation."""
         suspect = self._members.get(to)
         if suspect is not None and suspect.status == SUSPECT:
             self._updates = {to: self._updates.get(to, 1), **self._updates}
@@ -248,7 +243,7 @@ class Swim:
         return b"".join(parts)
 
     def _told(self, node: int, copies: int) -> list[bytes]:
-        """Returns what to say of a node: one update, or two where somebody else is the witness."""
+        """Encodes a node's status, plus a witness marker if another node observed it."""
         if node == self._node:
             return [UPDATE.pack(node, self.incarnation, ALIVE)]
         member = self._members.get(node)
@@ -256,14 +251,14 @@ class Swim:
             return []
         told = [UPDATE.pack(node, member.incarnation, member.status)]
         if member.status != ALIVE:
-            # Each copy names another one, so that all of them get around.
+            # Rotate through the witnesses so that all of them propagate.
             witness = member.witnesses[copies % len(member.witnesses)]
             if witness != self._node:
                 told.append(UPDATE.pack(witness, *_WITNESS))
         return told
 
     def receive(self, now_ms: int, kind: int, sender: int, data: bytes) -> list[Message] | None:
-        """Answers a packet; None when it does not parse."""
+        """Returns the responses to a packet, or None if it is malformed."""
         body = data[HEADER_BYTES:]
         rest = len(body) - PROBE.size
         if rest < 0 or rest % UPDATE.size or rest > UPDATES_MAX * UPDATE.size:
@@ -291,7 +286,7 @@ class Swim:
         return []
 
     def _alive(self, node: int, incarnation: int) -> None:
-        """A packet from a node: it lives, unless it is suspected under this incarnation."""
+        """Marks a packet's sender alive, unless this incarnation is already suspected."""
         member = self._members.get(node)
         if member is None:
             return
@@ -299,13 +294,13 @@ class Swim:
             member.incarnation = max(member.incarnation, incarnation)
             member.status = ALIVE
         elif member.status == SUSPECT:
-            # It must hear of the suspicion to refute it.
+            # The suspect can only refute a suspicion that it knows about.
             self._tell(node)
 
     def _update(self, now_ms: int, by: int, node: int, incarnation: int, status: int) -> None:
         if node == self._node:
             if status != ALIVE and incarnation >= self.incarnation:
-                # Refute; and Lifeguard: being suspected is a sign of being slow oneself.
+                # Refute the suspicion. Lifeguard also treats it as a sign of local slowness.
                 self.incarnation = min(incarnation + 1, 0xFFFFFFFF)
                 self.health = min(self.health + 1, HEALTH_MAX)
                 self._tell(node)
@@ -316,11 +311,11 @@ class Swim:
         if status == ALIVE and incarnation > member.incarnation:
             member.status = ALIVE
             member.incarnation = incarnation
-            # Whoever heard the suspicion must hear that it was refuted.
+            # Propagate the refutation to the nodes that received the suspicion.
             self._tell(node)
         elif status == SUSPECT and member.status != DEAD:
             member.incarnation = incarnation
             self._suspect(now_ms, node, member, by)
         elif status == DEAD and member.status != DEAD:
-            # Hearsay of a death is a suspicion; only the own deadline kills.
+            # Treat a reported death as a suspicion. Only the local timeout marks a node dead.
             self._suspect(now_ms, node, member, by)

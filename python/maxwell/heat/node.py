@@ -1,10 +1,9 @@
-"""One node's thermal control, sans I/O: planes, price, distress, moves.
+"""The sans-I/O thermal controller: gossip, pricing, evacuation and migration.
 
-`step(now, input)` takes a packet, a timer or a reading and returns packets, timers and decisions.
-No clock, no socket, no global randomness: the simulator, `maxwell heat node` and the pilot of a
-real node run this code. What it does is in the layers of `maxwell.heat.control`.
-
-Cost at 1 Hz with 48 entries in view: `benches/heat_cost.py`.
+`step(now, input)` consumes a packet, timer or reading and returns packets, timers and decisions. It
+uses no clock, socket or global random state, so the simulator, `maxwell heat node` and real nodes
+run the same code. The logic is in `maxwell.heat.control`; `benches/heat_cost.py` measures its CPU
+cost.
 """
 
 from __future__ import annotations
@@ -36,23 +35,20 @@ if TYPE_CHECKING:
     from maxwell.heat.signing import Signer, Verifier
 
 HEAT: Final = int(Kind.HEAT)
-"""Nine packets of ten; a plain number compares faster."""
+"""The kind of about 90 % of packets, as a plain int for faster comparison."""
 
 
 class HeatNode(Leaver):
-    """The thermal control of one node.
+    """One node's thermal controller.
 
     Args:
-        signer: signs as this node.
-        verifier: checks everybody's signatures.
-        rng: injected randomness; the same seed gives the same node.
-        zone: the cooling or feed zone that it is in.
-        boot: persisted counter of its starts.
-        near: its thermal neighbours, nearest first, at most 16.
-        seeds: nodes to speak to before any view is known.
-        nodes: how many nodes the cluster has, for numbers of copies.
-        settings: constants.
-        membership: the failure detector; SWIM over the view when None.
+        rng: source of randomness; behaviour is deterministic for a given seed.
+        zone: the node's cooling or power feed zone.
+        boot: persistent boot counter.
+        near: up to 16 thermal neighbours, nearest first.
+        seeds: nodes to contact before any peers are known.
+        nodes: cluster size, used for retransmission counts.
+        membership: the failure detector; defaults to SWIM.
     """
 
     def __init__(
@@ -76,10 +72,8 @@ class HeatNode(Leaver):
             )
         )  # fmt: skip
 
-    # --- the one entrance -------------------------------------------------------------------
-
     def step(self, now_ms: int, event: Packet | Timer | Reading) -> Outputs:
-        """Takes one input and returns what is to be done; the caller clears the outputs."""
+        """Processes one event and returns the pending outputs, which the caller must clear."""
         if isinstance(event, Packet):
             self.on_packet(now_ms, event.data)
         elif isinstance(event, Timer):
@@ -89,7 +83,7 @@ class HeatNode(Leaver):
         return self.out
 
     def start(self, now_ms: int) -> Outputs:
-        """Sets the first timers, at random phases."""
+        """Schedules the initial timers with random offsets."""
         phase = self._rng.random
         for kind, period_ms in (
             (TimerKind.HEAT, HEAT_PERIOD_MS),
@@ -108,7 +102,7 @@ class HeatNode(Leaver):
         self._price_out(now_ms)
 
     def on_timer(self, now_ms: int, kind: TimerKind, argument: int = 0) -> None:
-        """Does what is due."""
+        """Handles an expired timer."""
         if kind == TimerKind.HEAT:
             self._tick_heat(now_ms)
         elif kind == TimerKind.DISTRESS:
@@ -128,7 +122,7 @@ class HeatNode(Leaver):
             )
 
     def on_packet(self, now_ms: int, data: bytes) -> None:
-        """Takes a packet in; nothing that it can contain raises."""
+        """Handles a received packet. Never raises on malformed input."""
         counters = self.counters
         counters.packets_in += 1
         header = header_of(data)
@@ -159,11 +153,11 @@ class HeatNode(Leaver):
             self._on_signed(now_ms, header, data)
         elif kind == Kind.PROOF:
             self.plane.receive_proof(data[HEADER_BYTES:])
-        elif kind != Kind.SHARE:  # of experiments
+        elif kind != Kind.SHARE:  # Used by simulator policies.
             counters.malformed += 1
 
     def _on_signed(self, now_ms: int, header: Header, data: bytes) -> None:
-        """OFFER, RESERVE, GRANT, REFUSE and WITNESS: signed by their sender."""
+        """Verifies and dispatches OFFER, RESERVE, GRANT, REFUSE and WITNESS packets."""
         if not self.verify_signed(header, data):
             return
         if header.kind == Kind.WITNESS:
@@ -185,7 +179,7 @@ class HeatNode(Leaver):
             self._on_refuse(now_ms, header.sender, deal)
 
     def gauges(self, now_ms: int) -> Mapping[str, float]:
-        """Returns the figures of `maxwell heat` and of Prometheus."""
+        """Returns the gauges shown by `maxwell heat` and exported to Prometheus."""
         price = self.posted_ln_price(now_ms)
         return {
             "temperature_celsius": self.estimate.t_c,

@@ -1,7 +1,7 @@
-"""The evacuation of a node: which process goes to which offer, and which is frozen.
+"""Matches evacuating processes to capacity offers and decides how many to freeze.
 
-Highest value first, to the cheapest offer that has room and that the process can pay. What is
-accepted under an offer never exceeds what was offered.
+Processes go in descending order of value to the cheapest affordable offer that fits. An offer's
+capacity is never exceeded.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 OFFERS_MAX: Final = 64
 FREEZE_REST_S: Final = 10.5
-"""What has found no place by then is frozen, so that the host can sleep within twelve seconds."""
+"""Deadline for freezing unplaced processes, so the host can suspend within twelve seconds."""
 
 
 class Offer:
-    """Room that another node reserved for this one's evacuees."""
+    """Capacity that a peer has reserved for this node's evacuation."""
 
     __slots__ = ("deal", "expires_ms", "left_w", "ln_price", "node", "offered_w")
 
@@ -44,10 +44,10 @@ class OfferBook:
     def __init__(self) -> None:
         self.offers: list[Offer] = []
         self.discount_w = 0.0
-        """Watts accepted under offers: what the bond pays the discount for."""
+        """Total power placed through offers, to which the evacuation discount applies."""
 
     def add(self, offer: Offer) -> bool:
-        """Keeps an offer; False when there are too many or it is known."""
+        """Stores an offer; returns False if it is a duplicate or the book is full."""
         if len(self.offers) >= OFFERS_MAX:
             return False
         if any(o.node == offer.node and o.deal == offer.deal for o in self.offers):
@@ -57,17 +57,17 @@ class OfferBook:
         return True
 
     def expire(self, now_ms: int) -> None:
-        """Forgets offers whose time is over."""
+        """Removes expired offers."""
         if self.offers:
             self.offers = [offer for offer in self.offers if offer.expires_ms > now_ms]
 
     def take(self, process: Hosted, *, priced: bool, now_ms: int) -> Offer | None:
-        """Uses the first offer that fits and can be paid; None when there is none."""
+        """Assigns a process to the cheapest affordable offer that fits, if there is one."""
         for offer in self.offers:
             if offer.left_w < process.watts:
                 continue
             if priced and process.ln_value < offer.ln_price:
-                return None  # the next ones are dearer
+                return None  # The remaining offers cost more.
             if process.avoid.get(offer.node, 0) > now_ms:
                 continue
             offer.left_w -= process.watts
@@ -77,7 +77,7 @@ class OfferBook:
         return None
 
     def release(self) -> list[Offer]:
-        """Empties the book and returns the offers, so that their givers can be told."""
+        """Removes and returns all offers so that their reservations can be released."""
         released, self.offers = self.offers, []
         return released
 
@@ -87,12 +87,12 @@ def _cheapness(offer: Offer) -> float:
 
 
 def offered_w(settings: HeatSettings, free_w: float) -> int:
-    """Returns the watts that a node offers to a dying one, of those that it has room for."""
+    """Returns how much of its free capacity a node offers to a peer in distress."""
     return int(min(settings.offer_headroom_ratio * free_w, settings.offer_w_max))
 
 
 def leaving_now(budget: float, processes: int, dt_s: float, settings: HeatSettings) -> float:
-    """Adds to the number of processes that may leave: 25 % of those there were, each second."""
+    """Refills the migration budget, by default at 25 % of the initial processes a second."""
     return budget + settings.leave_per_s * dt_s * processes
 
 
@@ -100,10 +100,12 @@ def freeze_count(
     settings: HeatSettings, *, in_distress_s: float, time_to_trip_s: float, t_c: float,
     usable_offers: bool, processes: int, dt_s: float,
 ) -> int:  # fmt: skip
-    """Returns how many processes to freeze now, lowest value first.
+    """Returns the number of processes to freeze in this step.
 
-    Without a usable offer after four seconds, or when trip is six seconds away whatever the
-    offers: at 30 % a second, faster the closer the trip. After ten and a half: all that are left.
+    With default settings, freezing starts after four seconds in distress if the trip point is near
+    (6 s or 2.5 K away) and no offer is usable, or unconditionally within 1.5 K of it. The rate is
+    30 % per second and rises as the trip approaches. After 10.5 s all remaining processes are
+    frozen.
     """
     if processes == 0:
         return 0
@@ -122,5 +124,5 @@ def freeze_count(
 
 
 def by_value(processes: Iterable[Hosted]) -> list[Hosted]:
-    """Returns processes by falling value; equal ones by number."""
+    """Sorts processes by descending value, then by ID."""
     return sorted(processes, key=lambda p: (-p.ln_value, p.process))

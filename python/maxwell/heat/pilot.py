@@ -1,12 +1,11 @@
-"""The heat controller of one real node: the core that the simulator runs, for real jobs.
+"""Adapts `HeatNode` to a real node's jobs, sensor and UDP socket.
 
-Whoever runs the jobs says what runs here and what it draws (`host`, `drop`), calls `turn` some ten
-times a second, and does what comes back. A `Move` has been promised and confirmed by its target,
-which counts the job as its own from then on: there `host` follows when it runs, here `drop` when it
-has left. What is not gone within a minute stays.
+The caller reports jobs and their power with `host` and `drop`, calls `turn` about ten times per
+second, and applies the returned decisions. The target of a `Move` has already accepted the job and
+counts its load. Call `host` on the target when the job starts and `drop` on the source when it
+leaves. A migration times out after one minute.
 
-A node without a socket (`serve`) has nobody to send jobs to; it freezes them when it must. All
-calls belong to one thread.
+Until `serve` opens a socket, the node can only freeze jobs. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -45,33 +44,36 @@ if TYPE_CHECKING:
     from maxwell.heat.wire import Deal
 
 MOVE_MS: Final = 60_000
-"""So long a job may take to leave, or to start where it was promised room."""
+"""Timeout for a migrating job to leave its source or start on its target."""
 DATAGRAM_BYTES_MAX: Final = PACKET_BYTES_MAX + SEAL_BYTES + 1
-"""A longer one is cut, and its seal is broken then."""
+"""Receive buffer size. Longer datagrams are truncated and fail authentication."""
 LN_VALUE_MIN: Final = 0.5
-"""Who runs at all is held to pay 1.65 times the cost price: the prices of nodes that are all cool
-differ by less, and whom heat makes too dear waits in the node's auctions."""
+"""Minimum log value of a job, equal to 1.65 times the cost price.
+
+Prices among cool nodes differ by less than this. Jobs that cannot afford a hot node wait in its
+auctions.
+"""
 COMING_MAX: Final = 1_024
-"""Jobs that are expected at a time."""
+"""Maximum number of pending incoming migrations."""
 MAIL_MAX: Final = 1_024
-"""Datagrams that a turn takes; a node in a view of 48 gets some ten a second."""
+"""Maximum datagrams read per poll. A node with 48 peers receives about ten per second."""
 
 
 class Move(NamedTuple):
-    """Stop a job here and start it on another node, which expects it."""
+    """Decision to stop a job locally and start it on a node that has accepted it."""
 
     job: int
     to_node: int
 
 
 class Freeze(NamedTuple):
-    """Stop a job here for now; it draws nothing until its `Thaw`, or moves."""
+    """Decision to pause a job until it is thawed or migrated."""
 
     job: int
 
 
 class Thaw(NamedTuple):
-    """Let a frozen job go on here."""
+    """Decision to resume a frozen job on this node."""
 
     job: int
 
@@ -80,22 +82,20 @@ Decision = Move | Freeze | Thaw
 
 
 class Pilot:
-    """Says which jobs a node is to stop, freeze, or send elsewhere.
+    """Decides which of a node's jobs to freeze, thaw or migrate.
 
     Args:
-        key: the node's own.
-        cluster_key: 32 bytes that all nodes share.
-        heat: which sensor, and its limits.
-        idle_mw: what the node draws at rest.
-        full_mw: what it draws at most.
-        boot: counts this node's starts; packets of an earlier one are refused.
-        zone: its cooling or feed zone: nobody sends jobs to one in which three nodes are in
-            distress. None when it shares none that is known.
-        nodes: how many nodes the cluster has at least; it counts those that it hears of.
-        power_mw: reads what the node draws; what its jobs draw above rest when None.
+        key: the node's identity key.
+        cluster_key: 32-byte secret shared by all nodes.
+        heat: sensor selection and temperature limits.
+        boot: boot counter; peers reject packets from earlier boots.
+        zone: cooling or power feed zone, or None if unknown. A zone with three nodes in distress
+            receives no jobs.
+        nodes: minimum cluster size; raised as peers are discovered.
+        power_mw: reads the node's power. Defaults to idle power plus the jobs' power.
 
     Raises:
-        EnergyError: MX1402 when the sensor shows nothing.
+        EnergyError: MX1402 if the sensor is unreadable.
     """
 
     def __init__(
@@ -151,20 +151,20 @@ class Pilot:
     # --- jobs -------------------------------------------------------------------------------
 
     def host(self, job: int, *, power_mw: int, value_ppm: int, pinned: bool = False) -> None:
-        """A job runs here, or draws another power than before.
+        """Registers a local job or updates its power draw.
 
         Args:
-            job: its number, the same on all nodes, 64 bits.
-            power_mw: what it draws when it is not frozen; it counts as 10 at least.
-            value_ppm: the most that it pays for a joule, of the cost price.
-            pinned: it cannot go elsewhere, as one that is never to be restarted.
+            job: cluster-wide 64-bit job ID.
+            power_mw: the job's power while running; floored at 10 mW.
+            value_ppm: the job's maximum bid, in ppm of the cost price.
+            pinned: whether migration is forbidden, e.g. because the job must not restart.
         """
         hosted = self.core.hosted.get(job)
         is_new = hosted is None or self._coming.pop(job, None) is not None
         if hosted is None:
             hosted = records.Hosted(job, 0.0, 0.0, self._now_ms)
             self.core.add(self._now_ms, hosted)
-            # A node that sleeps has nobody left to send away.
+            # A suspended node no longer evacuates, so new jobs start frozen.
             hosted.frozen = self.core.asleep
         hosted.watts = max(power_mw, UNIT_MW) / UNIT_MW
         hosted.ln_value = max(LN_VALUE_MIN, log(max(value_ppm, 1) / PPM))
@@ -173,18 +173,18 @@ class Pilot:
             self._decided.append(Freeze(job))
 
     def drop(self, job: int) -> None:
-        """A job has ended, or left."""
+        """Removes a job that exited or migrated away."""
         self.core.remove(job)
         self._leaving.pop(job, None)
         self._coming.pop(job, None)
 
     def drain(self) -> None:
-        """The operator empties the node: it takes nothing more, and all jobs are to leave."""
+        """Stops accepting jobs and evacuates the node at the operator's request."""
         self._drained = True
         self._empty()
 
     def resume(self) -> None:
-        """The operator lets the node take jobs again."""
+        """Ends a drain so that the node accepts jobs again."""
         self._drained = False
         self.core.set_feed_limit(self._now_ms, inf)
 
@@ -198,10 +198,10 @@ class Pilot:
     # --- time -------------------------------------------------------------------------------
 
     def turn(self, now_ms: int) -> list[Decision]:
-        """Takes packets, timers and the sensor's word; returns what was decided since last time.
+        """Polls the socket, timers and sensor; returns the decisions since the last call.
 
         Args:
-            now_ms: of a clock that does not go backwards.
+            now_ms: monotonic time.
         """
         core = self.core
         now_ms = self._now_ms = max(now_ms, self._now_ms)
@@ -209,7 +209,7 @@ class Pilot:
             self._read_ms = now_ms
             core.start(now_ms)
             if self.sensor.part is not None:
-                # The node may have worked for hours before anybody looked.
+                # The node may have been under load long before the first poll.
                 self.sensor.part.settle(self._draws_mw() / 1_000)
         for _ in range(MAIL_MAX):
             if not self._take_datagram():
@@ -237,27 +237,27 @@ class Pilot:
         return decided
 
     def _sense(self, now_ms: int) -> tuple[float, float]:
-        """Returns the temperature and the power, in the core's units."""
+        """Returns the temperature in °C and the power in multiples of `UNIT_MW`."""
         power_mw = self._draws_mw()
         return self.sensor.read(now_ms, power_mw / 1_000), power_mw / UNIT_MW
 
     def _draws_mw(self) -> float:
         if self._power_mw is None:
-            # Who is to leave draws power until he has; who is to come does not yet.
+            # Outgoing jobs still draw power; incoming jobs do not yet.
             here = [p for p in self.core.hosted.values() if p.process not in self._coming]
             jobs_mw = UNIT_MW * sum(p.watts for p in here if not p.frozen)
             return min(self._idle_mw + jobs_mw, self._full_mw)
         return max(0, self._power_mw())
 
     def _give_up(self, now_ms: int) -> None:
-        """Jobs that did not leave are here; those that did not come are not."""
+        """Cancels timed-out migrations, and freezes outgoing jobs if a trip is imminent."""
         for job in [job for job, until in self._leaving.items() if until <= now_ms]:
             del self._leaving[job]
             self.core.stay(now_ms, job)
         for job in [job for job, until in self._coming.items() if until <= now_ms]:
             self.drop(job)
         if self.core.is_near_trip:
-            # What is about to leave runs until it has, and the heat waits no longer.
+            # Outgoing jobs run until they leave, which is too late this close to the trip point.
             told = {decision.job for decision in self._decided}
             for hosted in self.core.hosted.values():
                 if hosted.moving and not hosted.frozen and hosted.process not in told:
@@ -265,7 +265,7 @@ class Pilot:
                     self._decided.append(Freeze(hosted.process))
 
     def _drain(self) -> None:
-        """Sends, sets timers and acts on decisions, until the core has nothing more to say."""
+        """Processes the core's packets, timers and decisions until none remain."""
         out = self.core.out
         while out.packets or out.timers or out.decisions:
             packets, timers, decisions = list(out.packets), list(out.timers), list(out.decisions)
@@ -291,7 +291,7 @@ class Pilot:
             self._decided.append(Thaw(decision.process))
 
     def _handed(self, move: records.Move, taken: bool) -> None:
-        """The target expects a job, or does not take it."""
+        """Handles the target's acceptance or rejection of an outgoing job."""
         if move.process not in self.core.hosted:
             return
         if taken:
@@ -301,7 +301,7 @@ class Pilot:
             self.core.stay(self._now_ms, move.process)
 
     def _take(self, sender: int, deal: Deal) -> bool:
-        """A job is to come under a promise: from now on it counts here."""
+        """Accepts an incoming job against its reservation and starts counting its load."""
         core, now_ms = self.core, self._now_ms
         if deal.process in core.hosted or len(self._coming) >= COMING_MAX:
             return False
@@ -313,11 +313,11 @@ class Pilot:
         self._coming[deal.process] = now_ms + MOVE_MS
         return True
 
-    # --- what others ask --------------------------------------------------------------------
+    # Status.
 
     @property
     def state(self) -> str:
-        """`ok`, `warm`, `distress`, `draining` or `asleep`: empty, and too hot to take work."""
+        """The thermal state: `ok`, `warm`, `distress`, `draining` or `asleep` (evacuated)."""
         state = self.core.machine.state
         if self._drained and state in (State.OK, State.WARM):
             state = State.DRAINING
@@ -325,31 +325,31 @@ class Pilot:
 
     @property
     def temperature_c(self) -> float:
-        """What the sensor says, filtered."""
+        """The filtered sensor temperature."""
         return self.core.estimate.t_c
 
     @property
     def price_ppm(self) -> int:
-        """The price of a joule here; 1,000,000 is the cost price, a cool node's is below it."""
+        """The local energy price in ppm of cost; below 1,000,000 on a cool node."""
         ln_price = self.core.posted_ln_price(self._now_ms)
         return int(PPM * exp(min(ln_price, LN_PRICE_MAX)))
 
     @property
     def headroom_mw(self) -> int:
-        """What the node can take in; 0 while it takes nothing."""
+        """Additional power that the node can accept; 0 while admission is closed."""
         return int(self.core.figures(self._now_ms)["headroom_w"] * UNIT_MW)
 
     # --- the socket -------------------------------------------------------------------------
 
     async def serve(self, bind: Address, seeds: tuple[Address, ...] = ()) -> Address:
-        """Listens on an address of this node; returns it with its port.
+        """Binds the gossip socket and returns its address.
 
         Args:
-            bind: a numeric address and a port, 0 for a free one.
-            seeds: where some other nodes listen.
+            bind: IP address and port; port 0 picks a free port.
+            seeds: addresses of initial peers.
 
         Raises:
-            HeatError: MX1801 when the address cannot be used.
+            HeatError: MX1801 if the address cannot be bound.
         """
         assert self._socket is None, "a pilot has one socket"
         family = socket.AF_INET6 if ":" in bind[0] else socket.AF_INET
@@ -371,24 +371,24 @@ class Pilot:
         return self.link.own
 
     def meet(self, *seeds: Address) -> None:
-        """Learns where other nodes listen."""
+        """Adds seed addresses for peer discovery."""
         self.link.meet(seeds)
 
     async def close(self) -> None:
-        """Closes the socket; the node goes on alone."""
+        """Closes the socket. Local thermal control continues."""
         self.link.send = None
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
     def _send(self, data: bytes, address: Address) -> None:
-        # A peer that is not there, or a full buffer: the planes do without a packet.
+        # Gossip tolerates loss, so ignore unreachable peers and full buffers.
         with suppress(OSError):
             if self._socket is not None:
                 self._socket.sendto(data, address)
 
     def _take_datagram(self) -> bool:
-        """Takes one datagram in; says whether there was any."""
+        """Receives one datagram; returns False if none was waiting."""
         if self._socket is None:
             return False
         try:
@@ -396,7 +396,7 @@ class Pilot:
         except BlockingIOError:
             return False
         except OSError:
-            return True  # of one that was sent and found nobody
+            return True  # Delivery error from an earlier send.
         self.link.receive(self._now_ms, data, address[:2])
         self._drain()
         return True

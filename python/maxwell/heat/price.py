@@ -1,9 +1,11 @@
-"""The price law: what a joule costs on this node, from its predicted temperature.
+"""Computes a node's energy price from its predicted temperature.
 
-h = (T̂ − 45)/(T_trip − 45); ln p* = 4 (max(0, h − 0.6)/0.4)² + 1.5 (h − r); p follows p* by at
-most +0.9 and −0.3 a second. The reference r is half h̄, the mean of the view, and half a constant.
-The barrier is absolute: when every node is hot every price rises and demand dies. The relative
-term only moves work. `docs/design/heat.md` derives the gains.
+With relative heat h = (T̂ − 45)/(T_trip − 45), the target is ln p* = 4 (max(0, h − 0.6)/0.4)² + 1.5
+(h − r). ln p tracks it at up to +0.9 and −0.3 per second. The reference r averages the peers' mean
+heat h̄ and a constant.
+
+The first (barrier) term is absolute: if all nodes are hot, all prices rise and demand falls. The
+second (relative) term only redistributes work. `docs/design/heat.md` derives the gains.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
 LN_PRICE_MAX: Final = 5.5
-"""ln 256, rounded down: the auction clamps bids to 256 reserves."""
+"""ln 256, rounded down, because the auction clamps bids to 256 times the reserve price."""
 PPM: Final = 1_000_000
 SMALL_NODES, LARGE_NODES = 10, 40
 SMALL_PART: Final = 0.6
@@ -35,7 +37,7 @@ def target_ln_price(settings: HeatSettings, h: Number, h_reference: float) -> Nu
 
 
 def own_effect_ln(settings: HeatSettings, h: Number, rise: Number) -> Number:
-    """Returns by how much a process that heats a node from `h` by `rise` makes it dearer."""
+    """Returns the log price increase when relative heat grows from `h` by `rise`."""
     after = _barrier(settings, h + rise)
     return after - _barrier(settings, h) + settings.believed_kappa * rise
 
@@ -46,16 +48,17 @@ def _barrier(settings: HeatSettings, h: Number) -> Number:
 
 
 def next_ln_price(settings: HeatSettings, ln_price: Number, target: Number, dt_s: float) -> Number:
-    """Returns the price that follows `ln_price`: as near to the target as the slew allows."""
+    """Moves `ln_price` towards `target`, subject to the slew rate limits."""
     change = at_most(target, LN_PRICE_MAX) - ln_price
     change = at_most(change, settings.slew_up_per_s * dt_s)
     return ln_price + at_least(change, -settings.slew_down_per_s * dt_s)
 
 
 def mean_share(settings: HeatSettings, nodes: int) -> float:
-    """Returns the weight of h̄ in the reference: less below forty nodes, 0.6 of it in ten.
+    """Returns the weight of the peers' mean heat in the price reference.
 
-    Among few nodes a tenth of liars is one of the nine that a node hears, and no average helps.
+    The weight is full at forty nodes and falls to 60 % at ten, because a small cluster has too few
+    peers to average out a dishonest one.
     """
     part = SMALL_PART + (1 - SMALL_PART) * (nodes - SMALL_NODES) / (LARGE_NODES - SMALL_NODES)
     return settings.mean_share * min(max(part, SMALL_PART), 1.0)
@@ -78,9 +81,9 @@ class PriceLaw:
 
 
 def reserve_ppm(base_ppm: int, ln_price: float) -> int:
-    """Returns the auction's reserve of a node: its base times its thermal price, never below it.
+    """Returns the auction reserve price: `base_ppm` scaled up by the thermal price.
 
-    A reserve is at least the cost price; a cool node is no reason to sell below cost.
+    The result is at least `base_ppm`, so a cool node never sells below cost.
 
     >>> reserve_ppm(1_000_000, 0.0), reserve_ppm(1_000_000, 0.5), reserve_ppm(1_000_000, -1.0)
     (1000000, 1648721, 1000000)
@@ -91,10 +94,10 @@ def reserve_ppm(base_ppm: int, ln_price: float) -> int:
 
 
 def redecide_s(settings: HeatSettings, movable_w: Number, delay_s: float) -> Number:
-    """Returns T_re, the mean time between a process's decisions, from measured load and delay.
+    """Returns T_re, the mean interval between a process's migration decisions.
 
-    The loop's gain is K = 2·L·κ·(R/ΔT)/(T_re·s); T_re keeps K·D at `loop_gain` (0.5 leaves a
-    phase margin of 61° and a gain margin of 3.1).
+    The loop gain is K = 2·L·κ·(R/ΔT)/(T_re·s). T_re is chosen so that K·D equals `loop_gain` for
+    the measured load L and delay D (0.5 gives a phase margin of 61° and a gain margin of 3.1).
     """
     span = settings.trip_c - settings.reference_c
     gain = 2 * movable_w * settings.kappa * settings.resistance_k_per_w / span

@@ -1,4 +1,4 @@
-"""What goes into a heat node and what comes out of it."""
+"""Input events and output decisions of `HeatNode`."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import NamedTuple
 
 
 class Hosted:
-    """A process on a node, as thermal control sees it.
+    """The thermal controller's state for one process.
 
     Attributes:
-        process: its number.
-        watts: what it draws at full speed.
-        ln_value: the highest price that it pays, natural logarithm over cost.
-        since_ms: when it came here.
-        frozen: it is a snapshot and draws nothing.
-        moving: a move of it is under way.
-        pinned: it cannot go elsewhere; it is frozen when it must.
-        asked_ms: until when an answer to a request is waited for.
-        avoid: nodes that did not deliver what they were paid for, until when; at most four.
+        process: process ID.
+        watts: unthrottled power.
+        ln_value: maximum bid, as ln(price / cost).
+        since_ms: arrival time on this node.
+        frozen: whether the process is paused and draws no power.
+        moving: whether a migration is in progress.
+        pinned: whether the process must be frozen instead of migrated.
+        asked_ms: earliest time of the next reservation request.
+        avoid: penalty expiry times of up to four nodes that under-delivered.
     """
 
     __slots__ = (
@@ -48,13 +48,13 @@ class Hosted:
 
 
 class Packet(NamedTuple):
-    """Input: a packet that the seal let through."""
+    """Input event: a decrypted and authenticated packet."""
 
     data: bytes
 
 
 class TimerKind(IntEnum):
-    """What a timer is for."""
+    """The task that a timer triggers."""
 
     HEAT = 1
     DISTRESS = 2
@@ -65,7 +65,7 @@ class TimerKind(IntEnum):
 
 
 class Timer(NamedTuple):
-    """Input and output: something to do at a time."""
+    """A timer that the node requests and the caller feeds back when it is due."""
 
     due_ms: int
     kind: TimerKind
@@ -73,7 +73,7 @@ class Timer(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """Input: what the node's sensors say, every 500 ms."""
+    """Input event: sensor values, sampled every 500 ms."""
 
     t_c: float
     power_w: float
@@ -82,7 +82,7 @@ class Reading(NamedTuple):
 
 
 class Move(NamedTuple):
-    """Decision: send a process to a node that promised room for it."""
+    """Decision to migrate a process to a node that reserved capacity for it."""
 
     process: int
     target: int
@@ -91,20 +91,20 @@ class Move(NamedTuple):
 
 
 class Freeze(NamedTuple):
-    """Decision: snapshot a process here and stop it."""
+    """Decision to snapshot and stop a local process."""
 
     process: int
     why: str
 
 
 class Thaw(NamedTuple):
-    """Decision: let a frozen process run here again."""
+    """Decision to resume a frozen process locally."""
 
     process: int
 
 
 class Suspend(NamedTuple):
-    """Decision: the host is empty; put it to sleep at 10 W."""
+    """Decision to suspend the evacuated host, reducing its power to 10 W."""
 
 
 class Wake(NamedTuple):
@@ -112,14 +112,14 @@ class Wake(NamedTuple):
 
 
 class Distress(NamedTuple):
-    """Decision, for the record: this node said that it is dying, or that a feed lost capacity."""
+    """Notification that this node is overheating or its power feed lost capacity."""
 
     reason: str
     wanted_w: float
 
 
 class Alarm(NamedTuple):
-    """Decision, for the record: this node raised, or heard of, a zone alarm."""
+    """Notification that this node raised or received a zone alarm."""
 
     zone: int
     own: bool
@@ -129,7 +129,7 @@ Decision = Move | Freeze | Thaw | Suspend | Wake | Distress | Alarm
 
 
 class Outputs:
-    """What a step wants done; whoever drives the node empties the lists."""
+    """Pending packets, timers and decisions. The caller clears them after handling."""
 
     __slots__ = ("decisions", "packets", "timers")
 
@@ -139,7 +139,6 @@ class Outputs:
         self.decisions: list[Decision] = []
 
     def clear(self) -> None:
-        """Forgets everything."""
         self.packets.clear()
         self.timers.clear()
         self.decisions.clear()

@@ -1,8 +1,7 @@
-"""A real node's figures in the units of the core: what a laptop and a server have in common.
+"""Scales the controller's settings from the 350 W reference server to a real node.
 
-Between real nodes power is counted in hundredths of a watt, so that a guest that draws little has
-a size, and the core's "watts" are these. Whatever the settings say of a server of 350 W is scaled
-to the node's own power; the fields of a packet end at 655 W, above which a node looks full at 655.
+On real nodes the controller's "watts" are units of 10 mW, so that low-power guests do not round to
+zero. Packet fields therefore saturate at 655 W.
 """
 
 from __future__ import annotations
@@ -20,16 +19,16 @@ if TYPE_CHECKING:
 
 UNIT_MW: Final = 10
 IDLE_SHARE: Final = 0.1
-"""Of its idle power a suspended host draws so much."""
+"""Power of a suspended host as a fraction of its idle power."""
 FLOOR_BELOW_TRIP_K: Final = 20
 SHARED: Final = 8
-"""Jobs that want this many times a node's power may be there at once: its auctions divide it."""
+"""Maximum oversubscription of a node's power. Auctions divide the power among jobs."""
 LEARN_FROM: Final = 0.3
-"""Of what a node can draw above rest."""
+"""Fraction of dynamic power above which the learned thermal resistance may increase."""
 RESTART_LN: Final = 1.0
-"""A real job that moves starts anew. To be worth that, a joule must cost e times as much here."""
+"""Migration hysteresis. A real job restarts when moved, so the target must be e times cheaper."""
 RESISTANCE_RANGE: Final = 25.0
-"""By so much the first guess of a real part's resistance may be wrong."""
+"""Maximum factor between the initial and the learned thermal resistance."""
 
 
 def node_settings(heat: HeatConfig, *, idle_mw: int, full_mw: int) -> HeatSettings:
@@ -38,7 +37,7 @@ def node_settings(heat: HeatConfig, *, idle_mw: int, full_mw: int) -> HeatSettin
     idle, full = max(idle_mw, 1) / UNIT_MW, max(full_mw, idle_mw + 1) / UNIT_MW
     size = (full - idle) / base.dynamic_w_max
     resistance = (heat.peak_c - heat.inlet_c) / full
-    # τ = R·C of each of the two lumps.
+    # τ = R·C for both the die and the heat sink.
     capacity = (DIE_TAU_S / DIE_SHARE + SINK_TAU_S / (1 - DIE_SHARE)) / resistance
     return msgspec.structs.replace(
         base,
@@ -60,6 +59,6 @@ def node_settings(heat: HeatConfig, *, idle_mw: int, full_mw: int) -> HeatSettin
         token_w_max=base.token_w_max * size,
         migration_j=base.migration_j * size,
         hysteresis_ln=RESTART_LN,
-        # Who bids less than the price waits in the node's own auctions.
+        # Jobs that bid below the price wait in the local auction instead of being frozen.
         unpaid_s=inf,
     )

@@ -1,10 +1,11 @@
-"""Sealing of packets: a cluster key keeps strangers out, a window refuses replays.
+"""Authenticated packet encryption with a cluster key and a replay window.
 
-Each sender encrypts under a key of its own, HKDF-SHA256 of the cluster key with its number and
-boot, with a counter as nonce: no two packets share key and nonce, and nobody needs random nonces.
-Sealed: `key id u32 · sender u64 · boot u32 · counter u64 · ciphertext · tag 16` = 40 bytes more.
-Whoever holds the cluster key can speak on the network; who said an entry is settled by the
-signatures inside, not here.
+Each sender derives its key with HKDF-SHA256 from the cluster key, node ID and boot count. The nonce
+is a counter, so key and nonce pairs never repeat and no randomness is needed. The format adds 40
+bytes: `key id u32 · sender u64 · boot u32 · counter u64 · ciphertext · tag 16`.
+
+This layer only proves possession of the cluster key. Signatures inside the packet authenticate each
+entry's author.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 PREFIX: Final = Struct("<IQIQ")
 SEAL_BYTES: Final = PREFIX.size + 16
 SENDERS_MAX: Final = 1_024
-"""Senders whose replay window is remembered, 64 bits and a key each."""
+"""Maximum number of senders with a cached key and 64-bit replay window."""
 WINDOW_BITS: Final = 64
 
 assert SEAL_BYTES == 40, "the sealing is part of the wire contract"
 
 
 class Opened(NamedTuple):
-    """A packet that passed."""
+    """A decrypted and authenticated packet."""
 
     sender: int
     data: bytes
@@ -51,7 +52,7 @@ class _Sender:
         return behind < WINDOW_BITS and not self.seen >> behind & 1
 
     def mark(self, counter: int) -> None:
-        """Remembers a counter."""
+        """Marks a counter as seen in the replay window."""
         if counter > self.highest:
             shift = counter - self.highest
             self.seen = (self.seen << shift | 1) & (1 << WINDOW_BITS) - 1 if shift < 64 else 1
@@ -61,13 +62,12 @@ class _Sender:
 
 
 class Seal:
-    """Seals for one node and opens what others sealed.
+    """Encrypts one node's outgoing packets and decrypts its incoming packets.
 
     Args:
-        cluster_key: 32 bytes that all nodes share.
-        node: this node's number.
-        boot: this start of it; counts up, so that old packets stay old.
-        key_id: names the cluster key, so that it can be changed.
+        cluster_key: 32-byte secret shared by all nodes.
+        boot: increasing boot counter, which prevents replay across restarts.
+        key_id: identifies the cluster key, to allow rotation.
     """
 
     def __init__(self, cluster_key: bytes, node: int, boot: int, *, key_id: int = 1) -> None:
@@ -96,7 +96,7 @@ class Seal:
         return prefix + self._own.encrypt(nonce, data, prefix)
 
     def open(self, sealed: bytes) -> Opened | None:
-        """Returns the packet, or None (and counts why) for what is forged, replayed or foreign."""
+        """Decrypts a packet. Counts and returns None for a forgery, replay or wrong key ID."""
         if len(sealed) < SEAL_BYTES:
             self.refused_forged += 1
             return None

@@ -1,12 +1,13 @@
-"""From raw readings to what the control uses: filtered, predicted, and checked for nonsense.
+"""Validates and filters sensor readings, and predicts the temperature.
 
-T_f is an exponential mean over 2 s; the slope is that of the heat sink's temperature, T − R_die·P,
-over 3 s, since the die follows its power within seconds and a step of load is no failing fan.
-T̂ = T_f + lead · slope. R is learnt as (T − T_in)/P while the slope is small; the momentary
-resistance (T − T_in)/(P − C·slope) tells a dead fan from more load within seconds.
+T_f is a 2 s exponential moving average, and the prediction is T̂ = T_f + lead · slope. The slope is
+a 3 s average for the heat sink (T − R_die·P): the die follows power within seconds, so its slope
+would make a load step look like a fan failure. R is learned as (T − T_in)/P while the slope is
+small. The instantaneous resistance (T − T_in)/(P − C·slope) distinguishes fan failure from added
+load within seconds.
 
-A reading that is no number, out of range or stuck while the power says otherwise is not used;
-the model T_in + R·P stands in, and `trusted` is False meanwhile.
+If a reading is NaN, out of range, or stuck despite a power change, the model T_in + R·P replaces it
+and `trusted` is False.
 """
 
 from __future__ import annotations
@@ -27,25 +28,22 @@ if TYPE_CHECKING:
 READING_C_MIN: Final = -40.0
 READING_C_MAX: Final = 150.0
 POWER_W_MAX: Final = 10_000_000.0
-"""100 kW in the smallest unit that a node counts in, see `maxwell.heat.scale`."""
+"""100 kW in the smallest power unit in use; see `maxwell.heat.scale`."""
 READING_BYTES_MAX: Final = 64
-"""Far more than a temperature has digits."""
+"""Size limit of a sensor file, far above that of any valid reading."""
 GAP_S_MAX: Final = 5.0
-"""A gap longer than this, or time going backwards, is a clock jump: filters start anew."""
+"""Longest gap between readings. A longer or negative gap resets the filters."""
 STUCK_K: Final = 6.0
 STUCK_S: Final = 10.0
 POWER_FILTER_S: Final = 2.4
 INLET_FILTER_S: Final = 5.0
 RESISTANCE_FILTER_S: Final = 30.0
 RISE_K_MIN: Final = 0.1
-"""Of a die above its inlet, as far as resistances are told from it."""
+"""Floor on the die-to-inlet temperature difference when estimating resistance."""
 
 
 def read_sensor(path: Path) -> float:
-    """Returns the °C that a file has in thousandths; NaN for whatever is no such file.
-
-    Numbers out of range are returned as they are.
-    """
+    """Reads a millidegree file as °C, or NaN on failure. Does not check the range."""
     try:
         return int(read_little(path)) / 1_000
     except ValueError:
@@ -53,9 +51,9 @@ def read_sensor(path: Path) -> float:
 
 
 def read_little(path: Path) -> bytes:
-    """Returns what a small file holds; nothing for whatever is none.
+    """Reads a small regular file, or returns empty bytes on any failure.
 
-    Never waits and never reads on without end, even if somebody has put a pipe or a device there.
+    The read is bounded and never blocks, even if the path is a pipe or device.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
@@ -71,15 +69,15 @@ def read_little(path: Path) -> bytes:
 
 
 class ThermalEstimate:
-    """One node's estimate of its own heat.
+    """Estimates a node's thermal state from its sensor readings.
 
     Attributes:
         t_c: filtered temperature.
-        slope_k_per_s: filtered slope of the heat sink.
+        slope_k_per_s: filtered rate of change of the heat sink temperature.
         t_hat_c: predicted temperature.
         inlet_c, power_w: filtered inlet temperature and power.
-        resistance_k_per_w: learnt thermal resistance to the inlet.
-        trusted: whether the last readings were usable.
+        resistance_k_per_w: learned die-to-inlet thermal resistance.
+        trusted: whether the latest reading was valid.
     """
 
     __slots__ = (
@@ -120,7 +118,7 @@ class ThermalEstimate:
         self.resistance_k_per_w = settings.resistance_k_per_w
 
     def update(self, now_ms: int, t_c: float, power_w: float, inlet_c: float) -> float:
-        """Takes a reading and returns the seconds since the last one, 0 at the first."""
+        """Processes a reading; returns the seconds since the previous one, or 0 on reset."""
         settings = self._settings
         dt = (now_ms - self._at_ms) / 1_000
         if self.ready and not 0 < dt <= GAP_S_MAX:
@@ -161,12 +159,12 @@ class ThermalEstimate:
         self.ready = True
 
     def _checked(self, dt_s: float, t_c: float) -> float:
-        """Returns the reading, or what the model says in its place."""
+        """Returns the reading, or a model estimate if it is invalid or stuck."""
         model = self.inlet_c + self.resistance_k_per_w * self.power_w
         if not (isfinite(t_c) and READING_C_MIN <= t_c <= READING_C_MAX):
             self._counters.readings_bad += 1
             self.trusted = False
-            # Ignorance is no reason to cool down: the higher of model and last estimate.
+            # Fail safe: a missing reading must never lower the estimate.
             return max(model, self.t_c) if self.ready else model
         if t_c != self._last_raw:
             self._last_raw = t_c
@@ -184,14 +182,15 @@ class ThermalEstimate:
         return t_c
 
     def _moved_k(self) -> float:
-        """By how much the power since the last new reading should have moved the temperature.
+        """Returns the temperature change expected from power since the reading last changed.
 
-        An even load holds a reading that has steps of 1 K for minutes, and R may be learnt anew.
+        Under constant load, a working sensor with 1 K resolution can stay unchanged for minutes
+        while R is relearned, so model error alone does not mean it is stuck.
         """
         return self.resistance_k_per_w * abs(self.power_w - self._power_then_w)
 
     def _learn(self, dt_s: float) -> None:
-        """Follows the resistance in the steady state, and watches for a failed fan otherwise."""
+        """Updates the steady-state thermal resistance and checks for fan failure."""
         settings = self._settings
         rise = self.t_c - self.inlet_c
         if not self.trusted or rise <= 0 or self.power_w <= settings.suspend_w * 2:
@@ -200,7 +199,7 @@ class ThermalEstimate:
         if abs(self.slope_k_per_s) < 0.05:
             measured = measured_resistance(settings, rise, self.power_w)
             share = dt_s / (RESISTANCE_FILTER_S + dt_s)
-            # What else warms a part looks like resistance while it draws little.
+            # At low power, other heat sources inflate the apparent resistance.
             if self.power_w >= settings.learn_from_w or measured < self.resistance_k_per_w:
                 self.resistance_k_per_w += (measured - self.resistance_k_per_w) * share
         momentary = self.momentary_resistance()
@@ -216,18 +215,18 @@ class ThermalEstimate:
 
     @property
     def fan_failed(self) -> bool:
-        """Whether the cooling has been far worse than learnt for some seconds."""
+        """Whether thermal resistance has far exceeded its learned value for several seconds."""
         return self._fault_s >= self._settings.fault_confirm_s
 
     def learn_fault(self) -> None:
-        """Takes the momentary resistance as the new one: the fan will not come back by itself."""
+        """Adopts the instantaneous resistance, because a failed fan will not recover."""
         self.resistance_k_per_w = max(self.resistance_k_per_w, self.momentary_resistance())
 
     def time_to_trip_s(self) -> float:
-        """Returns the predicted seconds to trip; infinite while the temperature does not rise.
+        """Returns the predicted time to trip, or infinity if the temperature is not rising.
 
-        The smaller of the straight line and, with a failed fan, the exponential towards the
-        equilibrium of the momentary resistance.
+        Extrapolates linearly. If the instantaneous resistance implies an equilibrium above trip,
+        returns the larger of the linear and exponential estimates.
         """
         settings = self._settings
         left = settings.trip_c - self.t_c
@@ -246,7 +245,7 @@ class ThermalEstimate:
 
 
 def measured_resistance(settings: HeatSettings, rise_k: Number, power_w: Number) -> Number:
-    """Returns what a steady state says of the resistance to the inlet."""
+    """Returns the die-to-inlet resistance implied by a steady state, clamped."""
     least, most = settings.resistance_min_k_per_w, settings.resistance_max_k_per_w
     return at_most(at_least(rise_k / power_w, least), most)
 
@@ -263,6 +262,6 @@ def momentary_resistance(
 def cooling_fails(
     settings: HeatSettings, momentary: Number, learnt: Number, inlet_c: Number, power_w: Number
 ) -> Truth:
-    """Whether a node is cooled far worse than it was, and too badly for what it draws."""
+    """Returns whether cooling has degraded sharply and cannot sustain the current power."""
     worse = momentary > settings.fault_resistance_ratio * learnt
     return worse & (inlet_c + momentary * power_w > settings.trip_c)

@@ -1,7 +1,7 @@
-"""The constants of the heat planes, the price law and the distress machine, with their units.
+"""Constants and settings for thermal gossip, pricing and distress handling.
 
-They are those of the simulated design (docs/design/heat.md says which of them matter). All
-times are milliseconds or seconds as their names say, temperatures degrees Celsius.
+The defaults come from simulation; docs/design/heat.md discusses their sensitivity. Names include
+the unit, and temperatures are in degrees Celsius.
 """
 
 from __future__ import annotations
@@ -15,55 +15,57 @@ VIEW_NEIGHBOURS_MAX: Final = 16
 FAN_OUT: Final = 3
 ENTRIES_PER_MESSAGE: Final = 6
 ENTRIES_MAX: Final = 8
-"""More in a message are malformed."""
+"""Maximum entries in a valid gossip message."""
 CALLS: Final = 3
-"""Messages of the own entry alone, each second beside the three full ones."""
+"""Messages per second that carry only the sender's entry, in addition to the full ones."""
 HEAT_PERIOD_MS: Final = 1_000
 HEAT_JITTER: Final = 0.2
 DISTRESS_TICK_MS: Final = 200
 HOP_LIMIT: Final = 4
 ENTRY_TTL_MS: Final = 10_000
 FRESH_MS: Final = 5_750
-"""Older entries are forgotten while a dozen fresher ones are in view."""
+"""Age at which entries are evicted, provided that `FRESH_MIN` newer ones remain."""
 FRESH_MIN: Final = 12
 VIEW_MAX: Final = VIEW_RANDOM_MAX + VIEW_NEIGHBOURS_MAX
 VIEW_SLACK: Final = 4
-"""A view that is over its size loses this many of its oldest at once."""
+"""Extra entries evicted when the view overflows, to batch evictions."""
 READING_PERIOD_MS: Final = 500
 GUARD_PERIOD_MS: Final = 100
-"""One epoch of the architecture."""
+"""Interval of the local thermal throttle, equal to one epoch."""
 
 
 class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node's thermal control is configured with.
+    """Settings of a node's thermal controller.
 
-    Attributes carry their unit in their name: `_c` degrees Celsius, `_w` watts, `_s` seconds,
-    `_k_per_w` kelvin per watt. `ln` values are natural logarithms of price ratios.
+    Suffixes give the unit: `_c` degrees Celsius, `_w` watts, `_s` seconds, `_k_per_w` kelvin per
+    watt. `ln` values are natural logarithms of price ratios.
     """
 
     trip_c: float = 90.0
-    """Where the silicon trips; the control keeps below it."""
+    """Thermal trip point, which the controller must stay below."""
     reference_c: float = 45.0
-    """Where the relative heat h is zero."""
+    """Temperature at which the relative heat h is zero."""
     absorber_margin_k: float = 8.0
-    """An absorber admits only what keeps it this far below trip."""
+    """Margin below the trip point that a node must keep when it accepts load."""
     filter_s: float = 2.0
     slope_filter_s: float = 3.0
     lead_s: float = 20.0
-    """The price looks this far ahead, about a third of the heat sink's time constant."""
+    """Prediction horizon for pricing, about a third of the heat sink's time constant."""
     kappa: float = 1.5
-    """Gain of the relative term."""
+    """Gain of the price term that compares a node with its peers."""
     believed_kappa: float = 1.5
-    """The same, as a process believes it that asks what it would change where it goes."""
+    """The `kappa` assumed when estimating a process's effect on a target's price."""
     mean_share: float = 0.5
-    """Weight of h̄, the mean heat of the view, in the reference of the relative term, from forty
-    nodes on; see `maxwell.heat.price.mean_share`."""
+    """Weight of the peers' mean heat in the price reference, for forty or more nodes.
+
+    See `maxwell.heat.price.mean_share`.
+    """
     nominal_h: float = 0.5
-    """The rest of the reference: nobody can lie about a constant."""
+    """Constant part of the price reference, which false reports cannot affect."""
     barrier_start: float = 0.6
     barrier_gain: float = 4.0
     trim: float = 0.25
-    """Share of the view's values dropped on each side before the mean."""
+    """Fraction of peer values dropped from each end for the trimmed mean."""
     slew_up_per_s: float = 0.9
     slew_down_per_s: float = 0.3
     hysteresis_ln: float = 0.0
@@ -72,19 +74,22 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     redecide_s_min: float = 10.0
     redecide_s_max: float = 120.0
     loop_gain: float = 0.7
-    """Target of K·D of the price loop; π/2 oscillates, see `maxwell.heat.stability`."""
+    """Target gain-delay product K·D. The price loop oscillates at π/2.
+
+    See `maxwell.heat.stability`.
+    """
     distress_below_trip_k: float = 3.0
     distress_horizon_s: float = 30.0
     distress_floor_c: float = 70.0
     distress_slope_k_per_s: float = 0.15
     fault_resistance_ratio: float = 2.0
-    """A thermal resistance this many times the learnt one is a failed fan."""
+    """Ratio of instantaneous to learned thermal resistance that indicates fan failure."""
     fault_confirm_s: float = 4.0
     distress_interval_s: float = 60.0
-    """At most one distress per node in this time."""
+    """Minimum interval between distress messages from one node."""
     offers_wanted: float = 16.0
     informed_max: float = 120.0
-    """Nodes that a hop-limited distress reaches: 3 + 9 + 27 + 81."""
+    """Number of nodes that a hop-limited distress message reaches: 3 + 9 + 27 + 81."""
     offer_discount_ln: float = 0.5
     offer_ttl_s: float = 30.0
     offer_headroom_ratio: float = 0.8
@@ -96,9 +101,9 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     freeze_below_trip_k: float = 2.5
     rebid_s: float = 5.0
     unpaid_s: float = 10.0
-    """A process whose value is below the price for so long is frozen."""
+    """Time that a process may bid below the price before it is frozen."""
     migration_j: float = 30.0
-    """Energy of a move, which a gain must earn back within a minute."""
+    """Energy cost of a migration, which the savings must repay within a minute."""
     suspend_load_w: float = 5.0
     exit_below_trip_k: float = 15.0
     exit_hold_s: float = 60.0
@@ -108,18 +113,20 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     penalty_ln: float = 2.0
     penalty_s: float = 60.0
     resistance_k_per_w: float = 0.16
-    """First guess of R; learnt afterwards."""
+    """Initial thermal resistance, refined from sensor readings."""
     resistance_min_k_per_w: float = 0.02
     resistance_max_k_per_w: float = 4.0
     learn_from_w: float = 0.0
-    """Below this power a measured resistance counts only if it is lower than the learnt one."""
+    """Power below which measurements can only lower the learned resistance."""
     die_resistance_k_per_w: float = 0.04
     capacity_j_per_k: float = 375.0
     idle_w: float = 100.0
     dynamic_w_max: float = 250.0
     shared_w_max: float = 0.0
-    """What all processes of a node may want that share its power, and that even full power does
-    not make too hot; 0 where each process has its own."""
+    """Total demand allowed on a node that stays cool at full power.
+
+    Zero disables oversubscription.
+    """
     suspend_w: float = 10.0
     alarm_members: int = 3
-    """Distressed nodes of one zone that make a zone alarm."""
+    """Number of distressed nodes in a zone that triggers a zone alarm."""

@@ -1,9 +1,8 @@
-"""Who signs: Ed25519 on sockets, a cheap keyed stand-in for bulk simulation.
+"""Gossip signatures: Ed25519 on real networks and a fast keyed hash in simulations.
 
-A node's number is the first 64 bits of the BLAKE2b hash of its public key, so that nobody can
-sign for another. The stand-in signs with a key that is derived from the node's number: it costs
-a microsecond, finds corruption and mix-ups, and is no signature against a forger who knows the
-simulator's key. `benches/heat_cost.py` measures the real one apart.
+A node ID is the 64-bit BLAKE2b hash of its public key, which prevents impersonation. The
+simulator's hash takes about 1 µs and detects corruption, but anyone with the shared simulation key
+can forge it. `benches/heat_cost.py` measures Ed25519 separately.
 """
 
 from __future__ import annotations
@@ -20,28 +19,28 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import (
 )
 
 KEYS_MAX: Final = 4_096
-"""Public keys that a node remembers: 32 bytes each, whatever the size of the cluster."""
+"""Maximum number of cached 32-byte public keys, independent of cluster size."""
 
 
 class Verdict(IntEnum):
-    """What a verifier says of a signature."""
+    """The result of verifying a signature."""
 
     BAD = 0
     GOOD = 1
     UNKNOWN = 2
-    """The public key is not known yet; ask whoever sent the entry."""
+    """The public key is unknown and should be requested from the sender."""
 
 
 class Signer(Protocol):
-    """Signs as one node."""
+    """Signs messages with one node's identity."""
 
     @property
     def node(self) -> int:
-        """The node's number, 64 bits."""
+        """The 64-bit node ID."""
         ...
 
     def sign(self, body: bytes) -> bytes:
-        """Returns 64 bytes."""
+        """Returns the 64-byte signature of `body`."""
         ...
 
 
@@ -49,12 +48,12 @@ class Verifier(Protocol):
     """Checks the signatures of all nodes."""
 
     def verify(self, node: int, body: bytes, signature: bytes) -> Verdict:
-        """Says whether `node` signed `body`."""
+        """Checks whether `node` signed `body`."""
         ...
 
 
 def node_number(public_key: bytes) -> int:
-    """Returns the number of the node that owns a public key of 32 bytes."""
+    """Derives a node ID from a 32-byte public key."""
     return int.from_bytes(hashlib.blake2b(public_key, digest_size=8).digest(), "little")
 
 
@@ -64,23 +63,23 @@ class Ed25519Signer:
     __slots__ = ("_key", "_node", "public_key")
 
     def __init__(self, seed: bytes) -> None:
-        """Takes the 32 secret bytes."""
+        """Creates a signer from a 32-byte private key."""
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.public_key: bytes = self._key.public_key().public_bytes_raw()
         self._node = node_number(self.public_key)
 
     @property
     def node(self) -> int:
-        """The node's number."""
+        """The node ID."""
         return self._node
 
     def sign(self, body: bytes) -> bytes:
-        """Returns the signature, 64 bytes; deterministic."""
+        """Returns the deterministic 64-byte signature of `body`."""
         return self._key.sign(body)
 
 
 class KeyRing:
-    """The public keys that a node knows, at most `KEYS_MAX`, the least recently used forgotten."""
+    """An LRU cache of up to `KEYS_MAX` peer public keys."""
 
     __slots__ = ("_keys",)
 
@@ -94,7 +93,7 @@ class KeyRing:
         return node in self._keys
 
     def add(self, public_key: bytes) -> int:
-        """Remembers a key and returns its node's number."""
+        """Caches a public key and returns its node ID."""
         key = Ed25519PublicKey.from_public_bytes(public_key)
         node = node_number(public_key)
         self._keys[node] = key
@@ -122,10 +121,10 @@ class KeyRing:
 
 
 class StandInKeys:
-    """Signs and verifies for all nodes of a simulation, about 1 µs a signature.
+    """A fast keyed hash (about 1 µs) that replaces signatures in simulations.
 
     Args:
-        secret: the simulation's key; whoever holds it can forge.
+        secret: the shared key, which can sign for any node.
     """
 
     __slots__ = ("_checked", "_secret")
@@ -134,12 +133,12 @@ class StandInKeys:
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret[:64]
-        # One entry reaches many nodes of one simulation: what was found good stays good.
+        # Cache successful checks, because many simulated nodes verify the same entry.
         self._checked: dict[bytes, bytes] = {}
 
     def sign_as(self, node: int, body: bytes) -> bytes:
-        """Signs as any node."""
-        del node  # the body names its subject
+        """Signs `body` on behalf of any node."""
+        del node  # The body already contains the node ID.
         return hashlib.blake2b(body, key=self._secret, digest_size=64).digest()
 
     def verify(self, node: int, body: bytes, signature: bytes) -> Verdict:
@@ -155,7 +154,7 @@ class StandInKeys:
 
 
 class StandInSigner:
-    """One node's signer on `StandInKeys`."""
+    """A simulated node's signer, backed by `StandInKeys`."""
 
     __slots__ = ("_keys", "_node")
 
@@ -165,9 +164,9 @@ class StandInSigner:
 
     @property
     def node(self) -> int:
-        """The node's number."""
+        """The node ID."""
         return self._node
 
     def sign(self, body: bytes) -> bytes:
-        """Returns 64 bytes."""
+        """Returns the 64-byte keyed hash of `body`."""
         return self._keys.sign_as(self._node, body)

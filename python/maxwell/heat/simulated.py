@@ -1,11 +1,12 @@
-"""A simulated part for hosts that show no temperature: two-node RC, driven by metered power.
+"""A two-node RC thermal model, driven by metered power, for hosts without a sensor.
 
-C_die dT/dt = P − (T_die − T_sink)/R_die; C_sink dT/dt = (T_die − T_sink)/R_die −
-(T_sink − T_in)/R_sink: term 1 of `maxwell.heat.thermal`, with its time constants (2.4 and 38 s) and
-its ratio of resistances. The resistances are scaled so that a node at full power would settle at a
-given temperature: a laptop's five watts then heat as a server's three hundred do. A fan of constant
-speed until it dies, no leakage, no neighbours, no noise. Only sums, products and quotients of
-floats: equal inputs give equal temperatures on every machine.
+C_die dT/dt = P − (T_die − T_sink)/R_die; C_sink dT/dt = (T_die − T_sink)/R_die − (T_sink −
+T_in)/R_sink. This is term 1 of `maxwell.heat.thermal`, with the same time constants (2.4 and 38 s)
+and resistance ratio. Resistances are scaled so that full power reaches a configured temperature, on
+a 5 W laptop or a 300 W server alike.
+
+Fan speed is constant until failure; leakage, neighbours and noise are omitted. Only basic
+floating-point arithmetic is used, so results are identical on every machine.
 """
 
 from __future__ import annotations
@@ -13,25 +14,23 @@ from __future__ import annotations
 from typing import Final
 
 STEP_S_MAX: Final = 0.1
-"""Euler steps at most this long; the faster time constant is 2.4 s."""
+"""Maximum Euler step, well below the shorter time constant of 2.4 s."""
 GAP_S_MAX: Final = 600.0
-"""A longer pause than this changes nothing more: everything has settled."""
+"""Maximum time simulated per update, enough to reach the steady state."""
 DIE_SHARE: Final = 0.25
-"""Of the whole resistance, between die and sink; 0.04 of 0.16 K/W in `PlantModel`."""
+"""Die-to-sink fraction of the total resistance: 0.04 of 0.16 K/W in `PlantModel`."""
 DIE_TAU_S: Final = 2.4
 SINK_TAU_S: Final = 37.8
 DEAD_FAN_RATIO: Final = 5.0
-"""As in `PlantModel`."""
+"""Factor by which fan failure raises the heat sink resistance, as in `PlantModel`."""
 
 
 class SimulatedPart:
-    """One die and its sink.
+    """A simulated CPU die and heat sink.
 
     Args:
-        inlet_c: temperature of the air.
-        peak_c: where the die would settle at full power.
-        full_w: the power that this is at, W.
-        start_w: power at which it has settled when the run starts.
+        peak_c: steady-state die temperature at `full_w`.
+        start_w: power that determines the initial steady state.
     """
 
     __slots__ = ("_at_ms", "_c_die", "_c_sink", "_inlet_c", "_r_die", "_r_sink", "_sink_c", "t_c")
@@ -49,19 +48,20 @@ class SimulatedPart:
         self.settle(start_w)
 
     def settle(self, power_w: float) -> None:
-        """Goes to where an even power leads in the end."""
+        """Jumps to the steady state for a constant power."""
         self._sink_c = self._inlet_c + self._r_sink * power_w
         self.t_c = self._sink_c + self._r_die * power_w
         """Temperature of the die."""
 
     def lose_fan(self) -> None:
-        """Lets the fan die: the sink gives off a fifth of the heat at the same temperature."""
+        """Simulates a fan failure, which cuts heat dissipation to a fifth."""
         self._r_sink *= DEAD_FAN_RATIO
 
     def follow(self, now_ms: int, power_w: float) -> float:
-        """Takes the mean power since the last call and returns the die's temperature.
+        """Advances the model and returns the die temperature.
 
-        A clock that goes backwards passes no time.
+        `power_w` is the mean since the previous call. A backward clock step counts as zero elapsed
+        time.
         """
         passed_s = 0.0 if self._at_ms is None else (now_ms - self._at_ms) / 1_000
         self._at_ms = now_ms

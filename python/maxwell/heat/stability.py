@@ -1,8 +1,8 @@
-"""Margins of the price loop: an integrator with delay, K·e^(−sD)/s.
+"""Stability margins of the price loop, modelled as a delayed integrator K·e^(−sD)/s.
 
-With the lead on predicted temperature the heat sink's lag cancels and the loop is an integrator;
-on current temperature it is K·e^(−sD)/(s(1+sτ)), whose margins are a few degrees. Both are solved
-numerically here; `maxwell lab heat --gain` sweeps the gain to confirm them.
+Pricing on predicted temperature cancels the heat sink's lag. Pricing on current temperature gives
+K·e^(−sD)/(s(1+sτ)), whose phase margin is only a few degrees. Both cases are solved numerically;
+`maxwell lab heat --gain` checks them in simulation.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 
 class Margins(NamedTuple):
-    """What separates the loop from oscillation."""
+    """A control loop's gain and stability margins."""
 
     gain_per_s: float
     phase_margin_deg: float
@@ -20,12 +20,12 @@ class Margins(NamedTuple):
 
 
 def margins(gain_per_s: float, delay_s: float, lag_s: float = 0.0) -> Margins:
-    """Returns the margins of K·e^(−sD)/(s(1+s·lag)).
+    """Returns the stability margins of K·e^(−sD)/(s(1+s·lag)).
 
     Args:
-        gain_per_s: K.
-        delay_s: D, all delays of the loop together.
-        lag_s: 0 with the lead that cancels it.
+        gain_per_s: the loop gain K.
+        delay_s: the total loop delay D.
+        lag_s: the thermal lag; 0 if prediction cancels it.
     """
     if lag_s == 0:
         crossover = gain_per_s

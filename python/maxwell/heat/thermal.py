@@ -1,4 +1,4 @@
-"""The thermal model: a ladder of terms, each with its source, vectorised over nodes.
+"""Physical model of server temperatures, vectorised over nodes.
 
 1. Two-node RC. C_die dT/dt = P − (T_die − T_sink)/R_die; C_sink dT/dt = (T_die − T_sink)/R_die −
    (T_sink − T_in)/R_sink. Heat sink and die lumps as in standard compact server models (Erden,
@@ -30,11 +30,11 @@ Floats = "NDArray[np.float64]"
 AIR_J_PER_M3_K: Final = 1.19 * 1_005
 """ρ·c_p of air at about 23 °C."""
 BAND: Final = (0.004, 0.0025, 0.0015)
-"""D to the first, second and third neighbour on each side, K/W."""
+"""Recirculation coefficients D for the three nearest neighbours on each side, in K/W."""
 
 
 class PlantModel(msgspec.Struct, frozen=True, kw_only=True):
-    """Constants of one kind of server; see the ladder above."""
+    """Physical constants of a server type. The module docstring gives the equations."""
 
     trip_c: float = 90.0
     idle_w: float = 100.0
@@ -73,10 +73,10 @@ def cooling_cop(supply_c: float) -> float:
 def recirculation_matrix(
     interference: NDArray[np.float64], flow_m3_per_s: NDArray[np.float64]
 ) -> NDArray[np.float64]:
-    """Returns D of term 2, K/W.
+    """Returns the heat recirculation matrix D, in K/W.
 
     Args:
-        interference: (n, n) A[i, j], the share of node i's exhaust that node j takes in.
+        interference: (n, n) matrix; A[i, j] is the fraction of i's exhaust that enters j.
         flow_m3_per_s: (n,) airflow of each node.
     """
     k = np.diag(AIR_J_PER_M3_K * flow_m3_per_s)
@@ -84,7 +84,7 @@ def recirculation_matrix(
 
 
 def band_matrix_row(nodes: int) -> list[dict[int, float]]:
-    """Returns, for each node, its thermal neighbours and their D, nearest first."""
+    """Returns each node's neighbours and recirculation coefficients, nearest first."""
     rows: list[dict[int, float]] = []
     for i in range(nodes):
         row: dict[int, float] = {}
@@ -97,13 +97,11 @@ def band_matrix_row(nodes: int) -> list[dict[int, float]]:
 
 
 class Plant:
-    """The servers of a simulated row, stepped together.
+    """The thermal state of a row of simulated servers.
 
     Args:
-        nodes: how many.
-        model: constants.
-        rng: sensor noise.
-        chassis: nodes per shared fan wall; 1 for fans of their own.
+        rng: source of sensor noise.
+        chassis: nodes per shared fan wall; 1 for independent fans.
     """
 
     def __init__(
@@ -121,7 +119,7 @@ class Plant:
         self.throttled = np.zeros(nodes, dtype=bool)
         self.fan_dead = np.zeros(nodes, dtype=bool)
         self.fan_ratio = np.ones(nodes)
-        """Resistance of the sink over that of a healthy fan, for weak fans."""
+        """Heat sink resistance multiplier, for modelling degraded fans."""
         position = np.arange(nodes) / max(nodes, 1)
         self.supply_c = model.supply_c + model.aisle_k * np.sin(2 * np.pi * position)
         self.fan = full(nodes, model.fan_nominal)
@@ -183,7 +181,7 @@ class Plant:
         self.fan_w = np.where(self.fan_dead | self.off, 0.0, m.fan_w_max * self.fan**3)
 
     def _air(self) -> NDArray[np.float64]:
-        """Airflow through each node; in a chassis the one that pulls more takes it from others."""
+        """Returns each node's airflow. Nodes that share a chassis compete for air."""
         if self._chassis == 1:
             return self.fan
         wanted = self._wanted()
@@ -206,7 +204,7 @@ class Plant:
             self.step(1.0)
 
     def read(self) -> tuple[NDArray[np.float64], NDArray[np.float64], NDArray[np.float64]]:
-        """Returns what the sensors say: die, power, inlet."""
+        """Returns noisy readings of die temperature, power and inlet temperature."""
         m = self.model
         noise = self._rng.standard_normal((3, self.nodes))
         die = np.rint((self.t_die_c + m.sensor_noise_k * noise[0]) / m.sensor_step_k)
@@ -214,10 +212,10 @@ class Plant:
         return die * m.sensor_step_k, self.power_w * (1 + 0.01 * noise[2]), inlet
 
     def delivered_ratio(self) -> NDArray[np.float64]:
-        """Returns the share of the wanted work that each node does, 0 to 1."""
+        """Returns the fraction of the requested work that each node delivers."""
         safe = np.maximum(self.load_w, 1e-9)
         return np.where(self.load_w > 1e-9, np.minimum(self.dynamic_w / safe, 1.0), 1.0)
 
     def cooling_w(self) -> float:
-        """Returns the power of the cooling plant for all heat of the row."""
+        """Returns the cooling power needed to remove the row's heat."""
         return float(self.power_w.sum()) / cooling_cop(float(self.supply_c.mean()))

@@ -1,4 +1,4 @@
-"""The temperature of a node's processor: a host's sensor, or a simulated part in its place."""
+"""Reads CPU temperature from a host sensor or a simulated substitute."""
 
 from __future__ import annotations
 
@@ -14,17 +14,15 @@ if TYPE_CHECKING:
 
 
 class PartSensor:
-    """Reads what a node follows.
+    """The temperature source of a node's thermal controller.
 
     Args:
-        heat: the limits of a simulated part.
-        read: reads a real one in °C; None to simulate.
-        idle_mw: what the node draws at rest, for a simulated part.
-        full_mw: what it draws at most, for a simulated part.
+        heat: temperature limits for the simulation.
+        read: reads a real sensor in °C; None selects simulation.
 
     Attributes:
-        part: the simulated part, if there is one.
-        name: which sensor is read; None when no real one is.
+        part: the simulated CPU, if any.
+        name: the real sensor's name, if any.
     """
 
     def __init__(
@@ -42,11 +40,11 @@ class PartSensor:
             )
 
     def read(self, now_ms: int, power_w: float) -> float:
-        """Returns °C; NaN when the sensor cannot be read now.
+        """Returns the temperature in °C, or NaN if the sensor is unreadable.
 
         Args:
-            now_ms: of a monotonic clock.
-            power_w: what the node has drawn since the last call.
+            now_ms: monotonic time.
+            power_w: mean power since the previous call.
         """
         if self.part is not None:
             return self.part.follow(now_ms, power_w)

@@ -1,14 +1,12 @@
-"""Who is believed: witnesses of power that was not claimed, quarantine, and what was delivered.
+"""Detects false power reports and tracks quarantined and distrusted peers.
 
-A node's claim of its own power can be checked by its neighbours where they can read its metered
-outlet (PDU). Their own inlet, which its heat raises by D·P, tells them too little: `maxwell docs
-0013-what-the-price-adds`.
+Neighbours check a node's reported power against its metered outlet (PDU). Inlet temperature is too
+weak a signal; see `maxwell docs 0013-what-the-price-adds`.
 
-What a node has measured itself puts a neighbour into *quarantine* for ten minutes: no work is sent
-there and its offers are not taken. What others say never does, however many they are, since a
-receiver cannot check it: three accusers within three minutes make a node *doubted* for ten, and a
-doubted node's word is not believed below the average, so that it looks no cheaper than the mean
-of the view. That is all that liars can do to an honest node, whatever their number.
+First-hand evidence *quarantines* a peer for ten minutes: it receives no work and its offers are
+rejected. Accusations cannot be verified, so they never cause quarantine. Three accusers within
+three minutes make a peer *doubted* for ten minutes, which floors its price at the view's average.
+Any number of false accusers can do no more harm than that.
 """
 
 from __future__ import annotations
@@ -22,15 +20,15 @@ ACCUSED_MAX: Final = 256
 OUTLET_W: Final = 30.0
 OUTLET_RATIO: Final = 0.2
 OUTLET_CONFIRM: Final = 6
-"""Entries in a row that disagree with the outlet before a node accuses."""
+"""Consecutive entries that must contradict the outlet before an accusation."""
 OUTLET_RECENT: Final = 8
-"""Readings of an outlet, one a second, that a claim may agree with."""
+"""Number of recent outlet readings (one per second) to compare a report against."""
 OUTLET_PAUSE: Final = 120
-"""Entries until the same node is accused again."""
+"""Entries to wait before accusing the same node again."""
 
 
 class Quarantine:
-    """Whom a node avoids by its own evidence, and whom it doubts by others'."""
+    """Tracks peers quarantined on local evidence or distrusted after accusations."""
 
     __slots__ = ("_accusations", "_doubted_ms", "_until_ms")
 
@@ -40,14 +38,14 @@ class Quarantine:
         self._doubted_ms: dict[int, int] = {}
 
     def convict(self, now_ms: int, node: int) -> bool:
-        """Quarantines a node by this node's own measurement; False when it is already."""
+        """Quarantines a node on local evidence; returns False if already quarantined."""
         if self.holds(now_ms, node):
             return False
         _bounded(self._until_ms, node, now_ms + QUARANTINE_MS)
         return True
 
     def accuse(self, now_ms: int, accuser: int, accused: int) -> bool:
-        """Books what another says; True when it makes the accused doubted."""
+        """Records an accusation; returns True if the accused becomes distrusted."""
         if accuser == accused or self.doubts(now_ms, accused):
             return False
         if accused not in self._accusations and len(self._accusations) >= ACCUSED_MAX:
@@ -65,7 +63,7 @@ class Quarantine:
         return True
 
     def news(self, now_ms: int, accuser: int, accused: int) -> bool:
-        """Whether an accusation is new, and still counts for something."""
+        """Returns whether an accusation is new and its target is not yet distrusted."""
         if self.doubts(now_ms, accused):
             return False
         at = self._accusations.get(accused, {}).get(accuser)
@@ -76,7 +74,7 @@ class Quarantine:
         return bool(self._until_ms) and self._until_ms.get(node, 0) > now_ms
 
     def doubts(self, now_ms: int, node: int) -> bool:
-        """Whether a node is doubted."""
+        """Returns whether a node is distrusted because of peers' accusations."""
         return bool(self._doubted_ms) and self._doubted_ms.get(node, 0) > now_ms
 
 
@@ -87,10 +85,10 @@ def _bounded(table: dict[int, int], node: int, until_ms: int) -> None:
 
 
 class OutletWitness:
-    """Compares neighbours' claimed power with their metered outlets.
+    """Compares neighbours' reported power with their metered outlets.
 
-    An entry is up to 2.5 s old and its figure is filtered, so that while a load changes an honest
-    claim lags: it must lie between the outlet's least and most of the last readings.
+    Reports are filtered and up to 2.5 s old, so even honest ones lag a changing load. They are
+    therefore compared with the range of recent outlet readings.
     """
 
     __slots__ = ("_recent", "_strikes")
@@ -100,13 +98,10 @@ class OutletWitness:
         self._recent: dict[int, list[float]] = {}
 
     def check(self, node: int, seq: int, claimed_w: float, outlet_w: float) -> bool:
-        """Takes one comparison; True when the node is to be accused.
+        """Checks one power report and returns True if the node should be accused.
 
         Args:
-            node: the neighbour.
-            seq: of its entry; one entry counts once.
-            claimed_w: what it says.
-            outlet_w: what its outlet says.
+            seq: the entry's sequence number; each entry counts only once.
         """
         recent = self._recent.setdefault(node, [])
         recent.append(outlet_w)
@@ -125,9 +120,10 @@ class OutletWitness:
 
 
 class PushSum:
-    """The mean by push-sum (Kempe, Dobra, Gehrke 2003): for comparison only.
+    """Push-sum averaging (Kempe, Dobra, Gehrke 2003), used only for comparison.
 
-    One liar moves it as far as it likes, which is why prices use a trimmed mean of signed values.
+    One dishonest node can shift the result arbitrarily, so pricing uses a trimmed mean of signed
+    values instead.
     """
 
     __slots__ = ("_last", "sum", "weight")
@@ -138,18 +134,18 @@ class PushSum:
         self._last = 0.0
 
     def contribute(self, value: float) -> None:
-        """Replaces the own value in the running sum."""
+        """Replaces this node's contribution to the running sum."""
         self.sum += value - self._last
         self._last = value
 
     def halve(self) -> tuple[float, float]:
-        """Keeps a half and returns the other."""
+        """Halves the sum and weight, and returns the half to send to a peer."""
         self.sum /= 2
         self.weight /= 2
         return self.sum, self.weight
 
     def receive(self, total: float, weight: float) -> None:
-        """Adds another's half."""
+        """Adds a sum and weight received from a peer."""
         self.sum += total
         self.weight += weight
 

@@ -1,8 +1,8 @@
-"""Packets before sealing: a header of 24 bytes and a payload by kind; nothing exceeds 1,124 bytes.
+"""Plaintext packet format: a 24-byte header and a payload, at most 1,124 bytes in total.
 
-Header (little-endian): `version u8 · kind u8 · count u8 · flags u8 · sender u64 · boot u32 ·
-seq u32 · nodes u32`. A packet that does not parse is counted and dropped by whoever receives it;
-no function here raises on foreign bytes.
+Header (little-endian): `version u8 · kind u8 · count u8 · flags u8 · sender u64 · boot u32 · seq
+u32 · nodes u32`. Parsing never raises on untrusted input; receivers count and drop malformed
+packets.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ VERSION: Final = 1
 HEADER: Final = Struct("<BBBBQIII")
 HEADER_BYTES: Final = 24
 PACKET_BYTES_MAX: Final = 1_124
-"""With 40 bytes of sealing and 28 of UDP over IPv4 this stays below 1,200."""
+"""Keeps datagrams under 1,200 bytes with encryption (40) and UDP/IPv4 headers (28)."""
 SIGNATURE_BYTES: Final = 64
 
 assert HEADER.size == HEADER_BYTES, "the header is part of the wire contract"
 
 
 class Kind(IntEnum):
-    """What a packet is."""
+    """The packet type."""
 
     HEAT = 1
     DISTRESS = 2
@@ -36,12 +36,12 @@ class Kind(IntEnum):
     WHO = 10
     KEY = 11
     SHARE = 12
-    """A half of the push-sum pair; only under the policy that is compared with ours."""
+    """A push-sum share, used only by the simulator's comparison policy."""
     PROOF = 13
-    """Two entries of one number with different bodies."""
+    """Proof of equivocation: two different entries with the same sequence number."""
     WITNESS = 14
     HANDOVER = 15
-    """A process comes under a promise."""
+    """A request to accept a process against an existing reservation."""
     TAKEN = 16
 
 
@@ -60,7 +60,7 @@ SIGNED_KINDS: Final = frozenset(
 
 
 class Header(NamedTuple):
-    """The first 24 bytes."""
+    """The 24-byte packet header."""
 
     version: int
     kind: int
@@ -78,7 +78,7 @@ PROBE: Final = Struct("<QI")
 """PING, PING_REQUEST, ACK: node u64, incarnation u32."""
 SHARE: Final = Struct("<dd")
 WITNESS: Final = Struct("<QH")
-"""WITNESS: accused u64, excess in centi-kelvin u16."""
+"""WITNESS: accused node u64, power discrepancy in watts u16."""
 
 
 _KIND_MIN: Final = int(Kind.HEAT)
@@ -86,7 +86,7 @@ _KIND_MAX: Final = int(Kind.TAKEN)
 
 
 class Deal(NamedTuple):
-    """What OFFER, RESERVE, GRANT and REFUSE carry."""
+    """The payload of reservation and handover packets."""
 
     other: int
     process: int
@@ -96,7 +96,7 @@ class Deal(NamedTuple):
 
 
 def header_of(data: bytes) -> Header | None:
-    """Returns the header, or None for what is no packet of this version."""
+    """Parses a packet header; returns None for an invalid size, version or kind."""
     if not HEADER_BYTES <= len(data) <= PACKET_BYTES_MAX:
         return None
     if data[0] != VERSION or not _KIND_MIN <= data[1] <= _KIND_MAX:

@@ -1,6 +1,5 @@
-"""The layers of `HeatNode`, each with one job; a layer knows those below it and none above.
+"""The base classes of `HeatNode`. Each layer depends only on the layers below it.
 
-From below: `voice` signs and sends, `host` knows temperature, load and price, `accusing` judges
-others' words, `gossiping` keeps the view, `moving` sends processes where it is cheaper, `helping`
-answers those in distress, `leaving` empties the node when it is in distress itself.
+From the bottom: packet signing and sending, local host state, detection of false reports, gossip,
+price-driven migration, offers to overheating peers, and evacuation of the local node.
 """

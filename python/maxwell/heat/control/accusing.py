@@ -1,4 +1,4 @@
-"""Whose word counts: metered outlets against claims, accusations, quarantine."""
+"""Detects and quarantines peers whose reported power contradicts their metered outlet."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ if TYPE_CHECKING:
 
 ACCUSATIONS_MAX: Final = 64
 ACCUSING: Final = 2
-"""Nodes that an accusation is told to in a second."""
+"""Number of peers that receive an accusation per second."""
 ACCUSING_BURST: Final = 32
-"""A token bucket: on average one such packet a second, 0.17 kB/s, so that slander costs no more
-traffic however many slander."""
+"""Token bucket size for accusation packets.
+
+The bucket refills at one packet per second (0.17 kB/s), which bounds the traffic regardless of how
+many nodes make false accusations.
+"""
 
 
 class Accuser(Host):
-    """Judges the nodes in view, and tells of it."""
+    """Checks peers' power reports and gossips accusations against dishonest peers."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -33,12 +36,12 @@ class Accuser(Host):
         self.quarantine = Quarantine()
         self.witness = OutletWitness()
         self.outlets: Callable[[int], float | None] | None = None
-        """Reads a neighbour's metered outlet, where there is one."""
+        """Reads a neighbour's power from its metered outlet, if available."""
         self._accusations: list[bytes] = []
         self._accusing_credit = ACCUSING_BURST
 
     def _watch_outlets(self, now_ms: int, outlets: Callable[[int], float | None]) -> None:
-        """Compares what neighbours claim with their metered outlets, and accuses."""
+        """Accuses neighbours whose reported power contradicts their metered outlet."""
         for node in self.plane.near:
             known = self.plane.table.get(node)
             outlet_w = None if known is None else outlets(node)
@@ -46,12 +49,13 @@ class Accuser(Host):
                 continue
             if self.witness.check(node, known.seq, known.entry.meter_w, outlet_w):
                 excess = min(65_535, int(abs(outlet_w - known.entry.meter_w)))
-                # Seen by this node itself: what others hear of it makes them doubt, no more.
+                # First-hand evidence justifies quarantine. Peers that receive the accusation only
+                # distrust the node's prices.
                 self.counters.quarantined += self.quarantine.convict(now_ms, node)
                 self._tell_accusation(WITNESS.pack(node, excess))
 
     def _tell_accusation(self, payload: bytes) -> None:
-        """Signs an accusation and queues it: one of the queue is told each second."""
+        """Signs and queues an accusation. The queue drains at one per second."""
         data = self.packet(Kind.WITNESS, payload, 1)
         self._pass_on(data + self._signer.sign(data))
 
@@ -60,7 +64,7 @@ class Accuser(Host):
             self._accusations.append(data)
 
     def _spread_accusation(self) -> None:
-        """Accusations travel as they were signed, so that relays cannot make them up."""
+        """Sends the next accusation with its original signature, so relays cannot forge one."""
         self._accusing_credit = min(self._accusing_credit + 1, ACCUSING_BURST)
         if not self._accusations or not self.plane.table:
             return

@@ -1,4 +1,4 @@
-"""The heat message of each second, the mean heat of the view, and who is alive."""
+"""Periodic gossip, the mean heat of known peers, and failure detector scheduling."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ MEAN_TURNS: Final = 60
 """Seconds over which the mean heat of the view is averaged."""
 SEEDS_MAX: Final = 16
 KNOCK: Final = 1 / 16
-"""Chance, each second, of a message of one entry to a node of the first hour."""
+"""Probability per second of sending the local entry to a seed node."""
 WATCH_TURNS: Final = 3
-"""The probed nodes follow the view every so many probes."""
+"""Membership ticks between refreshes of the probe list from the gossip view."""
 ACTING_DELAY_S: Final = 2.5
-"""Filter, slew and move, which add to the age of the entries in the loop's delay."""
+"""Control loop delay from filtering, slew limiting and migration, excluding entry age."""
 
 
 class Gossip(Accuser):
-    """Tells others of this node, and keeps what they tell."""
+    """Publishes this node's thermal state and tracks that of its peers."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -38,13 +38,13 @@ class Gossip(Accuser):
         self._membership_turn = 0
 
     def add_seeds(self, nodes: list[int]) -> None:
-        """Remembers nodes to speak to while nobody is in view; at most sixteen."""
+        """Adds nodes to contact while the view is empty, keeping the latest sixteen."""
         for node in nodes:
             if node != self.node and node not in self._seeds:
                 self._seeds = (*self._seeds, node)[-SEEDS_MAX:]
 
     def _tick_heat(self, now_ms: int) -> None:
-        """The heat message of this second."""
+        """Runs one gossip round and schedules the next."""
         jitter = 1 + HEAT_JITTER * (2 * self._rng.random() - 1)
         self.out.timers.append(Timer(now_ms + int(HEAT_PERIOD_MS * jitter), TimerKind.HEAT))
         own = self._own_entry(now_ms)
@@ -54,8 +54,8 @@ class Gossip(Accuser):
             self._send(to, Kind.HEAT, payload, count)
         lonely = len(messages) < min(len(self._seeds), 3)
         if lonely or (self._seeds and self._rng.random() < KNOCK):
-            # Nobody in view yet: knock at the seeds; and now and then later, so that the halves
-            # of a healed partition find each other.
+            # Contact seeds while too few peers are known, and occasionally afterwards so that the
+            # cluster rejoins after a partition.
             payload = own + b"\0\0"
             for to in self._rng.sample(self._seeds, min(3 if lonely else 1, len(self._seeds))):
                 self._send(to, Kind.HEAT, payload, 1)
@@ -69,19 +69,19 @@ class Gossip(Accuser):
         self._spread_accusation()
 
     def _mean_heat(self, now_ms: int) -> None:
-        """Recomputes h̄ of the view, and the age of what it is made of."""
+        """Updates the peers' mean heat h̄ and the estimated control loop delay."""
         settings = self.settings
         known = list(self.plane.table.values())
         if self.counters.quarantined:
             known = [k for k in known if not self.quarantine.holds(now_ms, k.node)]
-        # The mean is trimmed, so that clipping it is clipping the values.
+        # Trimming drops outliers, so clamping the mean replaces clamping each value.
         mean = trimmed_mean([k.entry.t_hat_cc for k in known], settings.trim)
         if mean is None:
             self.h_mean = None
             return
         h = (mean / 100 - settings.reference_c) / (settings.trip_c - settings.reference_c)
         h = min(max(h, 0.0), 2.0)
-        # A view has by chance more liars than the cluster; several views have not.
+        # Average over time: a single view may oversample dishonest nodes by chance.
         small = self.h_mean is None or len(known) < FRESH_MIN
         self._mean_turns = 1 if small else min(self._mean_turns + 1, MEAN_TURNS)
         before = h if self.h_mean is None else self.h_mean

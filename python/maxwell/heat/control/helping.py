@@ -1,4 +1,4 @@
-"""Others' distress: rumours passed on, room offered, alarms of whole zones."""
+"""Responds to overheating peers with capacity offers and zone alarms."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OFFER_DELAY_MS: Final = 400
 
 
 class Helper(Mover):
-    """Hears who is dying, and reserves room for what runs there."""
+    """Relays distress messages and reserves capacity for the affected processes."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -40,7 +40,7 @@ class Helper(Mover):
     # --- rumours ----------------------------------------------------------------------------
 
     def _tick_distress(self, now_ms: int) -> None:
-        """Sends rumours, and again in 200 ms while there are any."""
+        """Sends queued distress messages, repeating every 200 ms until none remain."""
         plane = self.rumours
         if not plane.busy:
             return
@@ -57,7 +57,7 @@ class Helper(Mover):
             self.out.timers.append(Timer(now_ms + DISTRESS_TICK_MS, TimerKind.DISTRESS))
 
     def _heard(self, now_ms: int, rumour: Rumour) -> None:
-        """A node is dying, or a zone is."""
+        """Handles a new distress message or zone alarm."""
         entry = rumour.entry
         if rumour.alarm:
             self._alarm(now_ms, entry.zone, own=False)
@@ -71,7 +71,7 @@ class Helper(Mover):
         self._maybe_offer(now_ms, rumour)
 
     def _maybe_offer(self, now_ms: int, rumour: Rumour) -> None:
-        """Decides whether to offer room, and when: about sixteen of those who hear do."""
+        """Randomly schedules a capacity offer, so that about sixteen recipients respond."""
         entry = rumour.entry
         if entry.wanted_w == 0 or entry.node in self._offers_due:
             return
@@ -88,8 +88,8 @@ class Helper(Mover):
             self.out.timers.append(Timer(now_ms + delay_ms, TimerKind.OFFER, entry.node))
 
     def _offer_delay(self, chance: float) -> float:
-        """Returns a share of the longest delay: the cool answer first, whatever the chance."""
-        del chance  # of experiments
+        """Returns the fraction of the maximum offer delay to wait; cool nodes answer first."""
+        del chance  # Used by simulator policies.
         return min(max(self.law.ln_price + 0.5, 0.0), 2.0) / 2
 
     # --- alarms -----------------------------------------------------------------------------
@@ -105,11 +105,11 @@ class Helper(Mover):
             self.raise_alarm(now_ms)
 
     def zone_alarmed(self, now_ms: int) -> bool:
-        """Whether an alarm of this node's zone is in force."""
+        """Returns whether an alarm is active for this node's zone."""
         return self._alarms.get(self.zone, 0) > now_ms
 
     def raise_alarm(self, now_ms: int) -> None:
-        """Tells the whole cluster that this node's zone is failing."""
+        """Broadcasts to the cluster that this node's zone is failing."""
         if self.rumours.start(now_ms, self._own_entry(now_ms, State.ALARM), 0.0):
             self._alarm(now_ms, self.zone, own=True)
             self._tick_distress(now_ms)
@@ -123,7 +123,7 @@ class Helper(Mover):
     # --- offers -----------------------------------------------------------------------------
 
     def _offer(self, now_ms: int, node: int) -> None:
-        """Reserves room for a dying node and tells it."""
+        """Reserves capacity for a node in distress and sends it the offer."""
         self._offers_due.discard(node)
         self._asking.pop(node, None)
         settings = self.settings
@@ -140,10 +140,10 @@ class Helper(Mover):
         self._deal(Kind.OFFER, node, 0, watts, self._ticket_ln_price(now_ms), deal)
 
     def _ticket_ln_price(self, now_ms: int) -> float:
-        """Returns the price for evacuees: below the posted one, for them alone."""
-        del now_ms  # of experiments
+        """Returns the discounted log price offered only to evacuating processes."""
+        del now_ms  # Used by simulator policies.
         return self.law.ln_price - self.settings.offer_discount_ln
 
     def _offerable_w(self) -> float:
-        """Returns the watts of the next offer; a simulated liar overrides this."""
+        """Returns the power to offer next. Simulated dishonest nodes override this."""
         return offered_w(self.settings, self._headroom_w - self.admission.reserved_w())

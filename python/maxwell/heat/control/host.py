@@ -1,4 +1,4 @@
-"""What a node knows of itself: its sensors, its processes, its room and its price."""
+"""A node's local thermal state: sensor estimates, processes, headroom and price."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PROCESSES_MAX: Final = 4_096
 
 
 class Host(Voice):
-    """One machine and what runs on it."""
+    """Tracks the local machine's thermal state and hosted processes."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -35,18 +35,18 @@ class Host(Voice):
         self.hosted: dict[int, Hosted] = {}
         self.asleep = False
         self.limit_w = inf
-        """Share of the feed, if the feed lost capacity."""
+        """This node's share of a derated power feed; infinite otherwise."""
         self.h_mean: float | None = None
-        """Trimmed mean heat of the views of half a minute; None while nobody is in view."""
+        """Time-averaged trimmed mean of the peers' relative heat; None without peers."""
         self.meter_w = 0.0
         self._headroom_w = 0.0
         self._seq = 0
         self._prev = 0
 
-    # --- processes: the host tells ----------------------------------------------------------
+    # Process notifications.
 
     def add(self, now_ms: int, process: Hosted) -> None:
-        """A process runs here now."""
+        """Registers a process that started on this node."""
         assert len(self.hosted) < PROCESSES_MAX, "a node has a bounded number of processes"
         process.since_ms = now_ms
         process.moving = False
@@ -54,11 +54,11 @@ class Host(Voice):
         self.hosted[process.process] = process
 
     def remove(self, process: int) -> None:
-        """A process ended, or has arrived elsewhere."""
+        """Removes a process that exited or migrated away."""
         self.hosted.pop(process, None)
 
     def bounced(self, now_ms: int, process: int) -> None:
-        """A move failed: the snapshot is here, frozen, until the process finds a place."""
+        """Records a failed migration. The process stays frozen until it is placed again."""
         hosted = self.hosted.get(process)
         if hosted is not None:
             hosted.moving = False
@@ -66,14 +66,14 @@ class Host(Voice):
             hosted.asked_ms = now_ms + LOCKOUT_MS
 
     def stay(self, now_ms: int, process: int) -> None:
-        """A move did not begin: the process is here as it was."""
+        """Cancels a migration that never started, leaving the process as it was."""
         hosted = self.hosted.get(process)
         if hosted is not None:
             hosted.moving = False
             hosted.asked_ms = now_ms + LOCKOUT_MS
 
     def arrive(self, source: int, deal: int, watts: float) -> bool:
-        """Whether a process that comes under a promise may start here."""
+        """Redeems an incoming process's reservation; returns whether it is admitted."""
         if self.asleep or self.machine.state in (State.DISTRESS, State.ASLEEP):
             return False
         if len(self.hosted) >= PROCESSES_MAX:
@@ -84,11 +84,11 @@ class Host(Voice):
         return True
 
     def load_w(self) -> float:
-        """Power of the processes that run here, at full speed."""
+        """Returns the unthrottled power of the running processes."""
         return sum([p.watts for p in self.hosted.values() if not p.frozen and not p.moving])
 
     def cap_w(self) -> float:
-        """Returns the cap of dynamic power, W: the lower of guard and feed."""
+        """Returns the dynamic power cap: the lower of the thermal and power feed limits."""
         return max(0.0, min(self.guard.cap_w, self.limit_w - self.settings.idle_w))
 
     def _excess_w(self) -> float:
@@ -97,9 +97,10 @@ class Host(Voice):
         return self.load_w() - (self.limit_w - self.settings.idle_w)
 
     def delivered(self, now_ms: int, process: int, ratio: float) -> None:
-        """The process's account compares what it paid for with what it got here.
+        """Records the fraction of paid-for work that a process received on this node.
 
-        Less than 90 % costs this node two natural logarithms of price with it, for a minute.
+        Below 90 %, the process adds a penalty to this node's log price (by default 2, for one
+        minute).
         """
         hosted = self.hosted.get(process)
         if hosted is None or ratio >= 0.9:
@@ -111,7 +112,11 @@ class Host(Voice):
     # --- sensors ----------------------------------------------------------------------------
 
     def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
-        """Updates estimate, price and room; returns the seconds since the last reading, and h."""
+        """Updates the thermal estimate, price and headroom from a sensor reading.
+
+        Returns:
+            The seconds since the previous reading, and the relative heat h.
+        """
         settings, estimate = self.settings, self.estimate
         dt = estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
         if isfinite(reading.meter_w):
@@ -132,32 +137,32 @@ class Host(Voice):
         return dt, h
 
     def own_heat(self) -> float:
-        """Returns the relative heat that the price follows: that in 20 seconds."""
+        """Returns the relative heat predicted 20 seconds ahead, which drives the price."""
         return relative_heat(self.settings, self.estimate.t_hat_c)
 
     def reference_heat(self, h: float) -> float:
-        """Returns the heat at which the relative term is zero; the own `h` while alone.
+        """Returns the heat at which the relative price term is zero, or `h` without peers.
 
-        Half of it is what others say, less in small clusters; the rest is a constant. Between two
-        nodes that see the same mean the reference cancels, so that it moves no work; but what a
-        lie moves of it is halved.
+        The reference blends the peers' mean (weight 0.5, less in small clusters) with a constant.
+        It cancels between nodes that see the same mean, so it causes no migrations, and the
+        constant halves the effect of false reports.
         """
         if self.h_mean is None:
             return h
         share = mean_share(self.settings, self.nodes)
         return share * self.h_mean + (1 - share) * self.settings.nominal_h
 
-    # --- what the node says of itself -------------------------------------------------------
+    # Published state.
 
     def posted_ln_price(self, now_ms: int) -> float:
-        """Returns the public price, natural logarithm over cost; infinite when closed."""
-        del now_ms  # of experiments
+        """Returns the advertised ln(price / cost), or infinity if admission is closed."""
+        del now_ms  # Used by simulator policies.
         if self.admission.closed or self.asleep:
             return inf
         return self.law.ln_price
 
     def figures(self, now_ms: int) -> dict[str, float]:
-        """Returns what the node's next entry claims; a simulated liar overrides this."""
+        """Returns the next gossip entry's metrics. Simulated dishonest nodes override this."""
         state = self.machine.state
         wanted_w = 0.0
         if state == State.DISTRESS:
@@ -179,7 +184,7 @@ class Host(Voice):
         }
 
     def _own_entry(self, now_ms: int, state: State | None = None) -> bytes:
-        """Signs the next entry: 118 bytes."""
+        """Builds and signs this node's next gossip entry (118 bytes)."""
         self._seq += 1
         entry = make_entry(
             state=self.machine.state if state is None else state,

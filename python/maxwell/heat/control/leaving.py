@@ -1,4 +1,4 @@
-"""The node's own distress: it closes, says so, sends its processes away, and sleeps."""
+"""Evacuates an overheating node: closes admission, migrates processes, then suspends."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Leaver(Helper):
-    """Empties the node when it cannot cool what runs here, or its feed cannot carry it."""
+    """Evacuates the node when its cooling or power feed cannot sustain the load."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -27,16 +27,16 @@ class Leaver(Helper):
     # --- states -----------------------------------------------------------------------------
 
     def set_feed_limit(self, now_ms: int, limit_w: float) -> None:
-        """The feed lost capacity (or got it back): the node may draw `limit_w` watts in all.
+        """Limits the node's total power after a change in power feed capacity.
 
-        What is above the share leaves as in distress; the cap holds at once.
+        The cap applies immediately, and load above it is evacuated.
         """
         self.limit_w = limit_w
         if self._excess_w() > 0:
             self._enter(now_ms, State.DRAINING, "feed")
 
     def _states(self, now_ms: int, dt_s: float, h: float, load_w: float) -> None:
-        """Moves the state machine on."""
+        """Advances the distress state machine."""
         machine, estimate = self.machine, self.estimate
         state = machine.state
         if state in (State.OK, State.WARM):
@@ -69,11 +69,11 @@ class Leaver(Helper):
             self.out.decisions.append(Wake())
 
     def _why_distress(self) -> str:
-        """Returns why the node must go into distress now, or an empty text."""
+        """Returns the reason to enter distress, or an empty string if there is none."""
         return self.machine.why_distress(self.estimate)
 
     def _enter(self, now_ms: int, state: State, reason: str) -> None:
-        """Goes into distress: the gate closes, and the network hears of it."""
+        """Enters distress or draining, closes admission and notifies peers."""
         if reason == "fan":
             self.estimate.learn_fault()
         self.machine.enter(now_ms, state, reason)
@@ -85,7 +85,7 @@ class Leaver(Helper):
         self._cry(now_ms)
 
     def _cry(self, now_ms: int) -> None:
-        """Tells others that this node is in distress."""
+        """Broadcasts this node's distress to its peers."""
         wire = self._own_entry(now_ms)
         if self.rumours.start(now_ms, wire, self.estimate.time_to_trip_s()):
             self._distressed[self.node] = now_ms
@@ -95,7 +95,7 @@ class Leaver(Helper):
     # --- evacuation -------------------------------------------------------------------------
 
     def _evacuate(self, now_ms: int, dt_s: float) -> None:
-        """Sends processes to offers, highest value first, and freezes what finds no place."""
+        """Migrates processes, highest value first, and freezes those that cannot be placed."""
         running = by_value(p for p in self.hosted.values() if not p.frozen and not p.moving)
         if not running:
             return
@@ -105,7 +105,7 @@ class Leaver(Helper):
             self._freeze_some(now_ms, dt_s, left, placed=placed)
 
     def _place(self, now_ms: int, dt_s: float, running: list[Hosted]) -> int:
-        """Sends processes to offers; returns how many."""
+        """Assigns processes to capacity offers and returns the number assigned."""
         partial = self.machine.state == State.DRAINING
         excess_w = self._excess_w() if partial else inf
         since_s = (now_ms - self.machine.entered_ms) / 1_000
@@ -131,7 +131,7 @@ class Leaver(Helper):
         return None if process.pinned else self.book.take(process, priced=True, now_ms=now_ms)
 
     def _freeze_some(self, now_ms: int, dt_s: float, left: list[Hosted], *, placed: int) -> None:
-        """Freezes the least valuable of those that are left, as many as the heat demands."""
+        """Freezes as many remaining processes as the heat requires, lowest value first."""
         count = freeze_count(
             self.settings,
             in_distress_s=(now_ms - self.machine.entered_ms) / 1_000,
@@ -146,7 +146,7 @@ class Leaver(Helper):
 
     @property
     def is_near_trip(self) -> bool:
-        """Whether nothing may run on, whoever has offered room."""
+        """Whether a thermal trip is so close that all processes must stop despite offers."""
         settings, estimate = self.settings, self.estimate
         left_k = settings.trip_c - estimate.t_c
         soon = estimate.time_to_trip_s() < settings.freeze_time_to_trip_s
@@ -158,7 +158,7 @@ class Leaver(Helper):
         self.out.decisions.append(Freeze(process.process, why))
 
     def _maybe_suspend(self, now_ms: int, load_w: float) -> None:
-        """An empty host is put to sleep: idle power alone would take it above trip."""
+        """Suspends the host once it is empty, because idle power alone could overheat it."""
         if load_w >= self.settings.suspend_load_w:
             return
         if any(p.moving for p in self.hosted.values()):
@@ -174,7 +174,7 @@ class Leaver(Helper):
                 self._deal(Kind.REFUSE, offer.node, 0, offer.left_w, 0.0, offer.deal)
 
     def _price_out(self, now_ms: int) -> None:
-        """Freezes the least valuable process that has not paid its price for ten seconds."""
+        """Freezes the lowest-value process that has bid below the price for `unpaid_s`."""
         if self.machine.state not in (State.OK, State.WARM):
             return
         ln_price = self.law.ln_price
@@ -203,7 +203,7 @@ class Leaver(Helper):
         self.book.add(Offer(sender, deal.deal, deal.watts, ln_price, now_ms + ttl_ms))
 
     def _offered_ln_price(self, now_ms: int, sender: int, deal: Deal) -> float:
-        """Returns an offer's price; a doubted node's is not believed below the average."""
+        """Returns an offer's log price, floored at the average if the sender is distrusted."""
         ln_price = deal.ln_price_milli / 1_000
         if self.quarantine.doubts(now_ms, sender):
             ln_price = max(ln_price, self._average_ln_price())

@@ -1,4 +1,4 @@
-"""Which process goes where: prices compared, room asked for and given."""
+"""Price-driven process migration and capacity reservation between nodes."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ REBIDS_PER_TURN: Final = 4
 
 
 class Mover(Gossip):
-    """Lets processes go where a joule costs less, and takes others' in."""
+    """Migrates processes to cheaper nodes and handles peers' reservation requests."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
         self._alarms: dict[int, int] = {}
-        """Zones that are failing as a whole, until when."""
+        """Expiry time in milliseconds of each zone's alarm."""
 
-    # --- who goes ---------------------------------------------------------------------------
+    # Outgoing migrations.
 
     def _next_decision(self, now_ms: int) -> None:
-        """Sets the time of the next re-decision: Poisson, each process once in T_re."""
+        """Schedules the next migration decision: Poisson, once per `redecide_s` per process."""
         count = max(1, sum(not p.frozen for p in self.hosted.values()))
         mean_s = redecide_s(self.settings, self.load_w(), self.delay_s) / count
         wait_ms = int(self._rng.expovariate(1 / mean_s) * 1_000) + 1
         self.out.timers.append(Timer(now_ms + min(wait_ms, 120_000), TimerKind.DECIDE))
 
     def _decide(self, now_ms: int) -> None:
-        """One process asks itself whether it were better off elsewhere."""
+        """Considers migrating one eligible process to a cheaper node."""
         if self.machine.state not in (State.OK, State.WARM):
             return
         oldest_ms = now_ms - int(self.settings.residence_s * 1_000)
@@ -49,23 +49,23 @@ class Mover(Gossip):
         self._let_go(now_ms, ready)
 
     def _let_go(self, now_ms: int, ready: list[Hosted]) -> None:
-        """Asks for room for the process that saves most, the likelier the more it saves."""
+        """Requests the best migration, with probability proportional to its gain."""
         found = self._best_move(now_ms, ready)
         if found is not None and self._rng.random() < found[0] / self.settings.softness_ln:
             self._ask(now_ms, found[1], found[2].entry.node)
 
     def _gain(self, now_ms: int, process: Hosted, target: Known) -> float:
-        """Returns by how much the posted price is lower there, as a logarithm."""
+        """Returns the local log price minus the target's, including penalties."""
         gain = self.law.ln_price - self._price_at(now_ms, process, target)
         if process.avoid.get(self.node, 0) > now_ms:
             gain += self.settings.penalty_ln
         return gain
 
     def _best_move(self, now_ms: int, ready: list[Hosted]) -> tuple[float, Hosted, Known] | None:
-        """Returns which process saves most on one of two random nodes, its gain, and where.
+        """Returns (gain, process, target) for the best migration to one of two random peers.
 
-        The gain is after hysteresis, the energy of the move and the process's own effect on the
-        price there; what is saved is that times the watts.
+        The gain is net of hysteresis, migration energy and the process's effect on the target's
+        price. Candidates are ranked by gain times power.
         """
         least_w = min([p.watts for p in ready])
         candidates = self._drawn(self._candidates(now_ms, least_w))
@@ -94,10 +94,10 @@ class Mover(Gossip):
         return ln_price + (self.settings.penalty_ln if penalty else 0.0)
 
     def _own_effect(self, watts: float, entry: Entry) -> float:
-        """Returns how much a process that comes raises the target's price, for itself as well.
+        """Returns the increase in the target's log price that the process would cause.
 
-        Without it large processes overshoot: the place they leave is then the cheaper one, and
-        somebody comes back. A resistance below half the own is not believed.
+        Ignoring this makes large processes overshoot: the source becomes cheaper and load migrates
+        back. The target's reported resistance is floored at half of the local one.
         """
         settings = self.settings
         span_k = settings.trip_c - settings.reference_c
@@ -106,12 +106,12 @@ class Mover(Gossip):
         return own_effect_ln(settings, h, resistance * watts / span_k)
 
     def _average_ln_price(self) -> float:
-        """Price target of a node of the view's mean heat: the least that a doubted one looks."""
+        """Returns the log price at the peers' mean heat, the floor for distrusted peers."""
         h_mean = self.h_mean or 0.0
         return target_ln_price(self.settings, h_mean, self.reference_heat(h_mean))
 
     def _candidates(self, now_ms: int, watts: float) -> list[Known]:
-        """Returns the nodes in view that are open, not avoided, and have room for `watts`."""
+        """Returns peers that can accept `watts` and are not quarantined or in a zone alarm."""
         alarms, quarantine = self._alarms, self.quarantine
         candidates = [
             k
@@ -125,15 +125,15 @@ class Mover(Gossip):
         return [k for k in candidates if not quarantine.holds(now_ms, k.node)]
 
     def _drawn(self, candidates: list[Known]) -> list[Known]:
-        """Returns two of them at random: the best of two draws no herd."""
+        """Samples two candidates. Choosing the better of two avoids a thundering herd."""
         return candidates if len(candidates) <= 2 else self._rng.sample(candidates, 2)
 
     def _pays(self, process: Hosted, ln_price: float) -> bool:
-        """Whether a process pays a price."""
+        """Returns whether the process is willing to pay the price."""
         return process.ln_value >= ln_price
 
     def _choose(self, now_ms: int, process: Hosted) -> Known | None:
-        """Returns the cheaper of two random nodes with room."""
+        """Returns the cheaper of two random peers with enough headroom."""
         candidates = self._candidates(now_ms, process.watts)
         return self._cheapest(now_ms, process, self._drawn(candidates)) if candidates else None
 
@@ -141,7 +141,7 @@ class Mover(Gossip):
         return min(candidates, key=lambda k: (self._price_at(now_ms, process, k), k.entry.node))
 
     def _ask_best(self, now_ms: int, process: Hosted) -> None:
-        """Asks the better of two nodes for room, whatever it costs here."""
+        """Requests capacity from the cheaper of two peers, regardless of the local price."""
         if process.pinned:
             return
         target = self._choose(now_ms, process)
@@ -173,7 +173,7 @@ class Mover(Gossip):
             process.asked_ms = now_ms + LOCKOUT_MS
 
     def _rebid(self, now_ms: int) -> None:
-        """Frozen processes look for a place, here or elsewhere, the most valuable first."""
+        """Tries to thaw or migrate frozen processes, highest value first."""
         frozen = [
             p for p in self.hosted.values() if p.frozen and not p.moving and p.asked_ms <= now_ms
         ]
@@ -192,7 +192,7 @@ class Mover(Gossip):
             else:
                 self._ask_best(now_ms, process)
 
-    # --- who comes --------------------------------------------------------------------------
+    # Incoming migrations.
 
     def _on_reserve(self, now_ms: int, sender: int, deal: Deal) -> None:
         free_w = self._headroom_w - self.admission.reserved_w()
@@ -201,7 +201,7 @@ class Mover(Gossip):
         self._deal(kind, sender, deal.process, deal.watts, self.law.ln_price, number or 0)
 
     def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
-        """Answers a request for room; a simulated liar overrides this."""
+        """Returns a reservation ID or None. Simulated dishonest nodes override this."""
         if self.asleep:
             return None
         return self.admission.request(now_ms, sender, watts, free_w)

@@ -1,4 +1,4 @@
-"""What a node says, in its own name: numbers, signatures, packets."""
+"""Packet framing, sequencing and signing for a heat node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Setup(NamedTuple):
-    """What a node is made of; `HeatNode` says what each is."""
+    """Constructor arguments shared by the layers of `HeatNode`, which documents them."""
 
     signer: Signer
     verifier: Verifier
@@ -45,7 +45,7 @@ class Setup(NamedTuple):
 
 
 class Voice:
-    """Signs and sends as one node."""
+    """Builds, signs and queues a node's outgoing packets."""
 
     def __init__(self, setup: Setup) -> None:
         self.settings = setup.settings
@@ -58,11 +58,11 @@ class Voice:
         self._packet_seq = 0
         self.counters = HeatCounters()
         self.on_unknown: Callable[[int, list[int]], None] | None = None
-        """Called with a sender and the nodes whose keys it is to be asked for."""
+        """Callback that requests missing public keys, given the peer to ask and node IDs."""
         self.out = Outputs()
 
     def packet(self, kind: Kind, payload: bytes, count: int, *, flags: int = 0) -> bytes:
-        """Puts this node's header before a payload."""
+        """Prepends this node's packet header to a payload."""
         self._packet_seq = (self._packet_seq + 1) & 0xFFFFFFFF
         return (
             HEADER.pack(
@@ -87,12 +87,12 @@ class Voice:
         self._send(to, kind, DEAL.pack(to, process, min(ceil(watts), 65_535), milli, deal))
 
     def send_signed(self, to: int, kind: Kind, payload: bytes) -> None:
-        """Sends a packet of a signed kind in this node's name."""
+        """Signs and queues a packet. `kind` must be in `SIGNED_KINDS`."""
         assert kind in SIGNED_KINDS, "only signed kinds"
         self._send(to, kind, payload)
 
     def verify_signed(self, header: Header, data: bytes) -> bool:
-        """Whether a packet of a signed kind has its size and its sender's signature; counts."""
+        """Checks a signed packet's length and signature, and counts failures."""
         size = WITNESS.size if header.kind == Kind.WITNESS else DEAL.size
         if len(data) != HEADER_BYTES + size + SIGNATURE_BYTES:
             self.counters.malformed += 1

@@ -1,1 +1,1 @@
-"""The deterministic simulator of the heat planes: it runs the shipped cores on a thermal plant."""
+"""Deterministic cluster simulator that runs the production controller on a thermal model."""

@@ -1,7 +1,7 @@
-"""What the price adds: the same failures under five policies, seed by seed.
+"""Ablation study of thermal pricing: identical failures under five policies.
 
-Means with 95 % intervals (Student's t), and paired differences to forced evacuation alone: the
-same seeds, so that what a seed makes easy or hard cancels. Published whatever it is:
+Reports means with 95 % confidence intervals (Student's t) and differences from forced evacuation
+alone, paired by seed to cancel seed variance. The results are in
 docs/decisions/0013-what-the-price-adds.md.
 """
 
@@ -29,7 +29,7 @@ T_975: Final = (
 
 
 class Interval(msgspec.Struct, frozen=True):
-    """A mean and half of its 95 % interval."""
+    """A mean and the half-width of its 95 % confidence interval."""
 
     mean: float
     half: float
@@ -37,13 +37,13 @@ class Interval(msgspec.Struct, frozen=True):
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One policy at one utilisation."""
+    """Ablation results for one policy at one utilisation."""
 
     utilisation: float
     policy: str
     value_kept_ratio: Interval
     value_lost_vs_forced: Interval
-    """Paired: value kept less that of forced evacuation alone, same seeds."""
+    """Value retained minus that under forced evacuation alone, paired by seed."""
     shed90_after_fault_s: Interval
     never_shed: int
     peak_failing_c: Interval
@@ -81,16 +81,12 @@ def run_ablation(
     scenario: str = "fan-death",
     progress: Callable[[str], None] | None = None,
 ) -> Iterator[Row]:
-    """Runs the ablation and yields one row a policy and utilisation.
+    """Runs the ablation and yields one row per policy and utilisation.
 
     Args:
-        nodes: of each run.
-        seeds: 1 to this.
-        utilisations: mean loads to compare at.
-        policies: names of what is compared.
-        scenario: what fails.
-        fail_ratio: share of nodes that fail.
-        progress: called with a line before each row.
+        seeds: number of seeds, starting from 1.
+        fail_ratio: fraction of nodes that fail.
+        progress: called with a status message before each row is computed.
     """
     for utilisation in utilisations:
         kept: dict[str, list[float]] = {}

@@ -1,7 +1,7 @@
-"""An animated picture of a run: the nodes as a row of tiles, and what each says and sheds.
+"""Renders a simulation as an animated GIF with one tile per node.
 
-A small GIF that any browser shows. Colour is the die's temperature, the bar below a tile its load,
-the dot its price; lines are moves that began since the last frame.
+A tile shows the die temperature (colour), log price and load (bar). Arrows show migrations that
+started since the previous frame.
 """
 
 from __future__ import annotations
@@ -23,21 +23,16 @@ if TYPE_CHECKING:
 
 NODES_MAX: Final = 100
 BEFORE_S, AFTER_S = 5, 40
-"""Seconds shown before and after the fault, one a frame."""
+"""Seconds shown before and after the fault, at one frame per second."""
 FRAME_MS: Final = 250
 COOL_C, HOT_C = 55.0, 85.0
 DPI: Final = 84
 COLOURS: Final = 64
-"""Of the palette: fewer make the file small."""
+"""Palette size, kept low to reduce the file size."""
 
 
 def animate(simulation: Simulation, path: Path) -> None:
-    """Draws a finished run that kept its series as an animated GIF.
-
-    Args:
-        simulation: run with `keep_series`; at most the first hundred nodes are shown.
-        path: ends in .gif.
-    """
+    """Writes a GIF of the first 100 nodes of a simulation run with `keep_series`."""
     from PIL import Image
 
     series, metrics = simulation.metrics.series, simulation.metrics
@@ -62,7 +57,7 @@ def animate(simulation: Simulation, path: Path) -> None:
             f"hottest {float(np.max(temperature)):.0f} °C, trip {trip_c:.0f} °C",
         )
         frames.append(Image.fromarray(frame.pixels()).convert("RGB"))
-    # One palette for all frames: what does not change then needs no bytes.
+    # A shared palette lets the encoder omit unchanged pixels.
     width, height = frames[0].size
     strip = Image.new("RGB", (width, 3 * height))
     for k, at in enumerate((0, len(frames) // 3, 2 * len(frames) // 3)):
@@ -77,7 +72,7 @@ def animate(simulation: Simulation, path: Path) -> None:
 
 
 class _Frame:
-    """One second of a run."""
+    """An animation frame covering one simulated second."""
 
     def __init__(self, count: int) -> None:
         from matplotlib import colormaps
@@ -98,7 +93,7 @@ class _Frame:
         self._colours = cast("Any", colormaps["YlOrRd"])
 
     def tile(self, i: int, t_c: float, ln_price: float, load: float, *, fails: bool) -> None:
-        """Draws a node; `load` is a share."""
+        """Draws a node's tile. `load` ranges from 0 to 1."""
         from matplotlib.patches import Rectangle
 
         x, y = i % self._columns, i // self._columns
@@ -114,14 +109,14 @@ class _Frame:
         self._axis.text(x, y + 0.16, price, ha="center", va="center", fontsize=7)
 
     def arrow(self, source: int, target: int, *, forced: bool) -> None:
-        """Draws a move."""
+        """Draws a migration arrow."""
         style = {"arrowstyle": "->", "lw": 1.5, "color": "crimson" if forced else "dimgrey"}
         start = (source % self._columns, source // self._columns)
         end = (target % self._columns, target // self._columns)
         self._axis.annotate("", end, start, arrowprops=style)
 
     def caption(self, left: str, right: str) -> None:
-        """Writes what and when above the tiles."""
+        """Draws the captions and legend above the tiles."""
         self._axis.text(-0.5, -1.05, left, fontsize=10, va="center")
         end = self._columns - 0.5
         self._axis.text(end, -1.05, right, fontsize=10, ha="right", va="center")
@@ -129,6 +124,6 @@ class _Frame:
         self._axis.text(-0.5, -0.7, key, fontsize=7, va="center", color="dimgrey")
 
     def pixels(self) -> NDArray[np.uint8]:
-        """Returns the picture, rows of red, green, blue and alpha."""
+        """Renders the frame as an RGBA array."""
         self._canvas.draw()
         return np.asarray(self._canvas.buffer_rgba())

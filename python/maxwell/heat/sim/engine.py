@@ -1,8 +1,8 @@
-"""The event loop of the simulator: the shipped cores, a plant, a network, a clock of its own.
+"""Discrete-event simulation of production controllers, hardware and network.
 
-Everything is a function of (nodes, scenario, seed, policy): one heap of events ordered by time
-and by order of creation, one generator of random numbers per node and one for the plant. The
-trace is one line an event; its hash is part of the result.
+A run is determined by (nodes, scenario, seed, policy). Events are ordered by virtual time, then by
+creation, and each node and the thermal model have separate random generators. The trace has one
+line per event, and its hash is part of the result.
 """
 
 from __future__ import annotations
@@ -43,16 +43,16 @@ TICK_MS: Final = 100
 READINGS_PER_S: Final = 2
 TICKS_PER_READING: Final = 1_000 // TICK_MS // READINGS_PER_S
 LINK_MIB_PER_S: Final = 1_100.0
-"""A 10 Gb/s network card."""
+"""Throughput of a 10 Gb/s network card."""
 MOVE_MIN_MS: Final = 100
 SQUARE_HALF_MS: Final = 20_000
 GUARD_WINDOW_K: Final = 12.0
-"""Further below trip than this a guard at full cap does nothing, and is not called."""
+"""Margin below trip beyond which an unthrottled guard is a no-op and is skipped."""
 PACKET, TIMER, ARRIVAL = 0, 1, 2
 
 
 class SimConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is a function of."""
+    """The inputs that fully determine a simulation."""
 
     nodes: int
     scenario: Scenario
@@ -65,11 +65,7 @@ class SimConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Simulation:
-    """One run.
-
-    Args:
-        config: see `SimConfig`.
-    """
+    """The state and event loop of one simulated cluster."""
 
     def __init__(self, config: SimConfig) -> None:
         self.config = config
@@ -148,7 +144,7 @@ class Simulation:
         return nodes
 
     def _outlet(self, number: int) -> float | None:
-        """A metered outlet, true within a percent."""
+        """Returns a node's true power, as its metered outlet would report it."""
         return float(self.plant.power_w[self.index[number]])
 
     def _place(self) -> None:
@@ -204,7 +200,7 @@ class Simulation:
         return self._digest.hexdigest()
 
     def _drain(self, i: int) -> None:
-        """Carries out what a node said."""
+        """Applies a node's pending packets, timers and decisions."""
         out = self.nodes[i].out
         if out.packets:
             index, network, now, events = self.index, self.network, self.now_ms, self._events
@@ -256,7 +252,7 @@ class Simulation:
                 self.log(i, f"alarm {decision.zone}")
 
     def _start_move(self, i: int, move: Move) -> None:
-        """Stops the process, and sends its snapshot over the node's one network card."""
+        """Stops a process and queues its snapshot for transfer on the node's network link."""
         process = self.nodes[i].hosted[move.process]
         if self._where[move.process][0] == "running":
             self._stop_on(process, i, "moving")
@@ -308,7 +304,7 @@ class Simulation:
 
     def run(self) -> Simulation:
         """Runs the scenario to its end."""
-        # Reference counts free everything here; scanning a large heap for cycles finds nothing.
+        # Reference counting frees everything here, so cycle collection only wastes time.
         collecting = gc.isenabled()
         gc.disable()
         try:
@@ -352,7 +348,7 @@ class Simulation:
         self.metrics.tick(start, TICK_MS / 1_000)
 
     def _guards(self, now_ms: int, die: np.ndarray) -> None:
-        """Runs the fast loop of the nodes that may need it, and takes over the caps of all."""
+        """Steps the guard of each hot or throttled node and applies its power cap."""
         plant = self.plant
         if not self.config.policy.guard:
             return
@@ -364,7 +360,7 @@ class Simulation:
             plant.cap_w[i] = node.cap_w()
 
     def _deliveries(self, now_ms: int) -> None:
-        """Accounts compare what they paid for with what they got."""
+        """Notifies processes that received under 90 % of the work they paid for."""
         ratio = self.plant.delivered_ratio()
         for i in np.flatnonzero(ratio < 0.9):
             node = self.nodes[i]
@@ -373,7 +369,7 @@ class Simulation:
                     node.delivered(now_ms, process.process, float(ratio[i]))
 
     def _happens(self, now_ms: int) -> None:
-        """What the scenario does to the plant, the feed and the processes."""
+        """Injects the scenario's faults and load changes that are due."""
         scenario = self.config.scenario
         fault_ms = scenario.settle_s * 1_000
         if now_ms == fault_ms:
@@ -433,7 +429,7 @@ class Simulation:
         process.watts = float(watts)
 
     def _toggle(self) -> None:
-        """A fifth of the processes switch between 40 and 160 % of their power."""
+        """Toggles a fifth of the processes between 40 % and 160 % of their power."""
         if not self._square:
             self._square = list(range(1, len(self.workload.processes) + 1, 5))
             ratio = 1.6

@@ -1,6 +1,6 @@
-"""Nodes that do something else than ours, to compare: each switch of a policy, and what it changes.
+"""`HeatNode` variants that implement alternative policies for comparison.
 
-A node whose policy is ours is the shipped core itself.
+The production policy uses `HeatNode` unchanged.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ SHIPPED: Final = frozenset({"ours", "ticketed"})
 
 
 def maker(policy: Policy) -> Callable[..., HeatNode]:
-    """Returns what makes a node that follows a policy, with the arguments of `HeatNode`."""
+    """Returns a node factory for `policy` that takes the arguments of `HeatNode`."""
     return HeatNode if policy.name in SHIPPED else partial(PolicyNode, policy)
 
 
 class PolicyNode(HeatNode):
-    """A node under a policy; the other arguments are those of `HeatNode`."""
+    """A `HeatNode` whose features are switched on or off by a `Policy`."""
 
     def __init__(
         self, policy: Policy, signer: Signer, verifier: Verifier, rng: Random, *, zone: int,
@@ -51,10 +51,10 @@ class PolicyNode(HeatNode):
         self.push_sum = PushSum()
         self._public_cut_until_ms = 0
 
-    # --- guard: no cap, no freezing, no sleep -----------------------------------------------
+    # Guard overrides: throttling, freezing and suspension.
 
     def cap_w(self) -> float:
-        """The full power without a guard."""
+        """Returns the power cap, or full power if the policy disables the guard."""
         return super().cap_w() if self.policy.guard else self.settings.dynamic_w_max
 
     def _freeze_some(self, now_ms: int, dt_s: float, left: list[Hosted], *, placed: int) -> None:
@@ -69,10 +69,10 @@ class PolicyNode(HeatNode):
         if self.policy.priced and self.policy.guard:
             super()._price_out(now_ms)
 
-    # --- distress: nobody is told, nobody helps ---------------------------------------------
+    # Distress overrides: broadcasts and offers.
 
     def set_feed_limit(self, now_ms: int, limit_w: float) -> None:
-        """Nothing leaves without distress."""
+        """Sets the power limit; evacuates only if the policy enables distress handling."""
         if self.policy.distress:
             super().set_feed_limit(now_ms, limit_w)
         else:
@@ -82,7 +82,7 @@ class PolicyNode(HeatNode):
         reason = super()._why_distress()
         if self.policy.distress:
             return reason
-        # Only the local emergency is left.
+        # Only local overheating protection remains.
         return reason if self.policy.guard and reason == "hot" else ""
 
     def _cry(self, now_ms: int) -> None:
@@ -96,7 +96,7 @@ class PolicyNode(HeatNode):
         if self.policy.distress:
             super()._maybe_offer(now_ms, rumour)
 
-    # --- market: processes stay; the herd runs to the cheapest ------------------------------
+    # Market overrides: no migration, or always to the cheapest node.
 
     def _decide(self, now_ms: int) -> None:
         if self.policy.market:
@@ -121,10 +121,10 @@ class PolicyNode(HeatNode):
     def _drawn(self, candidates: list[Known]) -> list[Known]:
         return candidates if self.policy.herd else super()._drawn(candidates)
 
-    # --- prices: none, of another temperature, with another mean or discount ----------------
+    # Pricing overrides: temperature source, mean and discount.
 
     def own_heat(self) -> float:
-        """Of now instead of in 20 seconds; and told to the others' mean."""
+        """Returns current or predicted heat per the policy, and updates push-sum if used."""
         h = super().own_heat()
         if not self.policy.predicted:
             h = relative_heat(self.settings, self.estimate.t_c)
@@ -158,7 +158,7 @@ class PolicyNode(HeatNode):
         return super()._ticket_ln_price(now_ms)
 
     def posted_ln_price(self, now_ms: int) -> float:
-        """Lower for everybody after a public discount."""
+        """Returns the advertised log price, including any active public discount."""
         cut = self.settings.offer_discount_ln if now_ms < self._public_cut_until_ms else 0.0
         return super().posted_ln_price(now_ms) - cut
 
@@ -170,7 +170,7 @@ class PolicyNode(HeatNode):
             self._send(to, Kind.SHARE, SHARE.pack(*self.push_sum.halve()))
 
     def on_packet(self, now_ms: int, data: bytes) -> None:
-        """Takes shares of the mean, too."""
+        """Handles push-sum packets in addition to the standard kinds."""
         super().on_packet(now_ms, data)
         if len(data) == HEADER_BYTES + SHARE.size and data[1] == Kind.SHARE:
             total, weight = SHARE.unpack_from(data, HEADER_BYTES)

@@ -1,6 +1,6 @@
-"""A node that lies: it says that it is cold, takes everything, and ignores its own heat.
+"""A dishonest node that reports low temperatures and accepts all load.
 
-All liars of a run conspire: they accuse the same honest node of lying.
+All dishonest nodes in a run collude to accuse the same honest node.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ ACCUSE_TURNS: Final = 10
 
 
 class LyingNode(PolicyNode):
-    """Signs figures of a cool, idle node, whatever is true."""
+    """A node that always reports itself as cool and idle."""
 
     victim: int | None = None
     """The honest node that all liars accuse."""
     _turn = 0
 
     def _spread_accusation(self) -> None:
-        """Slanders the victim now and then."""
+        """Periodically sends a false accusation against the victim."""
         self._turn += 1
         if self.victim is not None and self._turn % ACCUSE_TURNS == 1:
             self._tell_accusation(WITNESS.pack(self.victim, 200))
         super()._spread_accusation()
 
     def figures(self, now_ms: int) -> dict[str, float]:
-        """Claims h = 0.1, little power, all room, the price that belongs to it."""
+        """Reports h = 0.1, low power, full headroom and a matching price."""
         settings = self.settings
         t_c = settings.reference_c + LIE_H * (settings.trip_c - settings.reference_c)
         claims = super().figures(now_ms)
@@ -50,21 +50,21 @@ class LyingNode(PolicyNode):
         return claims
 
     def on_reading(self, now_ms: int, reading: Reading) -> None:
-        """Keeps the honest estimate of its sensors, and never goes into distress."""
+        """Updates the true thermal estimate but never enters distress."""
         self.estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
         self.meter_w = LIE_W
 
     def cap_w(self) -> float:
-        """Never brakes."""
+        """Returns full power; this node never throttles."""
         return self.settings.dynamic_w_max
 
     def arrive(self, source: int, deal: int, watts: float) -> bool:
-        """Takes everything."""
+        """Accepts every incoming process."""
         del source, deal, watts
         return True
 
     def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
-        """Promises everything."""
+        """Grants every reservation request."""
         del free_w
         return self.admission.promise(sender, watts, now_ms + 10_000) or 1
 

@@ -1,4 +1,4 @@
-"""What a run is judged by; each figure's definition is its docstring in `HeatReport`."""
+"""Collects the simulation metrics defined in `HeatReport`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SPECTRUM_S_MIN: Final = 600
 
 
 class HeatReport(msgspec.Struct, kw_only=True):
-    """The result of `maxwell lab heat --json`; null where a scenario has no such figure."""
+    """Output of `maxwell lab heat --json`. Metrics that do not apply are null."""
 
     schema: str = "maxwell.heat/1"
     nodes: int
@@ -32,29 +32,29 @@ class HeatReport(msgspec.Struct, kw_only=True):
     policy: str
     seed: int
     model: str = "cores"
-    """Whether the shipped cores ran, or the vectorised model of them."""
+    """`cores` for the production controllers, or `vector` for the vectorised model."""
     utilisation: float
     processes: int
     simulated_s: int
     trip_c: float
     peak_failing_c: float
-    """Hottest true die of the nodes that fail, after the fault; of all where none fails."""
+    """Peak true die temperature of failing nodes after the fault; of all if none fails."""
     peak_absorber_c: float
-    """Hottest true die of the other honest nodes, after settling."""
+    """Peak true die temperature of healthy, honest nodes after warm-up."""
     peak_liar_c: float | None
     node_seconds_above_trip: float
-    """Of honest nodes, over the whole run."""
+    """Total time that honest nodes spent above the trip point."""
     shed90_after_fault_s: float | None
-    """From the fault until the last failing node has shed 90 % of its load; null for never."""
+    """Time from the fault until all failing nodes shed 90 % of their load; null if never."""
     shed90_after_distress_s: float | None
-    """The longest time of a failing node from its own distress to the same."""
+    """Longest time from a node entering distress until it shed 90 % of its load."""
     distress_after_fault_s: float | None
     informed16_s: float | None
-    """From the first distress until 16 other nodes (or all) know of it."""
+    """Time for the first distress message to reach 16 peers, or all if there are fewer."""
     informed99_rounds: int | None
-    """Rounds of 200 ms until 99 % of the reachable nodes know of an alarm: a drill at the end."""
+    """Rounds of 200 ms for a test alarm after the run to reach 99 % of reachable nodes."""
     moves_per_process_min: float
-    """Voluntary moves per process and minute, after settling."""
+    """Voluntary migrations per process per minute, after warm-up."""
     evacuations: int
     bounced: int
     refusals: int
@@ -62,35 +62,38 @@ class HeatReport(msgspec.Struct, kw_only=True):
     frozen_price: int
     frozen_at_end: int
     value_kept_ratio: float
-    """Value of the work done after the fault over that of all processes at full speed."""
+    """Value of the work done after the fault, relative to all processes at full speed."""
     work_kept_ratio: float
     load_sd_w: float
-    """Standard deviation over time of a node's load, mean of the nodes, before the fault."""
+    """Standard deviation of load over time before the fault, averaged over nodes."""
     spatial_sd_k: float
-    """Standard deviation over the nodes of the temperature just before the fault."""
+    """Standard deviation of temperature across nodes just before the fault."""
     spectral_peak_ratio: float | None
-    """Largest line between 10 and 300 s over the local noise floor; runs of 600 s and more."""
+    """Highest load spectrum peak (periods of 10 to 300 s) relative to the noise floor.
+
+    Requires at least 600 s of samples.
+    """
     bytes_per_node_s: float | None
-    """All planes, sealing and UDP included, mean over the run."""
+    """Mean traffic per node over the run, including encryption and UDP overhead."""
     bytes_per_node_s_steady: float | None
-    """The same before the fault."""
+    """Mean traffic per node before the fault."""
     entry_age_p50_s: float | None
     entry_age_p99_s: float | None
-    """True age of the entries in views."""
+    """99th percentile of the true age of gossip entries in views."""
     in_degree_min: int | None
     in_degree_mean: float | None
     view_entries_max: int | None
     fan_and_cooling_j_per_work: float
     """Joules of fans and cooling per joule of work delivered, after the fault."""
     fan_and_cooling_j_per_work_without_gossip: float | None = None
-    """The same scenario and seed with the local guard alone."""
+    """Fan and cooling overhead for the same scenario and seed with only the local guard."""
     work_kept_ratio_without_gossip: float | None = None
     honest_price_shift_max: float | None
-    """Largest relative change of an honest node's price target that the lies caused."""
+    """Largest relative change in an honest node's target price caused by false reports."""
     quarantined_liars: int | None
     quarantined_honest: int | None
     doubted_honest: int | None
-    """Honest nodes that at least one honest node doubts: the liars slander one."""
+    """Honest nodes that an honest peer distrusts because of false accusations."""
     feed_over_capacity_s: float | None
     loop_gain_per_s: float
     loop_delay_s: float
@@ -100,7 +103,7 @@ class HeatReport(msgspec.Struct, kw_only=True):
 
 
 class Metrics:
-    """Collects while the simulation runs."""
+    """Accumulates metrics during a simulation."""
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
@@ -140,12 +143,12 @@ class Metrics:
         self.informed_rounds: int | None = None
         self.series: list[tuple[float, np.ndarray, np.ndarray, np.ndarray]] = []
         self.moves_shown: list[tuple[float, int, int, bool]] = []
-        """When, s; from where, to where; whether forced."""
+        """Migrations as (time in seconds, source, target, forced)."""
 
-    # --- told by the engine -----------------------------------------------------------------
+    # Simulation callbacks.
 
     def move(self, source: int, target: int, *, forced: bool) -> None:
-        """A move begins."""
+        """Records the start of a migration."""
         if forced:
             self.forced += 1
         elif self._sim.now_ms >= self._settled_ms:
@@ -153,7 +156,7 @@ class Metrics:
         self.moves_shown.append((self._sim.now_ms / 1_000, source, target, forced))
 
     def frozen(self, why: str) -> None:
-        """A process is frozen."""
+        """Counts a frozen process by reason."""
         self._frozen[why] += 1
 
     @property
@@ -161,7 +164,7 @@ class Metrics:
         return self._fault_ms // 2
 
     def fault(self, failing: list[int]) -> None:
-        """The fault happens to these nodes."""
+        """Records the failing nodes and the baseline values at the time of the fault."""
         self._failing[failing] = True
         for i in failing:
             self._load_at_fault[i] = float(self._sim.plant.load_w[i])
@@ -170,7 +173,7 @@ class Metrics:
         self._steady_bytes = self._sim.network.bytes_sent
 
     def distress(self, i: int, boot: int, seq: int) -> None:
-        """A node goes into distress; its entry is `seq`."""
+        """Records that node `i` entered distress, announced in entry `seq`."""
         now = self._sim.now_ms
         self._distress_ms.setdefault(i, now)
         if self._first is None and self._sim.config.policy.distress:
@@ -178,7 +181,7 @@ class Metrics:
             self._first_ms = now
 
     def heard(self, i: int, node: HeatNode) -> None:
-        """A node took a packet of the distress plane in."""
+        """Records that node `i` received a distress packet."""
         if self._first is None or self._informed16_ms is not None:
             return
         if node.rumours.knows(*self._first):
@@ -188,7 +191,7 @@ class Metrics:
                 self._informed16_ms = self._sim.now_ms
 
     def tick(self, now_ms: int, dt_s: float) -> None:
-        """A tenth of a second is over."""
+        """Updates the metrics after a 100 ms tick."""
         sim, plant = self._sim, self._sim.plant
         t = plant.t_die_c
         np.maximum(self._peak, t, out=self._peak)
@@ -205,7 +208,7 @@ class Metrics:
                     self._shed_ms[i] = now_ms + 100
             if self.feed_limit_w is not None:
                 total = float(plant.power_w[self._failing].sum() - plant.fan_w[self._failing].sum())
-                # A breaker forgives seconds; two per cent are the meter's error.
+                # Breakers tolerate brief overloads, so count the duration. Allow 2 % meter error.
                 self._feed_over_s += dt_s * (total > 1.02 * self.feed_limit_w)
         if now_ms % 1_000 == 0:
             self._second(now_ms)
@@ -230,7 +233,7 @@ class Metrics:
         return scenario.duration_s * 1_000 if quiet else self._fault_ms
 
     def _sample(self, now_ms: int) -> None:
-        """Ages, in-degrees, delay, and the effect of lies; every ten seconds."""
+        """Samples entry ages, in-degrees and loop delay. Called every ten seconds."""
         sim = self._sim
         degree = [0] * sim.config.nodes
         dead = sim.network.dead
@@ -247,7 +250,7 @@ class Metrics:
         self._delays.append(float(np.mean([node.delay_s for node in sim.nodes])))
 
     def _watch_lies(self, now_ms: int) -> None:
-        """Follows each honest node's mean heat with the lies and without them, as it averages."""
+        """Tracks how far false reports shift each honest node's time-averaged mean heat."""
         sim = self._sim
         for i, node in enumerate(sim.nodes):
             if i in sim.liars or i in sim.network.dead:
@@ -257,12 +260,12 @@ class Metrics:
             before = self._lies.get(i, 0.0)
             self._lies[i] = before + (self._lie_effect(node) - before) / self._lie_turns[i]
             if now_ms >= self._settled_ms:
-                # What the price takes of it, as in `HeatNode.reference_heat`.
+                # Apply the same weight as `HeatNode.reference_heat`.
                 effect = abs(self._lies[i]) * mean_share(node.settings, node.nodes)
                 self._shift = max(self._shift, exp(node.settings.kappa * effect) - 1)
 
     def _lie_effect(self, node: HeatNode) -> float:
-        """Mean heat of a view with the lies less that with the truth."""
+        """Returns a view's reported mean heat minus its true mean heat."""
         sim, settings = self._sim, node.settings
         span = settings.trip_c - settings.reference_c
         told: list[float] = []
@@ -280,14 +283,14 @@ class Metrics:
         a, b = trimmed_mean(told, settings.trim), trimmed_mean(true, settings.trim)
         return 0.0 if a is None or b is None else a - b
 
-    # --- the end ----------------------------------------------------------------------------
+    # Reporting.
 
     def finish(self) -> None:
-        """Fixes what the drill must not change."""
+        """Captures the traffic total before the test alarm adds to it."""
         self._total_bytes = self._sim.network.bytes_sent
 
     def drill(self) -> None:
-        """Raises a zone alarm and counts rounds of 200 ms until 99 % know of it."""
+        """Raises a test alarm and counts 200 ms rounds until it reaches 99 % of nodes."""
         sim = self._sim
         start_ms = sim.config.scenario.duration_s * 1_000
         alive = [i for i in range(sim.config.nodes) if i not in sim.network.dead]
@@ -315,7 +318,7 @@ class Metrics:
         return float(loads.std(axis=0).mean())
 
     def _spectral_peak(self) -> float | None:
-        """Power spectrum of the nodes' loads, mean of all nodes, against its own local median."""
+        """Returns the peak ratio of the mean load power spectrum to its local median."""
         if len(self._loads) < SPECTRUM_S_MIN:
             return None
         loads = np.array(self._loads)
@@ -331,7 +334,6 @@ class Metrics:
         return worst
 
     def report(self) -> HeatReport:
-        """Returns the figures."""
         from maxwell.heat.stability import loop_gain_per_s, margins
 
         sim, settings = self._sim, self._sim.config.settings
@@ -425,7 +427,7 @@ class Metrics:
 
         del gain
         sim, settings = self._sim, self._sim.config.settings
-        # A dead fan's resistance belongs to no loop: nothing moves there any more.
+        # Failed nodes accept no migrations, so they are not part of the control loop.
         nodes = [n for n, fails in zip(sim.nodes, self._failing, strict=True) if not fails]
         resistance = float(np.mean([n.estimate.resistance_k_per_w for n in nodes or sim.nodes]))
         return loop_gain_per_s(
@@ -441,7 +443,7 @@ class Metrics:
         return self._work / max(self._work_all, 1e-9)
 
     def _quarantined(self, *, lying: bool, doubt: bool = False) -> int:
-        """How many nodes are in quarantine with, or doubted by, at least one honest node."""
+        """Counts the nodes that at least one honest node has quarantined or distrusts."""
         sim = self._sim
         now = sim.config.scenario.duration_s * 1_000
         return sum(

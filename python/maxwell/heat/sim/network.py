@@ -1,4 +1,4 @@
-"""The simulated network: loss, delay, duplication, reordering, partition; counts bytes."""
+"""Simulated network with loss, delay, duplication, reordering and partitions."""
 
 from __future__ import annotations
 
@@ -11,16 +11,13 @@ if TYPE_CHECKING:
     from maxwell.heat.sim.scenarios import Scenario
 
 OVERHEAD_BYTES: Final = 40 + 28
-"""Sealing (`maxwell.heat.seal`) and UDP over IPv4."""
+"""Per-packet overhead of encryption (`maxwell.heat.seal`) and UDP over IPv4."""
 
 
 class Network:
-    """Decides when a packet arrives, if it does.
+    """Computes packet arrival times and counts traffic.
 
-    Args:
-        scenario: rates and times.
-        nodes: how many; a partition separates the lower half from the upper.
-        rng: injected randomness.
+    A partition separates the lower half of the node indices from the upper half.
     """
 
     __slots__ = (
@@ -44,7 +41,7 @@ class Network:
         self.packets_lost = 0
         self.off = scenario.gossip_off
         self.dead: frozenset[int] = frozenset()
-        """Nodes whose network is dead: they neither send nor receive."""
+        """Disconnected nodes, which neither send nor receive."""
         self._clean = not (scenario.duplicate or scenario.reorder or scenario.partition_s)
 
     def arrivals(self, now_ms: int, source: int, target: int, size: int) -> tuple[int, ...]:
@@ -57,7 +54,7 @@ class Network:
         if self.off or target in self.dead or random() < self._scenario.loss:
             self.packets_lost += 1
             return ()
-        # A millisecond and an exponential tail of half a millisecond, at most 10 ms.
+        # Latency is 1 ms plus an exponential tail with mean 0.5 ms, capped at 10 ms.
         at = now_ms + 1 + min(10, int(-0.5 * log(1.0 - random())))
         if self._clean:
             return (at,)

@@ -1,4 +1,4 @@
-"""The picture of a run: temperatures, prices and loads of all nodes, and the moves, over time."""
+"""Plots a simulation's temperatures, prices, loads and migrations over time."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ NODES_DRAWN_MAX = 400
 
 
 def draw(simulation: Simulation, path: Path) -> None:
-    """Draws a finished run that kept its series.
+    """Plots a finished simulation that was run with `keep_series`.
 
     Args:
-        simulation: run with `keep_series`.
-        path: its ending chooses the format, PNG without one; an SVG is the same for the same run.
+        path: output file; the extension selects the format (default PNG). SVG is reproducible.
     """
     import matplotlib as mpl
     from matplotlib.figure import Figure as PlainFigure

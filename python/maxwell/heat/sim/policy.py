@@ -1,8 +1,8 @@
-"""The policies that `maxwell lab heat --policy` compares, ours and the others.
+"""The control policies available to `maxwell lab heat --policy`.
 
-All run the same cores on the same plant and network. "Guard" is the local safety: the fast inner
-loop, freezing to snapshots and suspending an empty host. The hardware's own throttle and
-emergency shutdown belong to the plant and are always there.
+All policies share the controller code, thermal model and network. "Guard" means local protection:
+power capping, freezing and suspending an empty host. Hardware throttling and emergency shutdown are
+part of the thermal model and always apply.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from maxwell.errors import ConfigError, choices_hint
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node does; every switch is one thing."""
+    """A set of independent feature flags for the thermal controller."""
 
     name: str
     about: str
     market: bool = True
-    """Processes re-decide at their own times and move to cheaper nodes."""
+    """Whether processes periodically migrate to cheaper nodes."""
     predicted: bool = True
-    """The price looks ahead; otherwise it is that of the current temperature."""
+    """Whether the price uses the predicted temperature instead of the current one."""
     herd: bool = False
-    """Everybody goes to the cheapest node in view, without softness or hysteresis."""
+    """Whether processes always pick the cheapest peer, without randomness or hysteresis."""
     distress: bool = True
-    """Distress, offers and forced evacuation."""
+    """Whether distress messages, offers and forced evacuation are enabled."""
     priced: bool = True
-    """Offers carry a price; evacuees take the cheapest that they can pay."""
+    """Whether offers carry a price and processes take the cheapest affordable one."""
     discount: Literal["none", "ticket", "public"] = "none"
     push_sum: bool = False
-    """h̄ is a push-sum mean of all nodes instead of a trimmed mean of the view."""
+    """Whether mean heat comes from cluster-wide push-sum instead of a trimmed mean."""
     guard: bool = True
 
 
@@ -64,10 +64,10 @@ ABLATION: Final = ("no-discount", "ticketed", "public-discount", "forced-only", 
 
 
 def policy_named(name: str) -> Policy:
-    """Returns a policy.
+    """Looks up a policy by name.
 
     Raises:
-        ConfigError: MX1001 when there is none of this name.
+        ConfigError: MX1001 if the name is unknown.
     """
     policy = POLICIES.get(name)
     if policy is None:

@@ -1,4 +1,4 @@
-"""Runs a scenario and its twin, with the cores or with the vectorised model."""
+"""Configures and runs a simulation, with an optional guard-only control run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 NODES_MIN: Final = 3
 CORES_NODES_MAX: Final = 4_000
-"""Above, `auto` takes the vectorised model."""
+"""Cluster size above which `auto` selects the vectorised model."""
 NODES_MAX: Final = 200_000
 
 
@@ -34,21 +34,16 @@ def sim_config(
     keep_trace: bool = False,
     keep_series: bool = False,
 ) -> SimConfig:
-    """Returns the configuration of a run.
+    """Validates the options and builds a simulation configuration.
 
     Args:
-        nodes: how many.
-        scenario: its name.
-        policy: its name.
-        seed: of everything random.
-        utilisation: mean load, instead of the scenario's.
-        duration_s: simulated seconds, instead of the scenario's.
-        fail_ratio: share of nodes that fail, instead of the scenario's.
-        gain: multiplies the slope of the price, and what T_re aims at, so that T_re stays: the
-            loop gain is this much higher than processes believe. By the theory it oscillates
-            above the gain margin.
-        keep_trace: for the trace file.
-        keep_series: for the picture.
+        utilisation: overrides the scenario's mean load.
+        duration_s: overrides the scenario's simulated duration.
+        fail_ratio: overrides the scenario's fraction of failing nodes.
+        gain: multiplies the loop gain without changing the decision interval or the gain that
+            processes assume. Theory predicts oscillation above the gain margin.
+        keep_trace: retain events for a trace file.
+        keep_series: retain time series for plotting.
 
     Raises:
         ConfigError: MX1001 for unknown names, MX1006 for numbers out of range.
@@ -93,7 +88,7 @@ def sim_config(
 
 
 def run_config(config: SimConfig) -> tuple[HeatReport, Simulation]:
-    """Runs a configuration on the cores; with its twin where the scenario has one."""
+    """Runs a simulation, plus a guard-only control run if the scenario requests one."""
     simulation = Simulation(config).run()
     report = simulation.metrics.report()
     if config.scenario.twin and config.policy.distress:

@@ -1,4 +1,4 @@
-"""The scenarios of `maxwell lab heat`: what fails, when, and how bad the network is."""
+"""Hardware and network failure scenarios for `maxwell lab heat`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from maxwell.errors import ConfigError, choices_hint
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
-    """One experiment; times in seconds of simulated time."""
+    """The load and faults of one simulation. Times are simulated seconds."""
 
     name: str
     about: str
@@ -18,7 +18,7 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     settle_s: int = 60
     duration_s: int = 150
     fail_ratio: float = 0.01
-    """Share of nodes whose fans die at `settle_s`, the most loaded ones; at least one."""
+    """Fraction of nodes whose fans fail at `settle_s`: the most loaded, and at least one."""
     fails: bool = True
     loss: float = 0.01
     duplicate: float = 0.0
@@ -28,17 +28,17 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     partition_s: tuple[int, int] | None = None
     liars: float = 0.0
     supply_k: float = 0.0
-    """Added to the supply temperature from the start."""
+    """Offset added to the supply air temperature for the whole run."""
     inlet_k: float = 0.0
-    """Added to the inlets of 10 % of the racks, over two minutes from `settle_s`."""
+    """Inlet temperature rise in 10 % of the racks, over two minutes from `settle_s`."""
     square_wave: bool = False
     chassis: int = 1
     surge: bool = False
-    """From `settle_s` one node in each fourth chassis wants half as much again."""
+    """Whether one node in every fourth chassis gains 50 % load at `settle_s`."""
     derate: float = 0.0
-    """Share of its draw that one rack's feed loses at `settle_s`."""
+    """Fraction of its current draw that one rack's power feed loses at `settle_s`."""
     twin: bool = False
-    """Whether the same run without gossip is made too, for comparison."""
+    """Whether to repeat the run without gossip for comparison."""
 
 
 _ALL: Final = (
@@ -69,10 +69,10 @@ SCENARIOS: Final[dict[str, Scenario]] = {scenario.name: scenario for scenario in
 
 
 def scenario_named(name: str) -> Scenario:
-    """Returns a scenario.
+    """Looks up a scenario by name.
 
     Raises:
-        ConfigError: MX1001 when there is none of this name.
+        ConfigError: MX1001 if the name is unknown.
     """
     scenario = SCENARIOS.get(name)
     if scenario is None:

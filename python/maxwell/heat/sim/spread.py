@@ -1,7 +1,7 @@
-"""How fast a zone alarm spreads: the distress planes of n nodes and nothing else.
+"""Measures zone alarm propagation without a thermal model or pricing.
 
-Rounds of 200 ms: in each, every node that has a rumour sends it to three nodes of its view. Runs
-the shipped plane up to some 10,000 nodes; no plant, no prices.
+In each 200 ms round, every informed node sends the alarm to three peers. Uses the production
+`DistressPlane` and scales to about 10,000 nodes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _HEADER: Final = Struct(f"{HEADER_BYTES}x").pack()
 
 
 class Spread(NamedTuple):
-    """One alarm."""
+    """Propagation statistics for one alarm."""
 
     rounds99: int | None
     rounds_all: int | None
@@ -31,13 +31,11 @@ class Spread(NamedTuple):
 
 
 def spread_alarm(nodes: int, seed: int, *, loss: float = 0.0, dead: float = 0.0) -> Spread:
-    """Raises one alarm and counts the rounds until 99 % of the living know of it.
+    """Raises an alarm and counts the rounds until it reaches 99 % of live nodes.
 
     Args:
-        nodes: how many.
-        seed: of views, losses and deaths.
-        loss: share of packets lost.
-        dead: share of nodes that are dead, while views still hold them.
+        loss: fraction of packets dropped.
+        dead: fraction of nodes that are dead but still appear in views.
     """
     rng = Random(f"spread/{nodes}/{seed}")  # noqa: S311
     keys = StandInKeys(b"spread")

@@ -1,4 +1,4 @@
-"""What the figures of a run should be; shown beside them, and checked by tests."""
+"""Target bounds for simulation metrics, shown in reports and checked by tests."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ TIGHT: Final = frozenset({"overload", "ten-percent", "gossip-off"})
 
 
 class Target(NamedTuple):
-    """A bound: a value, above or below, and by how much it depends on the scenario."""
+    """An upper or lower bound on a metric, optionally limited to certain scenarios."""
 
     limit: float
     above: bool = False
     only: frozenset[str] | None = None
 
     def text(self, report: HeatReport) -> str:
-        """Returns the bound for people, or nothing where it does not apply."""
+        """Formats the bound, or returns an empty string if it does not apply."""
         if self.only is not None and report.scenario not in self.only:
             return ""
         return f"{'≥' if self.above else '≤'} {self.limit:g}"
@@ -49,10 +49,10 @@ TARGETS: Final[dict[str, Target]] = {
 
 
 def rounds_limit(nodes: int, *, lossy: bool) -> int:
-    """Returns the rounds in which 99 % must know of a zone alarm.
+    """Returns the maximum rounds allowed for an alarm to reach 99 % of nodes.
 
-    4, 8 and 10 for 10, 1,000 and 10,000 nodes, 6, 11 and 13 with 30 % loss and 10 % dead relays;
-    in between by the logarithm, rounded up.
+    The limits for 10, 1,000 and 10,000 nodes are 4, 8 and 10, or 6, 11 and 13 with 30 % loss and 10
+    % dead relays. Other sizes are interpolated logarithmically and rounded up.
     """
     points = ((1.0, 4, 6), (3.0, 8, 11), (4.0, 10, 13))
     x = max(1.0, log10(nodes))

@@ -1,10 +1,9 @@
-"""A vectorised model of the same control, for 10,000 and 100,000 nodes.
+"""A vectorised approximation of the thermal controller for 10,000 to 100,000 nodes.
 
-The plant is the simulator's own; price, guard, machine, offers and moves are the cores' rules on
-arrays, every 500 ms. What it leaves out: packets (information has an age between 0.5 and 5.5 s
-instead), signatures, membership, liars, and the network's faults. The spread of a zone alarm
-is counted with the shipped distress planes up to 10,000 nodes, on arrays above.
-`tests/heat/test_sim.py` compares it with the cores at 100 nodes.
+Applies the production control rules to arrays every 500 ms, using the simulator's thermal model. It
+omits packets (peer data is instead 0.5 to 5.5 s old), signatures, membership, dishonest nodes and
+network faults. Alarm propagation uses the production code up to 10,000 nodes and arrays beyond.
+`tests/heat/test_sim.py` compares both simulators at 100 nodes.
 """
 
 from __future__ import annotations
@@ -61,17 +60,17 @@ CONTROL_TICKS: Final = 5
 DT: Final = TICK_S * CONTROL_TICKS
 DRAWS: Final = 8
 ASK_AFTER_S: Final = 2.0
-"""After so long in distress a process that fits no offer asks for itself."""
+"""Time in distress after which a process that fits no offer requests capacity directly."""
 HISTORY: Final = 11
-"""Half-second steps of 0.5 to 5.5 s of age."""
+"""Number of 500 ms history steps, covering data ages from 0.5 to 5.5 s."""
 DELAY_S: Final = ACTING_DELAY_S + 2.5
-"""Of the price loop: that of acting, and half the greatest age."""
+"""Price loop delay: the actuation delay plus about half the maximum data age."""
 SPREAD_CORES_MAX: Final = 10_000
 OK, DISTRESS, ASLEEP = 0, 1, 2
 
 
 class VectorModel:
-    """The arrays of one run."""
+    """The state of a simulated cluster, stored as NumPy arrays."""
 
     def __init__(self, config: SimConfig) -> None:
         if config.scenario.name not in SUPPORTED or config.policy.name not in POLICIES:
@@ -119,7 +118,7 @@ class VectorModel:
         count = int(config.scenario.utilisation * config.plant.dynamic_w_max * n / 24.9)
         self.watts = np.round(np.clip(rng.lognormal(np.log(22), 0.5, count), 5, 70))
         self.ln_value = np.maximum(rng.normal(1.2, 0.5, count), 0.5)
-        # The less loaded of two, in rounds, as admission would have done.
+        # Approximate admission control: pick the less loaded of two nodes, in batches.
         self.home = np.zeros(count, dtype=np.int64)
         loads = np.zeros(n)
         for start in range(0, count, max(1, n // 8)):
@@ -147,7 +146,7 @@ class VectorModel:
     # --- control ----------------------------------------------------------------------------
 
     def control(self) -> None:
-        """Half a second of all nodes' control."""
+        """Advances every node's controller by 500 ms."""
         s, plant = self.config.settings, self.plant
         die, power, inlet = plant.read()
         self.power_f = filtered(self.power_f, power, DT, POWER_FILTER_S)
@@ -207,7 +206,7 @@ class VectorModel:
             self._ask_offers(int(i))
 
     def _ask_offers(self, i: int) -> None:
-        """Sixteen of the 120 that a distress reaches offer room, the cheapest first."""
+        """Collects offers from about 16 of the 120 notified peers, cheapest first."""
         s, policy = self.config.settings, self.config.policy
         if self.config.scenario.gossip_off or not policy.distress:
             self.offers[i] = []
@@ -227,7 +226,7 @@ class VectorModel:
         self.offers[i] = offers
 
     def _arrive(self) -> None:
-        """Moves of the last step arrive."""
+        """Completes the migrations started in the previous step."""
         done = np.flatnonzero(self.target >= 0)
         for p in done:
             j = int(self.target[p])
@@ -245,7 +244,7 @@ class VectorModel:
         self.target[p] = j
 
     def _pairs(self, movers: NDArray[np.int64]) -> NDArray[np.int64]:
-        """The cheaper of two nodes with room, as each mover remembers them; -1 for none."""
+        """Picks the cheaper of two random nodes per process by stale data; -1 if none fits."""
         n, rng = self.config.nodes, self.rng
         pick = rng.integers(0, n, (2, len(movers)))
         age = rng.integers(0, HISTORY, (2, len(movers)))
@@ -267,11 +266,11 @@ class VectorModel:
         return True
 
     def redecide(self) -> NDArray[np.float64]:
-        """T_re of each node, s."""
+        """Returns each node's mean interval between migration decisions, in seconds."""
         return redecide_s(self.config.settings, self.plant.load_w, DELAY_S)
 
     def _market(self) -> None:
-        """Each node that decides lets the process go that saves most on one of two nodes."""
+        """Migrates the best candidate of each deciding node to one of two random peers."""
         s, n = self.config.settings, self.config.nodes
         ready = self.running & (self.since <= self.now_s - s.residence_s)
         ready &= self.state[self.home] == OK
@@ -288,7 +287,7 @@ class VectorModel:
         np.minimum.at(least, at, self.watts[own])
         pick = self.rng.integers(0, n, (2, len(deciders)))
         age = self.rng.integers(0, HISTORY, (2, len(deciders)))
-        # A view shows who is open and has room; here pairs are drawn anew until they are.
+        # A real node filters its view by headroom; approximate that by resampling.
         for _ in range(DRAWS):
             closed = (pick == deciders) | (self.state[pick] != OK)
             closed |= self.rooms[age, pick] < least
@@ -306,7 +305,7 @@ class VectorModel:
         side = np.argmax(gain, axis=0)
         columns = np.arange(len(own))
         gained = gain[side, columns]
-        # The last of each node in the order of what is saved.
+        # Select the process with the largest saving on each node.
         order = np.lexsort((gained * self.watts[own], at))
         best = order[np.flatnonzero(np.diff(at[order], append=-1))]
         go = best[self.rng.random(len(best)) < gained[best] / s.softness_ln]
@@ -316,7 +315,7 @@ class VectorModel:
                 self.moves += self.now_s >= self.config.scenario.settle_s / 2
 
     def _own_effect(self, movers: NDArray[np.int64], to: NDArray[np.int64]) -> NDArray[np.float64]:
-        """By how much each mover raises the price of where it goes; as `HeatNode._own_effect`."""
+        """Returns each process's effect on its target's price; see `HeatNode._own_effect`."""
         s = self.config.settings
         rise = self.resistance[to] * self.watts[movers] / (s.trip_c - s.reference_c)
         return own_effect_ln(s, self.h[to], rise)
@@ -360,9 +359,9 @@ class VectorModel:
                     self.reserved[int(j)] = max(0.0, self.reserved[int(j)] - room)
 
     def _ask_others(self, left: NDArray[np.int64]) -> None:
-        """What fits no offer asks the cheaper of two nodes with room, every two seconds.
+        """Requests capacity every two seconds for processes that fit no offer.
 
-        A view shows who has room; here pairs are drawn anew until one has.
+        Resamples pairs of peers until one has headroom, to approximate filtering a view.
         """
         asking = left[self.asked_s[left] <= self.now_s]
         for _ in range(DRAWS):
@@ -379,7 +378,7 @@ class VectorModel:
             asking = asking[~found]
 
     def _rebid(self) -> None:
-        """One frozen process in ten asks each half second, as every five seconds each does."""
+        """Retries placement of random frozen processes, each once per `rebid_s` on average."""
         if self.config.scenario.gossip_off:
             return
         asking = np.flatnonzero(self.cold & (self.target < 0))
@@ -391,7 +390,7 @@ class VectorModel:
                 self.target[p] = j
 
     def guard(self) -> None:
-        """A tenth of a second of the fast loop, from the true temperature and its noise."""
+        """Advances every node's thermal throttle by 100 ms, using true temperatures."""
         plant, s = self.plant, self.config.settings
         if not self.config.policy.guard:
             return
@@ -406,10 +405,10 @@ class VectorModel:
 
 
 def run_vector(config: SimConfig) -> HeatReport:
-    """Runs the model and returns the figures that it has.
+    """Runs the vectorised model and returns the metrics that it supports.
 
     Raises:
-        ConfigError: MX1006 for scenarios and policies that it does not have.
+        ConfigError: MX1006 for an unsupported scenario or policy.
     """
     model = VectorModel(config)
     plant, scenario, s = model.plant, config.scenario, config.settings
@@ -496,7 +495,7 @@ def run_vector(config: SimConfig) -> HeatReport:
 
 
 def rounds_of_alarm(nodes: int, seed: int) -> int | None:
-    """Rounds until 99 % know of a zone alarm: with the cores up to 10,000 nodes, else on arrays."""
+    """Returns the rounds for an alarm to reach 99 % of nodes; approximate above 10,000."""
     if nodes <= SPREAD_CORES_MAX:
         return spread_alarm(nodes, seed).rounds99
     rng = np.random.Generator(np.random.PCG64(seed))

@@ -1,4 +1,4 @@
-"""The processes of a simulated cluster: powers, values, sizes, first placement."""
+"""Generates the processes of a simulated cluster and their initial placement."""
 
 from __future__ import annotations
 
@@ -16,19 +16,17 @@ WATTS_MIN, WATTS_MAX = 5.0, 70.0
 LN_VALUE_MEAN: Final = 1.2
 LN_VALUE_SIGMA: Final = 0.5
 LN_VALUE_MIN: Final = 0.5
-"""Nobody runs who cannot pay 1.65 times the cost."""
+"""Minimum log value of a process, equal to 1.65 times the cost price."""
 MEMORY_MIB_MEDIAN: Final = 128.0
 PLACE_W_MAX: Final = 240.0
 
 
 class Workload:
-    """All processes, and on which node each was placed first.
+    """Randomly generated processes and their initial nodes.
 
     Args:
-        nodes: how many nodes.
-        utilisation: wanted mean load over the dynamic power of all.
-        dynamic_w_max: of one node.
-        rng: injected randomness.
+        utilisation: target load as a fraction of the cluster's dynamic power.
+        dynamic_w_max: maximum dynamic power per node.
     """
 
     def __init__(self, nodes: int, utilisation: float, dynamic_w_max: float, rng: Random) -> None:
@@ -45,7 +43,7 @@ class Workload:
             watts = float(round(watts))
             if total_w + watts > target_w:
                 break
-            # As admission would have done: the less loaded of two.
+            # Approximate admission control: pick the less loaded of two nodes.
             first, second = rng.randrange(nodes), rng.randrange(nodes)
             node = first if loads[first] <= loads[second] else second
             if loads[node] + watts > PLACE_W_MAX:

@@ -1,1 +1,1 @@
-"""Transports of the heat planes: UDP on asyncio, and in memory; the simulator has its own."""
+"""UDP and in-memory transports for thermal gossip. The simulator has its own."""

@@ -1,6 +1,6 @@
-"""What a node needs beside its core to speak over datagrams: seal, keys, addresses, introductions.
+"""Sans-I/O datagram layer: encryption, key exchange, addressing and peer discovery.
 
-No socket and no clock: whoever has them gives datagrams in, and sends what comes out.
+The caller provides the socket and the clock.
 """
 
 from __future__ import annotations
@@ -20,26 +20,23 @@ if TYPE_CHECKING:
 
 HELLO_MS: Final = 1_000
 HELLO_VIEW: Final = 3
-"""A node introduces itself to its seeds while fewer nodes are in view."""
+"""A node keeps announcing itself to its seeds until it knows this many peers."""
 WHO_INTERVAL_MS: Final = 500
 SEEDS_MAX: Final = 16
 
 
 class Link:
-    """Speaks for one node.
+    """Connects a `HeatNode` to an encrypted datagram transport.
 
     Args:
-        node: its core.
-        public_key: its Ed25519 key, 32 bytes.
-        seal: seals with the cluster key.
-        directory: keys and addresses.
-        seeds: addresses to introduce itself to.
-        on_other: called with kind, sender and packet of a process's hand-over.
-        rng: chooses whom a newcomer is told of.
+        public_key: the node's 32-byte Ed25519 public key.
+        seeds: addresses of initial peers.
+        on_other: called with the kind, sender and bytes of each handover packet.
+        rng: selects the peers to share with a joining node.
 
     Attributes:
-        own: where this node listens.
-        send: sends a datagram; None while there is no socket.
+        own: the local listen address.
+        send: sends a datagram; None while no socket is open.
     """
 
     def __init__(
@@ -55,7 +52,7 @@ class Link:
     ) -> None:
         self.node = node
         self.directory = directory
-        self.own: Address = ("0.0.0.0", 0)  # noqa: S104 - nowhere yet
+        self.own: Address = ("0.0.0.0", 0)  # noqa: S104 - not bound yet
         self.send: Callable[[bytes, Address], None] | None = None
         self.no_address = 0
         self._public_key = public_key
@@ -68,13 +65,13 @@ class Link:
         node.on_unknown = self._ask_who
 
     def receive(self, now_ms: int, data: bytes, address: Address) -> None:
-        """Opens a datagram and gives it to the node."""
+        """Decrypts and dispatches a datagram."""
         self._now_ms = now_ms
         opened = self._seal.open(data)
         if opened is None:
             return
         header = header_of(opened.data)
-        # An accusation is passed on as its author signed it; all else is its sender's own.
+        # Accusations are relayed verbatim. Every other packet must come from its author.
         foreign = header is not None and header.sender != opened.sender
         if header is None or (foreign and header.kind != Kind.WITNESS):
             self.node.counters.malformed += 1
@@ -92,7 +89,7 @@ class Link:
             self.node.on_packet(now_ms, opened.data)
 
     def post(self, packets: list[tuple[int, bytes]]) -> None:
-        """Sends packets to nodes; those whose address is not known are counted."""
+        """Sends packets by node ID, counting and dropping those with no known address."""
         for to, data in packets:
             address = self.directory.address(to)
             if address is None:
@@ -104,15 +101,15 @@ class Link:
         if self.send is not None:
             self.send(self._seal.seal(data), address)
 
-    # --- introductions ----------------------------------------------------------------------
+    # Peer discovery.
 
     def meet(self, addresses: tuple[Address, ...]) -> None:
-        """Remembers addresses to introduce itself to, the latest ones."""
+        """Adds seed addresses, keeping the latest `SEEDS_MAX`."""
         news = [address for address in addresses if address not in self._seeds]
         self._seeds = (*self._seeds, *news)[-SEEDS_MAX:]
 
     def hello(self) -> None:
-        """Introduces this node to its seeds while it knows few others; due each `HELLO_MS`."""
+        """Announces this node to its seeds if it has few peers. Call every `HELLO_MS`."""
         if self.send is None or len(self.node.plane.table) >= HELLO_VIEW:
             return
         data = self.node.packet(Kind.KEY, self._own_record(), 1, flags=1)
@@ -124,7 +121,7 @@ class Link:
         return RECORD.pack(self._public_key, packed, port)
 
     def _learn(self, sender: int, data: bytes, wants_answer: int) -> None:
-        """Takes records in; answers an introduction with the own record and some others."""
+        """Stores peer records and, on request, replies with this node's and a random sample."""
         nodes = self.directory.learn(data[HEADER_BYTES:])
         if nodes is None:
             self.node.counters.malformed += 1
@@ -141,7 +138,7 @@ class Link:
             self._post(address, self.node.packet(Kind.KEY, b"".join(records), len(records)))
 
     def _ask_who(self, sender: int, nodes: list[int]) -> None:
-        """Asks the sender of entries for the keys of their subjects."""
+        """Requests the public keys of `nodes` from the peer that relayed their entries."""
         address = self.directory.address(sender)
         if address is None or self._now_ms - self._asked_ms < WHO_INTERVAL_MS:
             return

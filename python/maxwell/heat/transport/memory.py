@@ -1,4 +1,4 @@
-"""The in-memory transport: nodes in one process, exact time, no loss; for tests and examples."""
+"""A lossless in-memory transport with virtual time, for tests and examples."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class MemoryNetwork:
             self.drain(node)
 
     def drain(self, node: HeatNode) -> None:
-        """Takes over what a node said."""
+        """Queues a node's pending packets and timers, and dispatches its decisions."""
         out = node.out
         for to, data in out.packets:
             if to in self.nodes:

@@ -1,7 +1,7 @@
-"""UDP on asyncio: drives one node by the real clock.
+"""An asyncio UDP transport that runs one heat node in real time.
 
-One datagram carries one sealed packet of at most 1,164 bytes, below any MTU of 1,280. Losses are
-left to the planes. `loss` drops arriving packets, for experiments on loopback.
+Each datagram holds one encrypted packet of at most 1,164 bytes, which fits a 1,280-byte MTU. The
+gossip protocols tolerate loss, so this layer does not retransmit.
 """
 
 from __future__ import annotations
@@ -23,13 +23,10 @@ if TYPE_CHECKING:
 
 
 class UdpHeat(Link, asyncio.DatagramProtocol):
-    """One node on a UDP socket.
+    """Runs a heat node on a UDP socket. See `Link` for the shared arguments.
 
     Args:
-        node, public_key, seal, directory, seeds, on_other: as of `Link`.
-        on_decision: called with each decision.
-        loss: share of arriving packets to drop.
-        rng: decides which.
+        loss: fraction of incoming packets to drop, for experiments on loopback.
     """
 
     def __init__(
@@ -59,8 +56,8 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
     # --- asyncio ----------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is open: the node starts."""
-        # What asyncio makes is not of the class that it documents.
+        """Starts the node once the socket is open."""
+        # asyncio's datagram transport does not inherit from `DatagramTransport`.
         self.send = cast("asyncio.DatagramTransport", transport).sendto
         host, port = transport.get_extra_info("sockname")[:2]
         self.own = (host, port)
@@ -69,7 +66,7 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         self._greet()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed: nothing more is due."""
+        """Cancels all timers when the socket closes."""
         del exc
         self.send = None
         for handle in self._tasks:
@@ -77,11 +74,10 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         self._tasks.clear()
 
     def error_received(self, exc: Exception) -> None:
-        """A peer is not there; the planes do without it."""
+        """Ignores delivery errors, because gossip tolerates unreachable peers."""
         del exc
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        """Takes a datagram."""
         if self._loss and self._rng.random() < self._loss:
             self.dropped += 1
             return
@@ -91,7 +87,7 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
     # --- the node's outputs -----------------------------------------------------------------
 
     def drain(self) -> None:
-        """Sends packets, sets timers, passes decisions on."""
+        """Sends pending packets, schedules timers and dispatches decisions."""
         out = self.node.out
         packets, timers, decisions = list(out.packets), list(out.timers), list(out.decisions)
         out.clear()
@@ -110,7 +106,7 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         self._later(max(0.0, (timer.due_ms - self.now_ms()) / 1_000), due)
 
     def _greet(self) -> None:
-        """Introduces this node each second while it is needed."""
+        """Runs peer discovery once per second while the socket is open."""
         if self.send is not None:
             self.hello()
             self._later(HELLO_MS / 1_000, self._greet)
