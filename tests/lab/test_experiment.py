@@ -1,7 +1,8 @@
-"""Goal: the sides do the same work, leeches die under the market only, and no process outlives us.
+"""End-to-end tests of the scientist-vs-leech experiment.
 
-Method: real runs with budgets of a few joules on one core. What is compared is counted in CPU time
-and in results, so that a busy machine changes nothing; nothing is timed.
+All schedulers must compute the same results, only the market may bankrupt leeches, and no process
+may be leaked. Runs use a few joules on one core. Assertions use CPU time and result counts, so they
+are independent of machine load.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from support.program import await_true, cells_of, children_of, is_running, start
 
 pytestmark = pytest.mark.native
 
-__all__ = ["here", "maxwell"]  # fixtures of the command line
+__all__ = ["here", "maxwell"]  # CLI fixtures.
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/scientist-vs-leech.schema.json"
 
@@ -42,20 +43,20 @@ def model() -> EnergyModel:
 
 @pytest.fixture(scope="module")
 def pays_credits(model):
-    """What a sponsor pays on this machine: twice what a result costs a scientist alone."""
+    """The reward per result: twice its measured cost on this machine."""
     return plans.PAYS_OVER_COST * solo_cost(Plan(leeches=0, seed=4, cores=1), model)
 
 
 @pytest.fixture(scope="module")
 def found() -> Experiment:
-    """One small experiment with an imitator, looked at by several tests."""
+    """A small experiment with one imitator, shared by several tests."""
     plan = Plan(leeches=1, seed=3, kind="imitator", cores=1, joules_per_core=4.0)
     return scientist_vs_leech(plan, sides=("market", "metered", "allowance"))
 
 
 @pytest.mark.parametrize("kind", ["imitator", "miner"])
 def test_the_market_ends_the_leech(model: EnergyModel, pays_credits: int, kind: plans.Kind) -> None:
-    """Dead with its rent unpaid within a second of its last credit; 14 J are three seconds."""
+    """Unpaid rent bankrupts a leech within a second of running out; 14 J last 3 s."""
     plan = Plan(leeches=1, seed=4, kind=kind, cores=1, joules_per_core=14.0)
     side = run_side("market", plan, model, pays_credits=pays_credits)
     assert side.outcomes == {"scientist": {"survived": 1}, kind: {"bankrupt": 1}}
@@ -72,7 +73,7 @@ def test_the_fair_scheduler_does_not(found: Experiment) -> None:
 
 
 def test_the_ratio_is_between_one_and_its_ceiling(found: Experiment) -> None:
-    """With 4 J the leech's 0.5 J are an eighth of all, so that 1.8 cannot be expected."""
+    """The leech's 0.5 J are an eighth of this 4 J run, so a ratio of 1.8 is out of reach."""
     ratio = found.results_per_joule_ratio
     assert ratio is not None
     assert 1.3 < ratio < 2.3
@@ -103,7 +104,7 @@ def test_the_figures_are_of_their_schema(found: Experiment) -> None:
 
 
 def test_all_sides_find_the_same_primes(model: EnergyModel, pays_credits: int) -> None:
-    """Differential: the same guest on two engines, metered and not, and an oracle in Python."""
+    """Compares both engines, metered and unmetered, against a Python oracle."""
     plan = Plan(leeches=1, seed=5, kind="spin", cores=1, joules_per_core=1.2)
     primes: dict[str, list[int]] = {}
     sides: tuple[SideName, ...] = ("market", "metered", "unmetered", "stride", "quota")
@@ -200,7 +201,7 @@ ENDLESS = (
 
 
 def guests_of(pid: int) -> list[int]:
-    """The guest processes of the side that runs now: children of the engine, with work done."""
+    """Returns the PIDs of the current baseline's guests, which are the zygote's children."""
     engines = children_of(pid, b"maxwell.lab.zygote")
     return [guest for engine in engines for guest in children_of(engine)]
 
@@ -213,7 +214,7 @@ def test_no_guest_outlives_the_experiment(
     tmp_path: Path, number: signal.Signals, code: int
 ) -> None:
     with started(*ENDLESS, cwd=tmp_path) as lab:
-        # The scientist that is measured alone comes first.
+        # Wait past the calibration run, which has only one guest.
         await_true("three guests", lambda: len(guests_of(lab.pid)) == 3, while_runs=lab)
         guests = guests_of(lab.pid)
         os.kill(lab.pid, number)

@@ -1,7 +1,7 @@
-"""Goal: the experiments about the market's rules find what theory says, and hand it over whole.
+"""Checks small market simulations against theory, and tests their output.
 
-Method: small plants. Demand of elasticity e turns twice the efficiency into 2^(e - 1) times the
-joules; under a cap they stay; shares of equal incomes are equal; stride is gamed by splitting.
+With demand elasticity e, doubling efficiency multiplies energy use by 2^(e - 1), or by 1 under a
+cap. Equal incomes get equal shares. Splitting an account games stride scheduling.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def test_overstating_and_splitting_gain_under_stride_and_not_in_the_market() -> 
     for out, most in (
         (market(1, equal, turns=turns, declares=always), 0.7),
         (market(1, equal, turns=turns, parts=PARTS), 1.05),
-        # Who is calm need not keep silent.
+        # A calm account gains little by not bidding.
         (market(1, equal, turns=turns, declares=STRATEGIES[SILENT]), 1.1),
     ):
         assert out.value[0] < most * honest.value[0]
@@ -70,7 +70,7 @@ def test_equal_shares_are_equal_and_weights_find_more(monkeypatch: pytest.Monkey
 def test_the_command_prints_draws_and_names_limits(tmp_path: Path) -> None:
     out = tmp_path / "found"
     line = ("lab", "economy", "--turns", "1000", "--out", str(out))
-    for _ in range(2):  # the second replaces what the first has written
+    for _ in range(2):  # The second run overwrites the first run's output.
         done = maxwell(*line, cwd=tmp_path)
         assert done.code == 0, done.err
     assert b"limit: a simulated plant" in done.out

@@ -1,7 +1,4 @@
-"""Goal: an experiment's plan is a function of its seed, and its sponsor pays work and not guessing.
-
-Method: plain objects, no process and no clock.
-"""
+"""Tests that plans are deterministic and that the sponsor does not reward guessing."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ def test_every_core_has_one_scientist_and_its_leeches(seed: int, leeches: int, c
             {True: leeches} if leeches else {}
         )
     kinds = Counter(guest.kind for guest in guests if guest.is_parasite)
-    # In turns: no kind is more than one round ahead on any core.
+    # Kinds rotate, so their counts differ by at most one per core.
     assert max(kinds.values(), default=0) - min((kinds[k] for k in KINDS), default=0) <= cores
 
 
@@ -47,7 +44,7 @@ def test_ranges_do_not_overlap_and_cost_about_the_same(seed: int) -> None:
     assert ranges[-1][1] == plan.last + 1
     for (_, end), (start, _) in pairwise(ranges):
         assert end == start
-    # Trial division costs the square root: at most a fifth more than at the cheapest.
+    # Trial division costs sqrt(n), which must vary by less than 20 % across ranges.
     assert FIRST <= plan.first <= FIRST + OFFSETS * CORES_MAX * SPAN
     assert math.isqrt(plan.last) < 1.2 * math.isqrt(FIRST)
 
@@ -107,7 +104,7 @@ def test_a_result_is_paid_once_and_published(tmp_path: Path) -> None:
 
 
 def test_who_guesses_is_soon_not_heard(tmp_path: Path) -> None:
-    """A guesser of random odd numbers would live by its luck; here it is soon turned away."""
+    """Guessing odd numbers would be profitable without the wrong-answer limit."""
     guesses = range(PLAN.first | 1, PLAN.first + 2_000, 2)
     lucky = [n for n in guesses if is_prime(n)]
     with Sponsor(PLAN, tmp_path) as patient, Sponsor(PLAN, tmp_path, patience=None) as endless:
@@ -117,7 +114,7 @@ def test_who_guesses_is_soon_not_heard(tmp_path: Path) -> None:
         assert endless.results == len(lucky)
         assert patient.wrong["guesser"] == PATIENCE + 1 + patient.results
         assert patient.results < len(lucky) / 5
-        # Its silence is not for sale: a right answer is not heard either.
+        # Once a guest is blocked, even its correct answers are ignored.
         last = primes_from(PLAN.first + 2_001, 1)[0]
         assert not patient.judge("guesser", str(last)).accepted
         assert patient.judge("scientist", str(last)).accepted

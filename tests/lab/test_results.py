@@ -1,7 +1,4 @@
-"""Goal: ratios, intervals, JSON and figure follow from the figures, and from nothing else.
-
-Method: made-up sides with round numbers; SciPy-free reference values of Student's t.
-"""
+"""Tests ratios, confidence intervals, JSON and plots using synthetic results."""
 
 from __future__ import annotations
 
@@ -101,7 +98,7 @@ def test_intervals_are_students(values: list[float]) -> None:
     assert got.mean == pytest.approx(statistics.fmean(values))
     assert got.least == min(values)
     assert got.half_width is not None
-    # The t quantile lies between the normal's and that of one degree of freedom.
+    # The t quantile ranges from 1.96 (normal) to 12.7 (one degree of freedom).
     error = statistics.stdev(values) / math.sqrt(len(values))
     assert 1.9 * error - 1e-9 <= got.half_width <= 12.8 * error + 1e-9
 

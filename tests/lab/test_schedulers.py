@@ -1,7 +1,4 @@
-"""Goal: the baselines' schedulers divide time as they say, and control groups are cleared up.
-
-Method: workers whose clock the test sets, so that shares are exact; a fake control-group tree.
-"""
+"""Tests the baseline schedulers with fake CPU clocks and a fake cgroup tree."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from maxwell.lab.worker import Worker
 
 
 class Fake:
-    """A worker that runs when it is let, and uses what the test gives it."""
+    """A fake worker whose CPU time is set by the test."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -49,7 +46,7 @@ def lane(fakes: list[Fake]) -> list[Worker]:
     quanta=st.lists(st.integers(1, 3 * TICK_NS), min_size=60, max_size=120),
 )
 def test_stride_gives_equal_shares_whatever_the_quanta(count: int, quanta: list[int]) -> None:
-    """The difference of two processes never exceeds one quantum (Waldspurger 1995)."""
+    """CPU times never differ by more than one quantum (Waldspurger 1995)."""
     fakes = [Fake(n) for n in range(count)]
     stride = Stride()
     stride.start([lane(fakes)])
@@ -67,7 +64,7 @@ def test_a_quota_by_signals_ends_everyones_turn_in_each_period() -> None:
     quota.start([lane(fakes)])
     for tick in range(200):
         quota.tick(tick * TICK_NS)
-        # A greedy one takes all time it is given; the others want little.
+        # Process 0 is CPU-bound; the others are mostly idle.
         for fake in fakes:
             if fake.running:
                 fake.used_ns += TICK_NS if fake.pid == 0 else TICK_NS // 10
@@ -111,7 +108,7 @@ def test_without_permission_there_are_no_groups(tmp_path: Path) -> None:
     assert CpuGroups.probe("maxwell-lab-1", root=tmp_path / "none") is None
     (tmp_path / "cpu").mkdir()
     (tmp_path / "cpu" / "tasks").write_text("")
-    # A folder that is no control group: its children have no `cpu.cfs_quota_us`.
+    # A plain directory is not a cgroup: its children lack `cpu.cfs_quota_us`.
     assert CpuGroups.probe("maxwell-lab-1", root=tmp_path) is None
     assert [path.name for path in (tmp_path / "cpu").iterdir()] == ["tasks"]
 

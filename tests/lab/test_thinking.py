@@ -1,7 +1,4 @@
-"""Goal: of five guests with one endowment, only who thinks is paid, and who burns for nothing dies.
-
-Method: the experiment itself, in virtual time; and its command line.
-"""
+"""Tests in virtual time that only honest inference profits and wasteful guests go bankrupt."""
 
 from __future__ import annotations
 

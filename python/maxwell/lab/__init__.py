@@ -1,8 +1,8 @@
-"""Experiments: what the market is worth, measured against schedulers that know no value.
+"""Experiments that compare the market with conventional, value-blind schedulers.
 
-`scientist_vs_leech` runs the same guests under the market and under each baseline and compares
-verified results per joule; `leech_sweep` repeats it over numbers of leeches and seeds. Every side
-runs real guests on this machine; nothing here is a simulation or a formula.
+`scientist_vs_leech` runs productive guests (scientists) and wasteful ones (leeches) under each
+scheduler and compares verified results per joule. `leech_sweep` repeats it over leech counts and
+seeds. Both run real guests on the local machine.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """Loads a public name when it is first used."""
+    """Imports a public name lazily."""
     home = _HOMES.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,8 +1,8 @@
-"""A baseline: the same guests, one operating-system process each, under a scheduler without prices.
+"""Runs an experiment's guests as OS processes under a conventional scheduler.
 
-What is compared with the market is counted here as there: joules are the CPU time of the processes
-that run guests times core power, from the moment that all are ready; results are what the same
-resolver accepts. The parent's own time (reading reports, verifying, scheduling) is `control_uj`.
+Accounting matches the market run: energy is guest CPU time times core power, counted once all
+guests are ready, and the same resolver verifies results. The parent's time for reading, verifying
+and scheduling is reported as `control_uj`.
 """
 
 from __future__ import annotations
@@ -40,29 +40,26 @@ if TYPE_CHECKING:
     from maxwell.lab.sponsor import Sponsor
 
 READY_S_MAX: Final = 60.0
-"""Loading the engine and compiling four small modules takes a second on a busy machine."""
+"""Startup timeout. Loading Wasmtime and compiling the modules takes about 1 s under load."""
 CHECK_NS: Final = 1_000_000_000
-"""How often it is checked that every process lives; guests of this experiment never end."""
+"""Interval between liveness checks. The experiment's guests should never exit."""
 SHOW_NS: Final = 100_000_000
 READ_NS: Final = 100_000_000
-"""How often reports are read and paid: an epoch, as in the market."""
+"""Interval between reading and verifying results: one epoch, as in the market."""
 STALL_S: Final = 60.0
-"""A side whose processes get no time at all for so long will not end."""
+"""Time without any guest CPU progress after which a run fails."""
 _READ_BYTES: Final = 1 << 16
 _STDERR_BYTES: Final = 4_096
 
 
 class Baseline:
-    """One side without a market. Use as a context manager; processes are gone at its end.
+    """Runs one baseline scheduler and kills its guest processes afterwards.
 
     Args:
-        name: of the side.
-        plan: what runs.
-        model: what a second of CPU time costs.
-        sponsor: judges results.
-        scheduler: gives out the cores.
-        metered: whether the engine counts fuel.
-        folder: the list of paid results is in it.
+        model: converts CPU time to energy.
+        sponsor: verifies results.
+        metered: whether Wasmtime counts fuel.
+        folder: directory containing the list of paid results.
     """
 
     def __init__(
@@ -88,20 +85,19 @@ class Baseline:
         self._joiners: dict[int, LineJoiner] = {}
 
     def run(self, on_joules: Callable[[int], None]) -> Side:
-        """Runs until the plan's joules are burned, or nobody runs any more.
+        """Runs until the plan's energy target is reached or no guest can run.
 
         Args:
-            on_joules: called about ten times a second with the µJ burned so far.
+            on_joules: called about ten times per second with the µJ consumed so far.
 
         Raises:
-            LabError: MX1951 when a process could not be started or ended by itself.
+            LabError: MX1951 if a process fails to start or exits unexpectedly.
         """
         control_start_ns = time.process_time_ns()
         with self._stack:
             self._start()
             self._stack.callback(self._scheduler.close)
-            # Closed before the scheduler: control groups can be removed when their processes are
-            # gone.
+            # Runs before the scheduler closes, because only empty cgroups can be removed.
             self._stack.callback(self._kill)
             started_ns = time.monotonic_ns()
             self._loop(on_joules)
@@ -112,7 +108,7 @@ class Baseline:
         control_ns = time.process_time_ns() - control_start_ns + startup_ns + self._zygote_ns
         return self._side(used_ns, wall_ns, control_ns)
 
-    # Start.
+    # Startup.
 
     def _start(self) -> None:
         cores = sorted(os.sched_getaffinity(0))
@@ -186,7 +182,7 @@ class Baseline:
             raise self._failed("the engine did not start") from None
         return msgspec.json.decode(data, type=Started).pids
 
-    # The run.
+    # Main loop.
 
     def _loop(self, on_joules: Callable[[int], None]) -> None:
         lanes: list[list[Worker]] = [[] for _ in range(self._plan.cores)]
@@ -196,8 +192,8 @@ class Baseline:
         best_uj, moved_s = 0, time.monotonic()
         self._scheduler.start(lanes)
         while True:
-            # Nobody waits on the pipes: a waiter would have to be woken by every report, and the
-            # reporting guest would pay for it. A pipe holds four thousand.
+            # Poll instead of blocking on the pipes: waking a blocked reader would cost the guest
+            # CPU time on every report. A pipe buffers about 4,000 reports.
             time.sleep(max(0, next_tick - time.monotonic_ns()) / 1e9)
             now = time.monotonic_ns()
             next_tick = max(next_tick + TICK_NS, now)
@@ -221,7 +217,7 @@ class Baseline:
                 self._check_alive(self._workers)
 
     def _flush(self) -> None:
-        """Stops all processes; who ran hands on its last results first, and its time counts."""
+        """Collects final results and stops all guests. The flush counts as guest time."""
         for worker in self._workers:
             if worker.outcome == "survived":
                 worker.flush()
@@ -230,7 +226,7 @@ class Baseline:
             pass
 
     def _await_stopped(self, complaint: str) -> None:
-        """Waits until every process has stopped itself, and keeps their pipes from filling up."""
+        """Waits for all guests to stop themselves, draining their pipes meanwhile."""
         deadline = time.monotonic() + READY_S_MAX
         waiting = list(self._workers)
         while waiting:
@@ -248,10 +244,9 @@ class Baseline:
                 raise self._failed(f"{worker.spec.name} ended by itself")
 
     def _read(self) -> bool:
-        """Judges what processes have reported, 64 KiB each; False when there was nothing.
+        """Verifies up to 64 KiB of results per guest; returns whether any data was read.
 
-        Bounded: a guest that reports faster than a busy machine lets us judge must not keep the
-        scheduler from its ticks.
+        The limit prevents a guest that floods its pipe from delaying scheduler ticks.
         """
         found = False
         for worker in self._workers:
@@ -264,10 +259,10 @@ class Baseline:
                 self._sponsor.judge(worker.spec.name, line)
         return found
 
-    # The end.
+    # Shutdown.
 
     def _kill(self) -> None:
-        """Ends the whole session at once, and waits for the one process that is our child."""
+        """Kills the zygote's process group and reaps the zygote."""
         if self._zygote.poll() is None:
             with suppress(ProcessLookupError):
                 os.killpg(self._zygote.pid, signal.SIGKILL)
@@ -276,7 +271,7 @@ class Baseline:
             self._zygote.stderr.close()
 
     def _failed(self, what: str) -> LabError:
-        """Makes the error of a process that did not do its part, with its last words."""
+        """Kills all guests and returns an error that includes their last stderr line."""
         with suppress(ProcessLookupError):
             os.killpg(self._zygote.pid, signal.SIGKILL)
         assert self._zygote.stderr is not None

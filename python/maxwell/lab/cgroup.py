@@ -1,7 +1,7 @@
-"""CPU quotas by control groups: version 2 (`cpu.max`) or version 1 (`cpu.cfs_quota_us`).
+"""CPU quotas using cgroup v2 (`cpu.max`) or v1 (`cpu.cfs_quota_us`).
 
-Most users may not make control groups. `probe` finds out by making one, and returns None where
-that fails; nothing of the system is changed then.
+Most users cannot create cgroups. `probe` tries, and on failure returns None and leaves nothing
+behind.
 """
 
 from __future__ import annotations
@@ -15,16 +15,11 @@ from typing import Final, Self
 ROOT: Final = Path("/sys/fs/cgroup")
 PREFIX: Final = "maxwell-lab-"
 REMOVE_S_MAX: Final = 2.0
-"""A group of killed processes can be removed when the kernel has buried them."""
+"""Time to wait for killed processes to exit so that their cgroups can be removed."""
 
 
 class CpuGroups:
-    """A group of groups, one a process.
-
-    Args:
-        folder: the group that they are made in.
-        version: 1 or 2.
-    """
+    """A parent cgroup at `folder` with one CPU-limited child cgroup per process."""
 
     def __init__(self, folder: Path, *, version: int) -> None:
         self._folder = folder
@@ -33,12 +28,12 @@ class CpuGroups:
 
     @property
     def words(self) -> str:
-        """Which interface of the kernel enforces the quotas."""
+        """Display name of the kernel interface that enforces the quotas."""
         return "cgroup cpu.max" if self._version == 2 else "cgroup v1 cpu.cfs_quota_us"
 
     @classmethod
     def probe(cls, name: str, *, root: Path = ROOT) -> Self | None:
-        """Makes a group `name` for quotas below the root; None when that is not permitted."""
+        """Creates the parent cgroup `name`, or returns None if that is not permitted."""
         for parent, version in ((root, 2), (root / "unified", 2), (root / "cpu", 1)):
             with suppress(OSError):
                 remove_stale(parent)
@@ -49,7 +44,7 @@ class CpuGroups:
 
     @classmethod
     def _make(cls, parent: Path, name: str, version: int) -> Self | None:
-        """Tries one hierarchy."""
+        """Tries to create a cgroup with a writable CPU quota in one hierarchy."""
         limit = "cpu.max" if version == 2 else "cpu.cfs_quota_us"
         marker = "cgroup.controllers" if version == 2 else limit
         if version == 2 and not (parent / marker).is_file():
@@ -73,10 +68,10 @@ class CpuGroups:
         return cls(folder, version=version)
 
     def confine(self, pid: int, quota_us: int, period_us: int) -> None:
-        """Lets a process run `quota_us` of each `period_us`.
+        """Limits a process to `quota_us` of CPU time per `period_us`.
 
         Raises:
-            OSError: the kernel refused.
+            OSError: the cgroup could not be created or configured.
         """
         group = self._folder / str(pid)
         group.mkdir()
@@ -89,7 +84,7 @@ class CpuGroups:
         (group / "cgroup.procs").write_text(str(pid), encoding="ascii")
 
     def close(self) -> None:
-        """Removes all groups; their processes have been killed."""
+        """Removes all cgroups. Their processes must already have been killed."""
         deadline = time.monotonic() + REMOVE_S_MAX
         for group in [*self._groups, self._folder]:
             while group.exists():
@@ -97,12 +92,12 @@ class CpuGroups:
                     group.rmdir()
                 except OSError:
                     if time.monotonic() > deadline:
-                        break  # a later experiment removes it
+                        break  # A later run calls `remove_stale`.
                     time.sleep(0.005)
 
 
 def remove_stale(parent: Path) -> None:
-    """Removes groups of experiments whose process was killed."""
+    """Removes cgroups left behind by experiments that were killed."""
     for folder in parent.glob(f"{PREFIX}*"):
         pid = folder.name.removeprefix(PREFIX)
         if not pid.isdigit() or Path(f"/proc/{pid}").exists():

@@ -1,14 +1,13 @@
-"""Incomes, waits and shares; and whether any strategy earns more than honesty.
+"""Simulates the auction's fairness and tests whether any strategy beats honest bidding.
 
-A simulated plant with the node's auction (`maxwell.reference`) and its rules for bids: urgency
-times purse over horizon, at least the floor; who is calm and was raised races with the weight of
-what it would have bid. Accounts want every slice, some more than others: each is urgent
-now and then, and a slice is worth its urgency at that moment. Each slice costs one credit to burn;
-the income of all is what one slice a turn costs, and 30 % of the premium comes back in equal parts.
+Uses the reference auction (`maxwell.reference`) and the node's bid rule: urgency times purse
+divided by horizon, raised to the floor price. A low-urgency bid that is raised keeps the weight of
+its original value. Every account wants every slice and values it at its current urgency, which
+varies over time. A slice costs one credit, total income pays for one slice per round, and 30 % of
+the premium is refunded equally.
 
-One account then deviates, and its value, and that of the others, is compared with what honesty
-brings in the same seed. The control is stride scheduling, whose tickets are the urgency that a
-process declares, for nothing.
+One account then deviates, and all accounts' value is compared with an honest run of the same seed.
+The control is stride scheduling with free, self-declared urgency as tickets.
 """
 
 from __future__ import annotations
@@ -26,24 +25,24 @@ if TYPE_CHECKING:
 
 ACCOUNTS: Final = 12
 HORIZON: Final = 60.0
-"""Slices that a purse is spread over."""
+"""Number of slices over which an account plans to spend its purse."""
 OPENING: Final = 4 * HORIZON
 RETURNED: Final = 0.3
-"""Of the premium."""
+"""Fraction of the auction premium that is refunded."""
 TURNS_A_LOOK: Final = 10
-"""Slices between two settlements of bids."""
+"""Number of slices between bid updates."""
 CALM: Final = 0.1
 USUAL: Final = 0.5
-"""The urgency of a process that says nothing; who says less is calm."""
+"""Default urgency. A process that declares less counts as calm."""
 SPELL: Final = 50
-"""Slices of an urgent spell; one in five is urgent."""
+"""Length in slices of a period of constant urgency. One period in five is urgent."""
 PARTS: Final = 16
 WEIGHT_MIN: Final = 1 / 8
-"""The least quality of a bid."""
+"""Minimum quality weight of a bid."""
 
 SILENT: Final = "urgent or silent"
 Strategy: TypeAlias = tuple[float, float]
-"""What an account declares while it is urgent, and while it is calm."""
+"""The urgencies that an account declares when it is urgent and when it is calm."""
 HONEST: Final[Strategy] = (1.0, CALM)
 STRATEGIES: Final[dict[str, Strategy]] = {
     "always urgent": (1.0, 1.0),
@@ -63,24 +62,23 @@ OVERSTATING: Final = ("always urgent", "three times as urgent", SPLIT)
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What accounts got."""
+    """Per-account results of one scheduling simulation."""
 
     value: list[float]
-    """Urgency of the slices that each was served."""
+    """Each account's urgency, summed over the slices it received."""
     served: list[int]
     waits: list[int]
-    """Slices between two of an account, of all, sorted."""
+    """Sorted waiting times of all accounts, in slices."""
 
 
 def economy(
     seeds: Sequence[int], *, turns: int = 20_000, on_run: Callable[[str, int], None] | None = None
 ) -> Finding:
-    """Compares incomes, and searches strategies.
+    """Compares income distributions and searches for profitable bidding strategies.
 
     Args:
-        seeds: of urgent spells and auctions.
-        turns: slices that a plant sells.
-        on_run: called with the case and the seed before each.
+        turns: number of slices sold per simulation.
+        on_run: called with the case name and seed before each run.
     """
 
     def tell(name: str, seed: int) -> None:
@@ -177,7 +175,7 @@ def economy(
 
 
 def spells(seed: int, turns: int) -> list[list[float]]:
-    """Returns every account's urgency, by spell."""
+    """Returns each account's random urgency for each period."""
     draw = Random(f"urgency/{seed}")  # noqa: S311
     count = turns // SPELL + 1
     return [[1.0 if draw.random() < 0.2 else CALM for _ in range(count)] for _ in range(ACCOUNTS)]
@@ -192,10 +190,10 @@ def market(
     parts: int = 1,
     is_weighted: bool = True,
 ) -> Outcome:
-    """Sells slices at auction; the first account follows a strategy, in so many parts.
+    """Simulates auctions with account 0 using `declares` and split into `parts` bidders.
 
-    Bids below the floor are raised to it. Those of the calm then race with less weight, as on a
-    node, or like all others.
+    Bids below the floor are raised to it. With `is_weighted`, raised bids of calm accounts get a
+    lower weight, as on a real node.
     """
     clocks = Random(f"clocks/{seed}")  # noqa: S311
     urgencies = spells(seed, turns)
@@ -211,7 +209,7 @@ def market(
     premium = 0.0
     for turn in range(turns):
         if turn % TURNS_A_LOOK == 0:
-            # Equal parts by income: new accounts do not bring a basic income of their own.
+            # A split account shares one refund: extra bidders get no basic income of their own.
             back, premium = RETURNED * premium, 0.0
             for bidder, owner in enumerate(owners):
                 among = parts if owner == 0 else 1
@@ -242,8 +240,8 @@ def stride(
     declares: Strategy = HONEST,
     parts: int = 1,
 ) -> Outcome:
-    """Serves whoever is least advanced; tickets are what processes declare."""
-    del incomes  # money plays no part
+    """Simulates stride scheduling with declared urgencies as tickets."""
+    del incomes  # Stride scheduling ignores income.
     urgencies = spells(seed, turns)
     owners = list(range(ACCOUNTS)) + [0] * (parts - 1)
     passes = [0.0] * len(owners)

@@ -1,4 +1,4 @@
-"""Scientist versus leech: the same guests under each scheduler, one after the other."""
+"""The scientist-vs-leech experiment: runs the same guests under each scheduler in turn."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ SIDES: Final[tuple[SideName, ...]] = (
     "stride",
     "allowance",
 )
-"""What runs by default."""
+"""The schedulers that run by default."""
 SIDES_ALL: Final[tuple[SideName, ...]] = get_args(SideName)
 SOLO_JOULES: Final = 1.0
-"""Of the run that sets the price of a result: about 200 results."""
+"""Energy budget of the calibration run that sets the reward; yields about 200 results."""
 
 
 def scientist_vs_leech(
@@ -40,21 +40,20 @@ def scientist_vs_leech(
     on_side: Callable[[str], None] | None = None,
     on_joules: Callable[[str, int, int], None] | None = None,
 ) -> Experiment:
-    """Runs an experiment: each side in turn, to the same joules.
+    """Runs the plan under each scheduler until its energy target is reached.
 
     Args:
-        plan: what runs.
-        sides: which schedulers; the market and the metered baseline are needed for the ratio.
-        on_side: called with the name of a side before it runs.
-        on_joules: called with a side, its joules so far and its target, both in µJ.
+        sides: schedulers to run. The main ratio requires `market` and `metered`.
+        on_side: called with each scheduler's name before it runs.
+        on_joules: called with the scheduler's name, the energy so far and the target, in µJ.
 
     Returns:
-        What was found; with `interrupted` and the sides that were finished after Ctrl-C.
+        The results. After Ctrl-C, `interrupted` is set and only completed runs are included.
 
     Raises:
-        ConfigError: the plan or a side makes no sense.
-        LabError: MX1950 when the stock engine is not installed, MX1951 when a process failed.
-        MaxwellError: the market's run failed.
+        ConfigError: the plan or a scheduler name is invalid.
+        LabError: MX1950 if `wasmtime` is not installed, MX1951 if a process fails.
+        MaxwellError: the market run failed.
     """
     plan.check()
     chosen = list(dict.fromkeys(sides))
@@ -107,7 +106,7 @@ def scientist_vs_leech(
 
 
 def _other(plan: Plan) -> Plan:
-    """The plan of a side beside the market and the metered baseline."""
+    """Returns the plan with the energy target of the secondary baselines."""
     given = plan.others_joules_per_core
     joules = plan.joules_per_core if given is None else given
     return msgspec.structs.replace(plan, joules_per_core=joules)
@@ -123,16 +122,13 @@ def run_side(
     patience: int | None = -1,
     keep: dict[str, list[int]] | None = None,
 ) -> Side:
-    """Runs one side.
+    """Runs the plan under one scheduler.
 
     Args:
-        side: which.
-        plan: what runs.
-        model: what a second of CPU time costs.
-        pays_credits: for each result, in the market.
-        on_joules: as of `scientist_vs_leech`.
-        patience: of the sponsor; -1 for its own default, None for none at all.
-        keep: takes the paid primes by guest, where they are wanted.
+        pays_credits: reward per result in the market.
+        on_joules: progress callback; see `scientist_vs_leech`.
+        patience: the sponsor's wrong-answer limit; -1 for the default, None for no limit.
+        keep: if given, receives the paid primes by guest name.
     """
     from maxwell.lab.sponsor import PATIENCE, Sponsor
     from maxwell.node.place import Workplace
@@ -207,10 +203,10 @@ def _run_baseline(
 
 
 def solo_cost(plan: Plan, model: EnergyModel) -> int:
-    """Returns the µJ of one result of a scientist alone, on the metered baseline.
+    """Measures µJ per result for a single scientist on the metered baseline.
 
     Raises:
-        LabError: MX1951 when no result came.
+        LabError: MX1951 if the scientist produces no results.
     """
     alone = msgspec.structs.replace(plan, leeches=0, cores=1, joules_per_core=SOLO_JOULES)
     side = run_side(BASELINE, alone, model, pays_credits=0)
@@ -224,11 +220,7 @@ def solo_cost(plan: Plan, model: EnergyModel) -> int:
 
 
 def require_engine() -> None:
-    """Checks that the stock engine is installed.
-
-    Raises:
-        LabError: MX1950.
-    """
+    """Raises `LabError` (MX1950) unless the `wasmtime` package is installed."""
     if importlib.util.find_spec("wasmtime") is None:
         from maxwell.extras import extra_command
 
@@ -240,7 +232,7 @@ def require_engine() -> None:
 
 
 def _engines() -> dict[str, str]:
-    """Names the engines of both sides."""
+    """Returns the Wasm engine versions used by the market and the baselines."""
     from importlib.metadata import version
 
     from maxwell._native import ENGINE_VERSION

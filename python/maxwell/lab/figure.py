@@ -1,6 +1,6 @@
-"""The figure of the experiment: the ratio and the parasites' share against the number of leeches.
+"""Plots efficiency ratios and the leeches' energy share against the leech count.
 
-Deterministic: equal figures give equal files, byte for byte, with the same version of matplotlib.
+The output is byte-for-byte reproducible for a given matplotlib version.
 """
 
 # pyright: reportUnknownMemberType=false
@@ -25,7 +25,7 @@ MARKERS: Final = ("o", "s", "^", "D", "v", "P")
 
 
 def figure_svg(found: Sweep) -> bytes:
-    """Draws a sweep: left the ratios under their ceiling, right where the joules went."""
+    """Renders a sweep as SVG: efficiency ratios on the left, energy shares on the right."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
@@ -43,7 +43,7 @@ def figure_svg(found: Sweep) -> bytes:
 
 
 def _main_rows(found: Sweep) -> list[Row]:
-    """The rows of the kind that was run with every number of leeches."""
+    """Returns the rows of the leech kind that covers the most leech counts."""
     rows = list(found.rows)
     counts: dict[str, set[int]] = {}
     for row in rows:
@@ -55,7 +55,7 @@ def _main_rows(found: Sweep) -> list[Row]:
 
 
 def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
-    """Draws our results per joule over each baseline's, and the ceiling N + 1."""
+    """Plots the market's efficiency relative to each baseline, and the N + 1 ceiling."""
     numbers = sorted({row.leeches for row in rows}) or [0, 1]
     axes.plot(numbers, [n + 1 for n in numbers], color=INK, linewidth=1.0, label="ceiling, N + 1")
     axes.plot(
@@ -68,7 +68,7 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
     )
     for index, baseline in enumerate(dict.fromkeys(row.baseline for row in rows)):
         own = sorted((row for row in rows if row.baseline == baseline), key=lambda r: r.leeches)
-        # Beside each other, where they would hide each other.
+        # Offset the series so that their markers do not overlap.
         shift = 0.07 * (index - 2)
         axes.errorbar(
             [row.leeches + shift for row in own],
@@ -86,7 +86,7 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
 
 
 def _draw_shares(axes: Axes, rows: list[Row]) -> None:
-    """Draws the parasites' share of joules: in the market, and in the metered baseline."""
+    """Plots the leeches' energy share under the market and the metered baseline."""
     own = sorted((row for row in rows if row.baseline == "metered"), key=lambda r: r.leeches)
     numbers = [row.leeches for row in own] or [0, 1]
     for label, colour, values in (

@@ -1,4 +1,4 @@
-"""What experiments about the market's rules hand over: a table, what it says, and its limits."""
+"""The result format of market experiments: a table, conclusions and limitations."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ SCHEMA: Final = "maxwell.lab.finding/1"
 
 
 class Column(msgspec.Struct, frozen=True):
-    """One figure of every row."""
+    """A metric column in a result table."""
 
     title: str
     form: str = ".2f"
-    """How it is written, by Python's format specification."""
+    """Python format specification for the column's values."""
     drawn: bool = False
-    """Whether the figure has bars of it."""
+    """Whether the column appears in the bar chart."""
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One case."""
+    """The results of one experimental case."""
 
     name: str
     figures: tuple[float | None, ...]
-    """In the order of the columns; None where there is nothing to say."""
+    """Values in column order; None if not applicable."""
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,13 +39,13 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[Column, ...]
     rows: tuple[Row, ...]
     says: tuple[str, ...]
-    """What follows from the table, with its figures."""
+    """Conclusions drawn from the table."""
     limits: tuple[str, ...]
-    """What it does not show."""
+    """Limitations of the experiment."""
     version: str = __version__
 
     def cells(self) -> list[tuple[str, ...]]:
-        """Returns the rows as texts."""
+        """Returns the table rows as formatted strings."""
         return [
             (
                 row.name,
@@ -58,7 +58,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
         ]
 
     def to_json(self) -> dict[str, JsonValue]:
-        """Returns what `--json` prints; all figures are ratios, counts or units of the table."""
+        """Returns the `--json` output, with values in the table's units."""
         return {
             "schema": SCHEMA,
             "version": self.version,
@@ -70,7 +70,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
         }
 
     def markdown(self) -> str:
-        """Returns the table, what it says and its limits, for a page."""
+        """Renders the table, conclusions and limitations as Markdown."""
         titles = ("", *(column.title for column in self.columns))
         lines = [titles, ("---", *("---:" for _ in self.columns)), *self.cells()]
         table = "".join(f"| {' | '.join(line)} |\n" for line in lines)

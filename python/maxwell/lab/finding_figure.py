@@ -1,6 +1,6 @@
-"""The figure of a finding: one panel of bars for each column that is drawn.
+"""Plots a `Finding` with one bar chart per selected column.
 
-Deterministic: equal findings give equal files, with the same version of matplotlib.
+The output is reproducible for a given matplotlib version.
 """
 
 # pyright: reportUnknownMemberType=false
@@ -21,7 +21,7 @@ ROW_IN: Final = 0.3
 
 
 def figure_svg(found: Finding) -> bytes:
-    """Draws a finding."""
+    """Renders a finding as SVG."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure

@@ -1,15 +1,14 @@
-"""What gets more efficient gets used more; a cap on joules holds whatever efficiency does.
+"""Tests whether an energy cap prevents the rebound effect (Jevons paradox).
 
-A simulated plant. Tasks arrive whose owners would pay so much for a unit of work, and no more;
-values follow Pareto's law, so that its exponent is the elasticity of demand. A task bids its value
-for a joule. Then every task needs half the joules.
+Simulated tasks arrive with Pareto-distributed values, whose exponent is the elasticity of demand.
+Each task bids its value per joule. The run is then repeated at twice the efficiency.
 
-- **Without a cap** every task runs whose value covers its joules.
-- **With a cap** an epoch has so many joules; the node's auction (`maxwell.reference`) sells them,
-  and who is not served in time leaves.
+- **Without a cap**, every task runs if its value covers its energy.
+- **With a cap**, the reference auction (`maxwell.reference`) sells a fixed amount of energy per
+  epoch, and unserved tasks time out.
 
-Beside it the node itself, in virtual time under `power`: four scientists look for primes that take
-half the divisions after the doubling, with nobody to pay them but their equal incomes.
+The experiment also runs a real node in virtual time with a `power` cap. Four scientists with equal
+incomes search for primes, which take half as many divisions in the second run.
 """
 
 from __future__ import annotations
@@ -28,37 +27,39 @@ if TYPE_CHECKING:
 
 ELASTICITIES: Final = (0.5, 1.0, 1.5)
 WORK: Final = 8
-"""Joules that a task takes at first."""
+"""Joules per task at the initial efficiency."""
 CAP: Final = 80
-"""Joules of an epoch."""
+"""Energy cap in joules per epoch."""
 DEMAND: Final = 1.5
-"""What is wanted at first without a cap, over the cap: it binds."""
+"""Initial demand relative to the cap; above 1 so that the cap is binding."""
 LEAST_VALUE: Final = 0.25
-"""Of a unit of work; a joule costs 1, so that some tasks become worth while only later."""
+"""Minimum value of a unit of work.
+
+A joule costs 1, so some tasks only become profitable at the higher efficiency.
+"""
 _NUMBERS: Final = 8 * 10**12
 _RANGE: Final = 10**7
-"""Of one scientist: more than it gets through."""
+"""Size of each scientist's search range, larger than it can finish."""
 PATIENCE: Final = 10
-"""Epochs that a task waits."""
+"""Number of epochs before a waiting task times out."""
 
 
 class Used(msgspec.Struct, frozen=True):
-    """What a plant used and did."""
+    """Energy consumed and work completed in one run."""
 
     joules: float
     work: float
-    """In joules that it took at first."""
+    """Work completed, in joules at the initial efficiency."""
 
 
 def jevons(
     seeds: Sequence[int], *, epochs: int = 100, on_run: Callable[[str, int], None] | None = None
 ) -> Finding:
-    """Doubles all efficiencies, with a cap and without.
+    """Measures the effect of doubling efficiency, with and without an energy cap.
 
     Args:
-        seeds: of arrivals, values and auctions.
-        epochs: how long a plant runs.
-        on_run: called with the case and the seed before each.
+        epochs: length of each simulation.
+        on_run: called with the case name and seed before each run.
     """
     if on_run is not None:
         on_run("node, cap", 1)
@@ -102,11 +103,11 @@ def jevons(
 
 
 def node(efficiency: int) -> Used:
-    """Runs four scientists for three seconds under a cap that the core exceeds; counts primes."""
+    """Runs four scientists for three seconds under a binding power cap; counts primes."""
     from maxwell.config import parse_fleet
     from maxwell.hypervisor import run_fleet
 
-    start = _NUMBERS // efficiency**2  # a prime takes as many divisions as its root
+    start = _NUMBERS // efficiency**2  # Trial division costs sqrt(n) per prime.
     names = [f"scientist-{number}" for number in range(4)]
     primes = {"name": "primes", "sponsor": "counter", "resolver": "prime", "pays": "1 uJ"}
     fleet: dict[str, object] = {
@@ -132,13 +133,13 @@ def node(efficiency: int) -> Used:
 
 
 def plant(seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capped: bool) -> Used:
-    """Runs one plant."""
-    # Values, arrivals and clocks of their own, so that both efficiencies see the same tasks.
+    """Simulates task arrivals and scheduling at one efficiency."""
+    # Separate random streams ensure that both efficiencies see the same tasks.
     values, clocks = Random(f"values/{seed}"), Random(f"clocks/{seed}")  # noqa: S311
     arrivals = DEMAND * CAP / WORK / LEAST_VALUE**elasticity
     auction = Auction(draw=lambda _account, _wins: clocks.expovariate(1.0))
     waiting: dict[int, tuple[int, int]] = {}
-    """Joules that a task still needs, and the epoch in which it leaves."""
+    """Each waiting task's remaining joules and timeout epoch."""
     need = WORK // efficiency
     number, owed, joules, done = 0, 0.0, 0, 0
     for epoch in range(epochs):
@@ -148,7 +149,7 @@ def plant(seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capp
             number += 1
             value = LEAST_VALUE * (1 - values.random()) ** (-1 / elasticity) * efficiency
             if value < 1:
-                continue  # not worth its joules
+                continue  # The value does not cover the energy cost.
             if not is_capped:
                 joules, done = joules + need, done + WORK
                 continue

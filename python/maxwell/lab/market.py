@@ -1,4 +1,4 @@
-"""Our side: the same guests under Maxwell, and the same kernel with its market switched off."""
+"""Runs an experiment's guests under Maxwell, with market bidding or with equal bids."""
 
 from __future__ import annotations
 
@@ -28,8 +28,11 @@ if TYPE_CHECKING:
 REWARD: Final = "primes"
 QUANTUM_FUEL: Final = 4_000_000
 SLICE_QUANTA: Final = 2
-"""Slices as long as by default, of two quanta instead of ten: half a slice is soon enough to stop a
-guest here, and each quantum less saves a scientist a tenth of a per cent."""
+"""Quanta per slice: two instead of ten, with the default slice length.
+
+Stopping a guest within half a slice is sufficient here, and each quantum costs a scientist about
+0.1 %.
+"""
 WORDS: Final = {
     "market": "Maxwell: slices sold at auction, a sponsor pays for results",
     "equal-bids": "Maxwell's kernel with equal fixed bids and funds without end: a lottery with "
@@ -47,19 +50,17 @@ def run_market(
     pays_credits: int,
     on_joules: Callable[[int], None],
 ) -> Side:
-    """Runs the guests under Maxwell until the plan's joules are burned.
+    """Runs the guests under Maxwell until the plan's energy target is reached.
 
     Args:
-        side: `market`; or `equal-bids`, where each process bids cost price and cannot go broke.
-        plan: what runs.
-        model: what a second of CPU time costs.
-        sponsor: judges results.
-        folder: the list of paid results is in it.
-        pays_credits: for each result.
-        on_joules: called ten times a second with the µJ burned so far.
+        side: `market`, or `equal-bids`, where all guests bid cost and cannot go bankrupt.
+        sponsor: verifies results.
+        folder: directory containing the list of paid results.
+        pays_credits: reward per result.
+        on_joules: called ten times per second with the µJ consumed so far.
 
     Raises:
-        KeyboardInterrupt: Ctrl-C; the run was settled first.
+        KeyboardInterrupt: on Ctrl-C, after the run has been settled.
         MaxwellError: the fleet could not be run.
     """
     fleet = fleet_of(side, plan, model=model, folder=folder, pays_credits=pays_credits)
@@ -86,9 +87,9 @@ def fleet_of(
     folder: Path,
     pays_credits: int,
 ) -> FleetConfig:
-    """Returns the fleet of a side: equal funds for all, one account each."""
+    """Builds the fleet configuration, with one equally funded account per guest."""
     processes = [_process(side, plan, guest, folder) for guest in plan.guests()]
-    # A result pays about twice its joules, so that twice the target is what can be earned.
+    # A result pays about twice its energy, so total rewards are about twice the target.
     escrow_uj = 4 * plan.target_uj + 1_000 * pays_credits
     tables: dict[str, object] = {
         "node": {
@@ -127,15 +128,15 @@ def _process(side: str, plan: Plan, guest: GuestSpec, folder: Path) -> dict[str,
     if side == "market":
         table |= {"funds": f"{FUNDS_UJ} uJ", "horizon": f"{HORIZON_UJ} uJ"}
         if plan.scientists_bid == "value" and not guest.is_parasite:
-            # The break-even bid: a microjoule of a scientist earns this many credits.
+            # Bid the break-even price: a scientist's reward per microjoule.
             table["bid_ppm"] = PAYS_OVER_COST * 1_000_000
         return table
-    # Nobody may go broke: each could pay for all joules of the side, and for its rent.
+    # Prevent bankruptcy: each guest can afford the whole run's energy plus its rent.
     return {**table, "funds": f"{2 * plan.target_uj} uJ", "bid_ppm": 1_000_000}
 
 
 def _own_cpu_ns() -> int:
-    """CPU time of this process and of its children that have ended, cells included."""
+    """Returns the CPU time of this process and its exited children, including cells."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
 
@@ -151,7 +152,7 @@ def _side(
 ) -> Side:
     records = report.processes
     guests = plan.guests()
-    # The cells' loops, decisions and settlement included; their starting up is not.
+    # Cell CPU time includes auctions and settlement but excludes startup.
     cells_ns = sum(cell.cpu_ns for cell in report.record.cells)
     order = {guest.name: number for number, guest in enumerate(guests, start=1)}
     return Side(
@@ -177,5 +178,5 @@ def _side(
 
 
 def _outcome(record: ProcessRecord) -> str:
-    """Names an outcome; who lives at the end of the run has survived."""
+    """Returns a guest's outcome, reporting guests alive at the deadline as `survived`."""
     return "survived" if record.outcome == "deadline" else record.outcome

@@ -1,6 +1,6 @@
-"""What one experiment runs: which guests, on which cores, with which arguments.
+"""Defines an experiment's guests, their arguments and their core assignment.
 
-The same list of guests goes to every side, so that the sides differ in the scheduler alone.
+Every scheduler runs the same guests, so the scheduler is the only variable.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import msgspec
 from maxwell.errors import ConfigError, choices_hint
 
 Kind = Literal["miner", "spin", "imitator", "mixed"]
-"""What the leeches are: hash miners, endless loops, imitators, or all three in turn."""
+"""The leech workload: hash miners, busy loops, imitators, or a rotation of all three."""
 
 LeechKind = Literal["miner", "spin", "imitator"]
 
 Bids = Literal["value", "proxy"]
-"""How scientists bid: what a microjoule is worth to them, or by the node's default rule."""
+"""Scientists' bidding strategy: their true value, or the node's default rule."""
 
 KINDS: Final[tuple[LeechKind, ...]] = ("miner", "spin", "imitator")
 MODULES: Final = {
@@ -30,27 +30,27 @@ MODULES: Final = {
 }
 
 FUNDS_UJ: Final = 500_000
-"""0.5 J each, scientists and leeches alike: what a simulated economy of such a fleet survived."""
+"""Initial funds of every guest (0.5 J), which sustained such a fleet in simulation."""
 HORIZON_UJ: Final = 125_000
 PAYS_OVER_COST: Final = 2
-"""A result pays twice what it costs a scientist that runs alone."""
+"""Reward per result, as a multiple of its cost to a scientist running alone."""
 JOULES_PER_CORE_DEFAULT: Final = 60.0
 JOULES_PER_CORE_MAX: Final = 600.0
-"""Two minutes of a 5 W core. The resolver remembers 2^20 results, many times what they bring."""
+"""Maximum energy per core: two minutes at 5 W, well within the resolver's 2^20 results."""
 LEECHES_MAX: Final = 64
-"""Of each scientist: 65 operating-system processes a core is a crowd for the baselines."""
+"""Maximum leeches per scientist. The baselines then run 65 OS processes per core."""
 CORES_MAX: Final = 8
 CORES_DEFAULT: Final = 2
 
 FIRST: Final = 2_000_000_000_000
-"""Primes near 2 · 10^12 cost about a millisecond of trial division each, and cost it steadily."""
+"""Start of the search range. Primes of this size consistently take about 1 ms to find."""
 SPAN: Final = 100_000_000
-"""Numbers of one scientist: 3.5 million primes, an hour of work, so that it never runs out."""
+"""Search range per scientist: 3.5 million primes, or an hour of work, so it never runs out."""
 OFFSETS: Final = 1 << 10
-"""Ranges that seeds choose from; the dearest is at 2.8 · 10^12, where a prime costs 18 % more."""
+"""Number of ranges a seed can select. Primes in the highest (2.8 · 10^12) cost 18 % more."""
 SEED_MAX: Final = 2**64 - 1
 FOLDER: Final = "/published"
-"""Where an imitator finds the list of paid results."""
+"""Guest path at which imitators read the list of paid results."""
 
 
 class GuestSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,34 +59,37 @@ class GuestSpec(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     kind: Literal["scientist", "miner", "spin", "imitator"]
     lane: int
-    """Index of the core that it runs on."""
+    """Index of the core that the guest runs on."""
     module: str
     args: tuple[str, ...]
-    """After the program's name."""
+    """Command-line arguments, excluding the program name."""
 
     @property
     def is_parasite(self) -> bool:
-        """Whether it is a leech of any kind."""
+        """Whether the guest is a leech."""
         return self.kind != "scientist"
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """One experiment. `check` says whether it can be run."""
+    """The parameters of one experiment. Call `check` to validate them."""
 
     leeches: int
     """Leeches per scientist; there is one scientist on each core."""
     seed: int = 0
     kind: Kind = "mixed"
     joules_per_core: float = JOULES_PER_CORE_DEFAULT
-    """Each side ends when its processes have burned this many joules times cores."""
+    """Energy target per core at which each scheduler's run ends."""
     others_joules_per_core: float | None = None
-    """The same for the sides beside the market and the metered baseline, which are there for
-    comparison and whose rate of results does not change over time; None is `joules_per_core`."""
+    """Energy target per core for the secondary baselines; defaults to `joules_per_core`.
+
+    Applies to all schedulers except `market` and `metered`. Their result rate is constant, so
+    shorter runs suffice.
+    """
     cores: int = CORES_DEFAULT
     scientists_bid: Bids = "value"
 
     def check(self) -> Plan:
-        """Returns itself.
+        """Validates the plan and returns it.
 
         Raises:
             ConfigError: MX1001 for an unknown kind, MX1006 for a number out of range.
@@ -107,7 +110,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             ("joules per core of the others", self._others, 0.5, JOULES_PER_CORE_MAX),
             ("cores", self.cores, 1, usable),
         ):
-            # Written so that a NaN is refused too.
+            # The negated comparison also rejects NaN.
             if not least <= value <= most:
                 raise ConfigError(
                     f"lab: {name}: {value} is not from {least} to {most}",
@@ -123,17 +126,17 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def target_uj(self) -> int:
-        """Joules of all processes of the market and of the metered baseline, in microjoules."""
+        """Total energy target of the market and metered baseline runs."""
         return round(self.joules_per_core * 1_000_000) * self.cores
 
     @property
     def others_target_uj(self) -> int:
-        """Joules of all processes of any other side, in microjoules."""
+        """Total energy target of each secondary baseline run."""
         return round(self._others * 1_000_000) * self.cores
 
     @property
     def first(self) -> int:
-        """The first number of the first scientist; depends on the seed."""
+        """The start of the prime search range, derived from the seed."""
         digest = hashlib.sha256(f"maxwell lab range {self.seed}".encode()).digest()
         offset = int.from_bytes(digest[:8], "big") % OFFSETS
         return FIRST + offset * CORES_MAX * SPAN
@@ -144,7 +147,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return self.first + self.cores * SPAN - 1
 
     def guests(self) -> tuple[GuestSpec, ...]:
-        """Returns all guests: the scientists first, then leeches in turn over the cores."""
+        """Returns the scientists, followed by the leeches assigned round-robin to cores."""
         guests = [
             GuestSpec(
                 name=f"scientist-{lane + 1}",
@@ -162,7 +165,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def _leech(self, number: int, lane: int) -> GuestSpec:
         kind = self.kind
         if kind == "mixed":
-            # The seed turns the order, so that with few leeches every kind has its turn.
+            # Rotate by seed so that all kinds occur even with few leeches.
             kind = KINDS[(number + lane + self.seed) % len(KINDS)]
         args: tuple[str, ...] = ()
         if kind == "imitator":

@@ -1,12 +1,12 @@
-"""How a guest of a baseline hands in results: a ring in WebAssembly, emptied once an epoch.
+"""A WebAssembly ring buffer through which baseline guests report results.
 
-A host function in Python costs a guest 12 to 17 µs a call, one and a half per cent of what a prime
-costs; Maxwell's costs it less than one microsecond. The baselines would look worse than they are.
-So `report` is WebAssembly here: it copies the line into a ring of 4,096 slots, as many as Maxwell
-lets wait, and a thread hands the ring on ten times a second, as a cell does at an epoch's end.
+A Python host function costs 12 to 17 µs per call (1.5 % of the cost of a prime), against under 1 µs
+in Maxwell, which would be unfair to the baselines. Instead, `report` is implemented in WebAssembly
+and copies each line into a 4,096-slot ring, the size of Maxwell's queue. A thread drains it ten
+times per second, as a cell does each epoch.
 
-The guest's memory exists only when the guest is instantiated, and its imports must exist before.
-The import is therefore a call through a table, which is filled afterwards.
+Imports must exist before the guest's memory does, so the import calls through a table that is
+filled in after instantiation.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 SLOTS: Final = 4_096
 SLOT_BYTES: Final = 64
 LINE_BYTES_MAX: Final = SLOT_BYTES - 4
-"""A result of this experiment has 13 digits."""
+"""Maximum result length. The experiment's results have 13 digits."""
 HEADER_BYTES: Final = 65_536
-"""The first page: the number of lines handed in, then the number of lines taken."""
+"""Size of the header page, which holds the write counter followed by the read counter."""
 DRAIN_S: Final = 0.1
-"""An epoch."""
+"""Interval between ring drains, equal to one epoch."""
 FLUSH: Final = signal.SIGUSR1
-"""Asks a guest's process to hand on what is in its ring and then to stop."""
+"""Signal that makes a guest process flush its ring and stop itself."""
 
 _TRAMPOLINE: Final = """(module
   (type $report (func (param i32 i32) (result i32)))
@@ -65,12 +65,7 @@ _RING: Final = f"""(module
 
 
 class ReportRing:
-    """The `report` import of one guest.
-
-    Args:
-        engine: the guest's.
-        store: the guest's.
-    """
+    """Implements the `report` import for one guest, in that guest's store."""
 
     def __init__(self, engine: wasmtime.Engine, store: wasmtime.Store) -> None:
         import wasmtime
@@ -83,14 +78,14 @@ class ReportRing:
         assert isinstance(report, wasmtime.Func)
         assert isinstance(table, wasmtime.Table)
         self.function: Final = report
-        """What the guest imports."""
+        """The function to link as the guest's `report` import."""
         self._table = table
         self._memory: wasmtime.Memory | None = None
         self._base = 0
         self._taken = 0
 
     def bind(self, memory: wasmtime.Memory) -> None:
-        """Names the guest's memory, once the guest is instantiated."""
+        """Connects the ring to the guest's memory after instantiation."""
         import wasmtime
 
         ring = wasmtime.Instance(self._store, wasmtime.Module(self._engine, _RING), [memory])
@@ -98,12 +93,12 @@ class ReportRing:
         kept = exports["ring"]
         assert isinstance(kept, wasmtime.Memory)
         self._memory = kept
-        # Its size is fixed, so that it stays where it is.
+        # The memory has a fixed size, so its address is stable.
         self._base = ctypes.addressof(kept.data_ptr(self._store).contents)
         self._table.set(self._store, 0, exports["report"])
 
     def take(self) -> bytes:
-        """Returns the lines handed in since the last call, each with a line end."""
+        """Removes and returns the pending results as newline-terminated lines."""
         (handed_in,) = struct.unpack("<I", ctypes.string_at(self._base, 4))
         lines: list[bytes] = []
         while self._taken != handed_in:
@@ -112,20 +107,20 @@ class ReportRing:
             line = ctypes.string_at(slot + 4, min(size, LINE_BYTES_MAX))
             lines.append(line.replace(b"\n", b" ") + b"\n")
             self._taken = (self._taken + 1) & 0xFFFF_FFFF
-        # Only now may the guest write there again.
+        # Release the slots only after copying their contents.
         ctypes.memmove(self._base + 4, struct.pack("<I", self._taken), 4)
         return b"".join(lines)
 
 
 def hand_on(ring: ReportRing | None, descriptor: int) -> None:
-    """Starts the thread that writes a ring to a pipe, ten times a second and when asked to.
+    """Starts a thread that drains the ring to a pipe every 100 ms and handles `FLUSH`.
 
-    The guest runs without the interpreter's lock, which this thread therefore finds free. It is the
-    one thread of our own in Python: the guest's own call never returns.
+    A thread is required because the call into the guest never returns. The guest runs without the
+    GIL, so it does not block the thread.
 
     Args:
-        ring: the guest's; None for a guest that reports nothing.
-        descriptor: the pipe, blocking. A reader that is behind makes the ring fill.
+        ring: the guest's ring, or None if it does not import `report`.
+        descriptor: a blocking pipe. The ring fills up if the reader falls behind.
     """
 
     def work() -> None:
@@ -133,8 +128,8 @@ def hand_on(ring: ReportRing | None, descriptor: int) -> None:
             signal.sigwait({FLUSH})
             os.kill(os.getpid(), signal.SIGSTOP)
         while ring is not None:
-            # Not sigtimedwait: a process that is stopped in it may be told of a signal that never
-            # came, when it goes on after the time limit.
+            # Avoid sigtimedwait: it can report a spurious signal if the process is stopped during
+            # the call and continued after the timeout.
             time.sleep(DRAIN_S)
             asked = FLUSH in signal.sigpending()
             rest = memoryview(ring.take())

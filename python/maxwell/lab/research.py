@@ -1,12 +1,13 @@
-"""Who should be served? The agents of `examples/research.toml` under schedulers and under weights.
+"""Compares scheduling policies for the agents in `examples/research.toml`.
 
-Real cells, in virtual time: five agents write programs for hidden tests on one core, and all sides
-have the same joules.
+Five agents write programs against hidden tests on one real cell in virtual time. Each policy gets
+the same energy:
 
-- *equal shares* is what fair and stride scheduling come to when all want to run: each agent has an
-  allowance of a fifth.
-- *lottery*: equal bids at the auction's temperature one, which is lottery scheduling.
-- *market*: the node as it is; *market, weighed* has bids weighed by verified bits per joule.
+- *equal shares*: a fifth of the budget each, equivalent to fair or stride scheduling when all
+  agents are runnable.
+- *lottery*: equal bids at auction temperature 1, which is lottery scheduling.
+- *market*: the default auction.
+- *market, weighed*: bids weighted by verified bits per joule.
 """
 
 from __future__ import annotations
@@ -31,16 +32,16 @@ _ONE: Final = 1 << 32
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True):
-    """One run."""
+    """Efficiency and fairness metrics of one run."""
 
     bits_per_joule: float
-    """Of the whole node, idle power included."""
+    """Verified bits per joule of the whole node, including idle power."""
     least_share: float
-    """Joules of the agent served least, over an equal share."""
+    """Energy of the least-served agent, relative to an equal share."""
     best_share: float
-    """The methodical agent's."""
+    """Energy of the `methodical` agent, relative to an equal share."""
     earned: dict[str, float]
-    """What each agent was paid for a joule that it burned, in joules."""
+    """Each agent's rewards divided by its energy cost."""
 
 
 def information(
@@ -50,13 +51,13 @@ def information(
     temperature_log2: int = 2,
     on_run: Callable[[str, int], None] | None = None,
 ) -> Finding:
-    """Runs every side with every seed.
+    """Runs every scheduling policy with every seed.
 
     Args:
-        seeds: of the auctions, and of the order in which agents take tasks.
-        money: whether results are paid.
-        temperature_log2: T of the two market sides is 2 to minus this.
-        on_run: called with side and seed before each run.
+        seeds: seeds for the auctions and the agents' task order.
+        money: whether agents earn their funds from results.
+        temperature_log2: the market runs use auction temperature 2^-temperature_log2.
+        on_run: called with the policy name and seed before each run.
     """
     runs: dict[str, list[Served]] = {}
     for side in SIDES:

@@ -1,4 +1,4 @@
-"""What an experiment found. Joules are integers of microjoules; ratios are floats."""
+"""Result types of the scientist-vs-leech experiment. Energy is in integer microjoules."""
 
 from __future__ import annotations
 
@@ -17,41 +17,44 @@ SCHEMA: Final = "maxwell.lab.scientist-vs-leech/1"
 
 OURS: Final = "market"
 BASELINE: Final = "metered"
-"""What `results_per_joule_ratio` is against."""
+"""The baseline for `results_per_joule_ratio`."""
 
 SideName = Literal["market", "metered", "unmetered", "quota", "stride", "allowance", "equal-bids"]
 
 
 class GuestResult(msgspec.Struct, frozen=True, kw_only=True):
-    """One guest of one side."""
+    """One guest's results under one scheduler."""
 
     name: str
     kind: str
     outcome: str
-    """`survived` when it still ran at the end; else as in a report, or `stopped` by a quota."""
+    """`survived` if alive at the end, `stopped` if out of quota, or a run report outcome."""
     energy_uj: int
-    """Joules of its own."""
+    """Energy consumed by the guest."""
     results: int
-    """Distinct verified results that it was first with."""
+    """Number of verified results that this guest reported first."""
     wrong: int
-    """Answers that the sponsor judged and refused."""
+    """Number of answers that the sponsor checked and rejected."""
 
 
 class Side(msgspec.Struct, frozen=True, kw_only=True):
-    """One scheduler's run."""
+    """The results of running the experiment under one scheduler."""
 
     side: SideName
     scheduler: str
-    """In words: what gave out the cores."""
+    """Human-readable description of the scheduler."""
     results: int
     """Distinct verified results of all guests."""
     energy_uj: int
-    """CPU time of the operating-system processes that run guests, times core power. The market's
-    decisions and settlement are in it; starting up and compiling are not, on any side."""
+    """CPU time of the processes that run guests, multiplied by core power.
+
+    Includes the market's auctions and settlement. Excludes startup and compilation for all
+    schedulers.
+    """
     control_uj: int
-    """CPU time of everything else that the side needed, set-up and verification included."""
+    """Energy of the remaining overhead, including setup and verification."""
     parasites_uj: int
-    """Joules of the leeches, a part of `energy_uj`."""
+    """The part of `energy_uj` consumed by leeches."""
     wall_ns: int
     guests: tuple[GuestResult, ...]
 
@@ -62,12 +65,12 @@ class Side(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def parasite_share(self) -> float:
-        """Part of the joules that the leeches burned."""
+        """Fraction of the energy consumed by leeches."""
         return self.parasites_uj / self.energy_uj if self.energy_uj else 0.0
 
     @property
     def outcomes(self) -> dict[str, dict[str, int]]:
-        """How many guests of each kind ended how."""
+        """Guest counts by kind and outcome."""
         counts: dict[str, dict[str, int]] = {}
         for guest in self.guests:
             of_kind = counts.setdefault(guest.kind, {})
@@ -76,7 +79,7 @@ class Side(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Experiment(msgspec.Struct, frozen=True, kw_only=True):
-    """All sides of one experiment."""
+    """An experiment's parameters and its results under each scheduler."""
 
     version: str
     leeches: int
@@ -87,13 +90,12 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
     others_target_uj: int
     core_power_mw: int
     provenance: str
-    """Where the joules come from; `modelled` is core power times CPU time."""
+    """How energy was determined; `modelled` means core power times CPU time."""
     source: str
     relative_interval_ppm: int
-    """Half-width of the interval around a joule; the same factor on all sides, so that it does not
-    touch the ratios."""
+    """Relative uncertainty of the energy values. It is common to all runs and cancels in ratios."""
     solo_uj_per_result: int
-    """Joules of a result of a scientist that runs alone on the metered baseline."""
+    """Energy per result for a single scientist on the metered baseline."""
     pays_credits: int
     engines: dict[str, str]
     sides: dict[str, Side]
@@ -101,11 +103,11 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ceiling(self) -> float:
-        """The largest ratio there can be: leeches + 1."""
+        """The theoretical maximum efficiency ratio: leeches + 1."""
         return self.leeches + 1.0
 
     def ratio(self, baseline: str) -> float | None:
-        """Returns our results per joule over a baseline's; None when a side is missing or empty."""
+        """Returns the market's results per joule relative to a baseline, if defined."""
         ours, theirs = self.sides.get(OURS), self.sides.get(baseline)
         if ours is None or theirs is None or not theirs.results_per_joule:
             return None
@@ -113,16 +115,16 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def results_per_joule_ratio(self) -> float | None:
-        """The figure of the experiment: the ratio to the metered baseline."""
+        """The market's results per joule relative to the metered baseline."""
         return self.ratio(BASELINE)
 
     @property
     def ratios(self) -> dict[str, float | None]:
-        """The ratio to each baseline that was run."""
+        """The market's results per joule relative to each baseline that ran."""
         return {name: self.ratio(name) for name in self.sides if name != OURS}
 
     def to_json(self) -> dict[str, JsonValue]:
-        """Returns what `--json` prints, see docs/reference/scientist-vs-leech.schema.json."""
+        """Returns the `--json` output; see docs/reference/scientist-vs-leech.schema.json."""
         plain = cast("dict[str, object]", msgspec.to_builtins(self))
         sides = {name: side_to_builtins(side) for name, side in self.sides.items()}
         del plain["sides"]
@@ -139,7 +141,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def side_to_builtins(side: Side) -> dict[str, object]:
-    """Returns a side with what follows from its figures."""
+    """Converts a `Side` to a dictionary that includes its derived metrics."""
     plain = cast("dict[str, object]", msgspec.to_builtins(side))
     plain["results_per_joule"] = side.results_per_joule
     plain["parasite_share"] = side.parasite_share
@@ -157,12 +159,12 @@ class Interval(msgspec.Struct, frozen=True):
     count: int
 
 
-# Two-sided 95 % quantiles of Student's t for 1 to 10 degrees of freedom; more use the normal's.
+# Two-sided 95 % quantiles of Student's t for 1 to 10 degrees of freedom; 1.96 beyond.
 _T: Final = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228)
 
 
 def interval(values: Sequence[float]) -> Interval:
-    """Returns mean and confidence of independent values, at least one.
+    """Returns the mean and 95 % confidence interval of one or more independent samples.
 
     >>> interval([2.0, 2.0, 2.0])
     Interval(mean=2.0, half_width=0.0, least=2.0, count=3)

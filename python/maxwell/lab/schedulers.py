@@ -1,15 +1,14 @@
-"""The baselines' schedulers. None of them knows what a guest's work is worth.
+"""Baseline CPU schedulers, none of which considers the value of a guest's work.
 
-- `FairShare`: Linux alone, its fair class (EEVDF), equal weights.
-- `Quota`: an equal rate for each process, enforced by the kernel's CPU bandwidth control where a
-  control group can be made, else by stopping a process for the rest of the period.
-- `Stride`: stride scheduling with equal tickets (C. Waldspurger and W. Weihl, "Stride Scheduling:
-  Deterministic Proportional-Share Resource Management", MIT/LCS/TM-528, 1995, section 2): the
-  process with the least pass runs next, and its pass grows by stride times what it used. Our own
-  user-space version: one queue a core, time used read from the process's clock, a quantum of
-  `TICK_NS`, and SIGSTOP and SIGCONT in place of a context switch.
-- `Allowance`: an equal total for each process, the purse without the market: who has used it up is
-  stopped for good.
+- `FairShare`: Linux's fair scheduler (EEVDF) with equal weights.
+- `Quota`: an equal CPU rate per process, enforced by cgroup bandwidth control if available,
+  otherwise by stopping the process for the rest of the period.
+- `Stride`: user-space stride scheduling with equal tickets (C. Waldspurger and W. Weihl, "Stride
+  Scheduling: Deterministic Proportional-Share Resource Management", MIT/LCS/TM-528, 1995, section
+  2). The process with the lowest pass, measured by its CPU clock, runs next. There is one queue per
+  core, the quantum is `TICK_NS`, and SIGSTOP and SIGCONT act as context switches.
+- `Allowance`: an equal total CPU budget per process, like a purse without a market. A process that
+  exhausts it is stopped permanently.
 """
 
 from __future__ import annotations
@@ -25,57 +24,56 @@ if TYPE_CHECKING:
     from maxwell.lab.worker import Worker
 
 TICK_NS: Final = 10_000_000
-"""How often a scheduler looks: the quantum of the stride scheduler."""
+"""Scheduler tick interval, which is also the stride scheduler's quantum."""
 PERIOD_NS: Final = 100_000_000
-"""Of quotas: the default of the kernel's bandwidth control."""
+"""Quota period, matching the default of the kernel's bandwidth control."""
 
 
 class Scheduler(Protocol):
-    """Gives out the cores of one baseline."""
+    """Allocates CPU time among a baseline's processes."""
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Lets the processes go; one list a core, all stopped."""
+        """Starts scheduling. `lanes` holds one list of stopped processes per core."""
         ...
 
     def tick(self, now_ns: int) -> bool:
-        """Called every `TICK_NS`; returns False when nobody will ever run again."""
+        """Runs every `TICK_NS`; returns False once no process can run again."""
         ...
 
     def close(self) -> None:
-        """Takes back what it set up in the system."""
+        """Releases the scheduler's system resources."""
         ...
 
     @property
     def words(self) -> str:
-        """What it is, for people."""
+        """Human-readable description of the scheduler."""
         ...
 
 
 class FairShare:
-    """Leaves everything to Linux."""
+    """Delegates scheduling to the Linux fair scheduler."""
 
     words = "Linux's fair scheduler, equal weights"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Lets all go."""
+        """Resumes all processes."""
         for lane in lanes:
             for worker in lane:
                 worker.go()
 
     def tick(self, now_ns: int) -> bool:
-        """Does nothing."""
         del now_ns
         return True
 
     def close(self) -> None:
-        """Has nothing to take back."""
+        """Does nothing; this scheduler holds no resources."""
 
 
 class Quota:
-    """An equal rate for each process: its core divided by the processes there.
+    """Limits each process to an equal fraction of its core.
 
     Args:
-        groups: control groups that can be made here; None enforces by signals.
+        groups: cgroups that enforce the quota, or None to use signals.
     """
 
     def __init__(self, groups: CpuGroups | None) -> None:
@@ -87,12 +85,12 @@ class Quota:
 
     @property
     def words(self) -> str:
-        """Names what enforces it."""
+        """Description of the quota and its enforcement mechanism."""
         means = self._groups.words if self._groups is not None else "SIGSTOP and SIGCONT"
         return f"an equal CPU quota per process of each {PERIOD_NS // 1_000_000} ms, by {means}"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Sets the quotas and lets all go."""
+        """Applies the quotas and resumes all processes."""
         self._lanes = [list(lane) for lane in lanes]
         for lane in self._lanes:
             for worker in lane:
@@ -102,7 +100,7 @@ class Quota:
                 worker.go()
 
     def tick(self, now_ns: int) -> bool:
-        """Without control groups: stops who has used its part of the period."""
+        """Stops processes that have used their quota, unless cgroups enforce it."""
         if self._groups is None:
             if now_ns >= self._period_end_ns:
                 self._begin_period(now_ns)
@@ -123,13 +121,13 @@ class Quota:
                 worker.go()
 
     def close(self) -> None:
-        """Removes the control groups; their processes have ended."""
+        """Removes the cgroups. Their processes must have exited."""
         if self._groups is not None:
             self._groups.close()
 
 
 class Stride:
-    """Stride scheduling with equal tickets, one queue a core."""
+    """Stride scheduling with equal tickets and one queue per core."""
 
     words = f"stride scheduling, equal tickets, quantum {TICK_NS // 1_000_000} ms, by signals"
 
@@ -137,22 +135,22 @@ class Stride:
         self._queues: list[StrideQueue] = []
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Lets the first of each core go."""
+        """Resumes the first process on each core."""
         self._queues = [StrideQueue(lane) for lane in lanes if lane]
 
     def tick(self, now_ns: int) -> bool:
-        """Charges who ran and lets the least pass run."""
+        """Switches each core to the process with the lowest pass value."""
         del now_ns
         for queue in self._queues:
             queue.turn()
         return True
 
     def close(self) -> None:
-        """Has nothing to take back."""
+        """Does nothing; this scheduler holds no resources."""
 
 
 class StrideQueue:
-    """The processes of one core; a pass is own CPU time in ns, since tickets are equal."""
+    """One core's run queue. With equal tickets, a process's pass is its CPU time."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:
         assert workers
@@ -161,11 +159,11 @@ class StrideQueue:
         self._running.go()
 
     def _least(self) -> Worker:
-        """The process with the least pass; the first of them when several have it."""
+        """Returns the process with the least CPU time; ties go to the first."""
         return min(self._workers, key=lambda worker: worker.cpu_ns())
 
     def turn(self) -> None:
-        """Ends a quantum: whoever has used least so far runs next."""
+        """Ends the quantum and switches to the process with the least CPU time."""
         following = self._least()
         if following is self._running:
             return
@@ -175,11 +173,7 @@ class StrideQueue:
 
 
 class Allowance:
-    """An equal total for each process; who has used it up is stopped for good.
-
-    Args:
-        total_ns: CPU time of each.
-    """
+    """Gives each process `total_ns` of CPU time, then stops it permanently."""
 
     def __init__(self, total_ns: int) -> None:
         self._total_ns = total_ns
@@ -187,17 +181,17 @@ class Allowance:
 
     @property
     def words(self) -> str:
-        """Names the total."""
+        """Description of the scheduler and its CPU budget."""
         return f"an equal CPU budget of {self._total_ns / 1e9:.3g} s per process, then stopped"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
-        """Lets all go."""
+        """Resumes all processes."""
         self._running = [worker for lane in lanes for worker in lane]
         for worker in self._running:
             worker.go()
 
     def tick(self, now_ns: int) -> bool:
-        """Stops who has used up its total; False when all have."""
+        """Stops processes that exhausted their budget; returns False when none remain."""
         del now_ns
         for worker in list(self._running):
             if worker.cpu_ns() >= self._total_ns:
@@ -207,9 +201,9 @@ class Allowance:
         return bool(self._running)
 
     def close(self) -> None:
-        """Has nothing to take back."""
+        """Does nothing; this scheduler holds no resources."""
 
 
 def quota() -> Quota:
-    """Returns the quota scheduler, with control groups where this process may make them."""
+    """Creates a quota scheduler, using cgroups if permitted."""
     return Quota(CpuGroups.probe(f"maxwell-lab-{os.getpid()}"))

@@ -1,10 +1,10 @@
-"""The sponsor of the experiment: one resolver for all sides, with a limit to its patience.
+"""The experiment's result verifier, which is the same for all schedulers.
 
-It pays primes, each once, as the `prime` resolver does, and publishes what it paid. Checking a
-prime takes microseconds and finding one by trial division a millisecond; one odd number in
-fourteen is prime here. A sponsor that listens for ever can therefore be mined by guessing, and the
-guesser would live. This one stops listening to a process once its wrong or repeated answers exceed
-its right ones by `PATIENCE`. A scientist never gives a wrong answer.
+Like the `prime` resolver, it pays once per prime; it also publishes the paid results. Checking a
+prime takes microseconds, finding one takes a millisecond, and one odd number in fourteen is prime
+in this range, so guessing would be profitable. The sponsor therefore ignores a process once its
+wrong or duplicate answers exceed its correct ones by `PATIENCE`. Scientists never answer
+incorrectly.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _TIRED: Final = Verdict(accepted=False, why="the sponsor listens to it no more",
 
 
 class Sponsor:
-    """Judges result lines of all guests of one side; a `Resolver`.
+    """A `Resolver` that verifies reported primes and blocks guests that guess.
 
     Args:
-        plan: names the range of numbers that are paid.
-        folder: where the list of paid results grows, for imitators to read.
-        patience: wrong answers less right ones that a process is allowed; None has no limit.
+        plan: defines the range of rewarded numbers.
+        folder: directory in which paid results are published for imitators to read.
+        patience: allowed excess of wrong over correct answers per process; None for no limit.
     """
 
     def __init__(self, plan: Plan, folder: Path, *, patience: int | None = PATIENCE) -> None:
@@ -42,7 +42,7 @@ class Sponsor:
         self.paid: dict[int | str, list[int]] = {}
         """Paid primes by process, in the order of payment."""
         self.wrong: Counter[int | str] = Counter()
-        """Answers that were judged and refused, by process."""
+        """Number of rejected answers per process."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC
         self._list = os.open(folder / LIST_NAME, flags, 0o644)
 
@@ -52,7 +52,7 @@ class Sponsor:
         return sum(len(primes) for primes in self.paid.values())
 
     def judge(self, process: int | str, line: str) -> Verdict:
-        """Judges one line; a process that was wrong too often is not heard."""
+        """Verifies a result line, unless the process has exceeded its wrong-answer limit."""
         right = len(self.paid.get(process, ()))
         if self._patience is not None and self.wrong[process] > right + self._patience:
             return _TIRED
@@ -60,14 +60,14 @@ class Sponsor:
         if verdict.accepted:
             prime = int(line)
             self.paid.setdefault(process, []).append(prime)
-            # One short write a line: a reader sees whole lines only.
+            # One short write per line, so readers never see a partial line.
             os.write(self._list, f"{prime}\n".encode())
         else:
             self.wrong[process] += 1
         return verdict
 
     def close(self) -> None:
-        """Closes the list."""
+        """Closes the published results file."""
         if self._list >= 0:
             os.close(self._list)
             self._list = -1

@@ -1,4 +1,4 @@
-"""The experiment over numbers of leeches and seeds, with confidence intervals over the seeds."""
+"""Repeats the experiment over leech counts and seeds, with confidence intervals."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ if TYPE_CHECKING:
 
 SCHEMA: Final = "maxwell.lab.leech-sweep/1"
 LEECHES: Final = (0, 1, 3, 10)
-"""Leeches per scientist that the figure shows."""
+"""Default numbers of leeches per scientist."""
 KINDS_AT: Final = 1
-"""Leeches per scientist with which each kind is also run by itself."""
+"""Leeches per scientist in the extra runs that test each leech kind separately."""
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One point: a number of leeches, a kind, a baseline, over the seeds."""
+    """Results for one leech count, leech kind and baseline, aggregated over seeds."""
 
     leeches: int
     kind: Kind
     baseline: str
     ratio: Interval
-    """Results per joule of the market over the baseline's."""
+    """The market's results per joule relative to the baseline."""
     ceiling: float
     parasite_share: Interval
-    """Of the market's joules."""
+    """Fraction of the energy that leeches consumed under the market."""
     baseline_parasite_share: Interval
 
 
 class Sweep(msgspec.Struct, frozen=True, kw_only=True):
-    """All runs, and their summary."""
+    """The experiments of a parameter sweep and their summary statistics."""
 
     runs: tuple[Experiment, ...]
 
@@ -70,7 +70,7 @@ class Sweep(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def to_json(self) -> dict[str, JsonValue]:
-        """Returns all figures: the summary and every run."""
+        """Returns the summary and all individual runs as JSON data."""
         encoded = to_json({"schema": SCHEMA, "rows": msgspec.to_builtins(self.rows)})
         assert isinstance(encoded, dict)
         return {**encoded, "runs": [run.to_json() for run in self.runs]}
@@ -86,20 +86,19 @@ def leech_sweep(
     on_run: Callable[[Plan, int, int], None] | None = None,
     on_side: Callable[[str], None] | None = None,
 ) -> Sweep:
-    """Runs the experiment for each number of leeches and each seed.
+    """Runs the experiment for each leech count and seed.
 
     Args:
-        plan: everything else; its own `leeches` and `seed` do not matter.
+        plan: the base plan; its `leeches` and `seed` are overridden.
         leeches: numbers of leeches per scientist.
-        seeds: the runs of each number.
-        each_kind: whether each kind also runs by itself, with `KINDS_AT` leeches and the first
-            seed, against the metered baseline only.
-        sides: which schedulers.
-        on_run: called with a plan, its number from 1 on and how many there are.
-        on_side: called with the name of a side before it runs.
+        each_kind: also run each leech kind separately against the metered baseline, with `KINDS_AT`
+            leeches and the first seed.
+        sides: schedulers to run.
+        on_run: called with the plan, its 1-based index and the total number of runs.
+        on_side: called with each scheduler's name before it runs.
 
     Raises:
-        MaxwellError: as `scientist_vs_leech`.
+        MaxwellError: see `scientist_vs_leech`.
     """
     chosen = list(seeds)
     plans = [
@@ -128,7 +127,7 @@ def leech_sweep(
 
 
 def markdown(found: Sweep) -> str:
-    """Returns the summary as a Markdown table, one line a point, with the day and this machine."""
+    """Renders the summary as a Markdown table, followed by the date and machine."""
     lines = [
         "| leeches per scientist | kind | against | ratio | of the ceiling | market: parasites' "
         "share of joules | baseline's |",
@@ -149,7 +148,7 @@ def markdown(found: Sweep) -> str:
 
 
 def _meter(found: Sweep) -> str:
-    """Says how long each side ran, and by which meter."""
+    """Describes the runs' energy targets and how energy was measured."""
     if not found.runs:
         return ""
     run = found.runs[0]
@@ -161,7 +160,7 @@ def _meter(found: Sweep) -> str:
 
 
 def text(value: Interval) -> str:
-    """Writes a mean and its interval.
+    """Formats a mean with its confidence interval.
 
     >>> from maxwell.lab.result import Interval
     >>> text(Interval(1.9731, 0.0124, 1.97, 3))

@@ -1,9 +1,9 @@
-"""Thinker versus miner: who earns by inference, who pretends to, and who burns joules for nothing.
+"""The thinker-vs-miner experiment: tests that only verified inference earns rewards.
 
-Five kinds of guests with the same endowment on one node, whose sponsor pays for inferences of a
-convolutional network that verify: an honest thinker, one that hands its first answer in again and
-again, one that runs a smaller network, an endless loop, and a hash miner. Cells, proofs and their
-verification are the product's own; nothing here is a simulation.
+A sponsor pays for verified inferences of a convolutional network. Five equally funded guests
+compete: an honest one (the thinker), one that replays its first answer, one that substitutes a
+smaller network, a busy loop and a hash miner. The experiment uses real cells, proofs and
+verification.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ SCHEMA: Final = "maxwell.lab.thinker-vs-miner/1"
 KINDS: Final = ("thinker", "replayer", "substituter", "looper", "miner")
 TIERS: Final = ("T0", "T3")
 FUNDS_UJ: Final = 500_000
-"""What each guest begins with."""
+"""Initial funds of each guest."""
 PAYS_OVER_COST: Final = 5
-"""A claim pays this many times what it costs a thinker alone."""
+"""Reward per claim, as a multiple of its cost to an honest guest running alone."""
 SECONDS_DEFAULT: Final = 60
 BATCH: Final = 4
 _ORDERED: Final = "digits_cnn"
@@ -44,12 +44,12 @@ _NS: Final = 1_000_000_000
 
 
 class Thinking(msgspec.Struct, frozen=True, kw_only=True):
-    """One guest of one run."""
+    """One guest's results in a thinker-vs-miner run."""
 
     name: str
     kind: str
     outcome: str
-    """`survived` when it still lived at the end."""
+    """The guest's exit outcome, or `survived` if it was alive at the end."""
     lived_ns: int
     energy_uj: int
     inference_uj: int
@@ -61,13 +61,13 @@ class Thinking(msgspec.Struct, frozen=True, kw_only=True):
     claims_paid: int
     claims_refused: int
     refusals: dict[str, int]
-    """Claims that were refused, by the code of the error."""
+    """Number of rejected claims by error code."""
     purse: tuple[tuple[int, int], ...]
-    """Its purse over time: nanoseconds and credits, twice a second."""
+    """The guest's balance as (nanoseconds, credits), sampled twice per second."""
 
 
 class ThinkingRun(msgspec.Struct, frozen=True, kw_only=True):
-    """One seed."""
+    """The thinker-vs-miner results for one seed."""
 
     seed: int
     wall_ns: int
@@ -77,7 +77,7 @@ class ThinkingRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
-    """The experiment."""
+    """The parameters and results of a thinker-vs-miner experiment."""
 
     version: str
     tier: str
@@ -89,7 +89,7 @@ class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
     runs: tuple[ThinkingRun, ...]
 
     def to_json(self) -> dict[str, JsonValue]:
-        """Returns what `--json` prints."""
+        """Returns the `--json` output."""
         plain = cast("dict[str, object]", msgspec.to_builtins(self))
         encoded = to_json({"schema": SCHEMA, **plain})
         assert isinstance(encoded, dict)
@@ -109,19 +109,18 @@ def thinker_vs_miner(
     deterministic: bool = False,
     on_run: Callable[[int], None] | None = None,
 ) -> ThinkerVsMiner:
-    """Runs the experiment once for each seed.
+    """Runs the thinker-vs-miner experiment once per auction seed.
 
     Args:
-        seeds: of the auctions.
-        tier: `T0` or `T3`, by which the sponsor believes.
-        seconds: how long a run lasts at most.
-        cells: cores for guests; the prover takes what is left.
-        deterministic: in virtual time, for tests; the joules are then a model's.
+        tier: the sponsor's verification tier, `T0` or `T3`.
+        seconds: maximum duration of each run.
+        cells: cores for guests; the prover uses the rest.
+        deterministic: use virtual time and modelled energy, for tests.
         on_run: called with each seed before its run.
 
     Raises:
-        ConfigError: MX1006 for a tier or a number that is not one of these.
-        MaxwellError: a run could not be made.
+        ConfigError: MX1006 for an invalid tier or duration, or no seeds.
+        MaxwellError: a run failed.
     """
     if tier not in TIERS or not seeds or not 1 <= seconds <= 600:
         raise ConfigError(
@@ -194,7 +193,7 @@ def _run(
 
 
 def _note_purses(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: object) -> None:
-    """Keeps each purse twice a second."""
+    """Records each guest's balance at most twice per second."""
     for row in cast("list[list[str]]", rows):
         known = purses[row[0]]
         if not known or t_ns - known[-1][0] >= _NS // 2:
@@ -231,7 +230,7 @@ def _fleet(
             "name": kind,
             "module": f"samples:{_MODULES.get(kind, kind)}.wasm",
             "funds": f"{FUNDS_UJ} uJ",
-            # Everybody bids the floor: this is about who is paid, not about who is served first.
+            # A long horizon keeps all bids at the floor: this tests payment, not priority.
             "horizon": "100 J",
             "memory_max": "4 MiB",
         }

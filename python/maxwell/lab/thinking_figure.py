@@ -1,6 +1,6 @@
-"""The figure of thinker-vs-miner: purses over time, and where each guest's joules went.
+"""Plots guest balances and energy use for the thinker-vs-miner experiment.
 
-Deterministic: equal figures give equal files, byte for byte, with the same version of matplotlib.
+The output is byte-for-byte reproducible for a given matplotlib version.
 """
 
 # pyright: reportUnknownMemberType=false
@@ -26,7 +26,7 @@ _J: Final = 1e6
 
 
 def figure_svg(found: ThinkerVsMiner) -> bytes:
-    """Draws the experiment: left the purses of all seeds, right what joules were spent on."""
+    """Renders an SVG with balances on the left and the energy breakdown on the right."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure

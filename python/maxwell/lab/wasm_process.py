@@ -1,8 +1,8 @@
-"""One guest in one operating-system process, on the stock engine: what the baselines run.
+"""Runs a baseline guest in its own OS process on unmodified Wasmtime.
 
-The engine is the PyPI package `wasmtime`, with its defaults: Maxwell's prices of operators, its
-slices and its purses have no part here. The `maxwell` imports do the least that lets a guest work:
-`report` hands its line on (`maxwell.lab.report_ring`), `sleep` sleeps, the rest are constants.
+Uses the `wasmtime` PyPI package with its defaults, without Maxwell's instruction prices, slices or
+purses. The `maxwell` imports are minimal: `report` forwards results (`maxwell.lab.report_ring`),
+`sleep` sleeps, and the rest return constants.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     import wasmtime
 
 FUEL_MAX: Final = 1 << 62
-"""More than a guest burns in a year: fuel is counted, never a limit here."""
+"""Effectively unlimited fuel (over a year's worth), so that counting never stops a guest."""
 _ENOENT: Final = 44
 _ENOSYS: Final = 52
 
@@ -37,11 +37,11 @@ _CONSTANTS: Final[dict[str, tuple[str, str, int]]] = {
     "discard": ("ii", "i", -_ENOSYS),
     "transfer": ("iI", "i", -_ENOENT),
 }
-"""Parameters, result (`i` of 32 bits, `I` of 64) and answer of the calls without an effect."""
+"""Stub imports as (parameter types, result type, return value); `i` is i32, `I` is i64."""
 
 
 class GuestOrder(msgspec.Struct, frozen=True, kw_only=True):
-    """What a guest process is told."""
+    """Launch parameters of a baseline guest process."""
 
     name: str
     module: str
@@ -50,11 +50,11 @@ class GuestOrder(msgspec.Struct, frozen=True, kw_only=True):
     core: int
     report_fd: int
     folders: tuple[tuple[str, str], ...] = ()
-    """Read-only folders: path inside, path outside."""
+    """Read-only directories as (guest path, host path)."""
 
 
 class Engine:
-    """The engine and its compiled modules; made once, before processes are forked."""
+    """A Wasmtime engine and its compiled modules, created before forking the guests."""
 
     def __init__(self, *, metered: bool) -> None:
         import wasmtime
@@ -68,17 +68,17 @@ class Engine:
         self._modules: dict[str, wasmtime.Module] = {}
 
     def compile(self, path: str) -> None:
-        """Compiles a module, once."""
+        """Compiles and caches a module."""
         import wasmtime
 
         if path not in self._modules:
             self._modules[path] = wasmtime.Module(self._engine, Path(path).read_bytes())
 
     def run(self, order: GuestOrder) -> None:
-        """Prepares a guest, waits for SIGCONT, and runs it to its end."""
+        """Instantiates a guest, waits for SIGCONT, then runs it to completion."""
         import wasmtime
 
-        # Before the engine makes threads, which keep the mask that they were made with.
+        # Block the signal before Wasmtime spawns threads, which inherit the mask.
         signal.pthread_sigmask(signal.SIG_BLOCK, {FLUSH})
         store = wasmtime.Store(self._engine)
         if self._metered:
@@ -104,7 +104,7 @@ class Engine:
         hand_on(ring, order.report_fd)
         start = instance.exports(store)["_start"]
         assert isinstance(start, wasmtime.Func)
-        # From here on the experiment's clocks run: the parent notes them while this process stands.
+        # Stop so that the parent can record the CPU clock before measurement begins.
         os.kill(os.getpid(), signal.SIGSTOP)
         try:
             start(store)
@@ -134,7 +134,7 @@ def _define_maxwell(linker: wasmtime.Linker) -> None:
 
 
 def _constant(answer: int) -> Callable[..., int]:
-    """Returns a host function that always answers the same."""
+    """Returns a host function that always returns `answer`."""
 
     def call(*_: object) -> int:
         return answer

@@ -1,4 +1,4 @@
-"""A guest's operating-system process as the experiment sees it: to stop, let go and time."""
+"""Pauses, resumes and measures a baseline guest's OS process."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ if TYPE_CHECKING:
 
 
 class Worker:
-    """One process of a baseline; stopped when it is made.
+    """A handle to a baseline guest process, which is initially stopped.
 
     Args:
-        spec: the guest.
-        pid: its process, a child of a child of ours that nobody reaps while the experiment lasts.
-        read_fd: the reading end of its reports, non-blocking.
+        pid: a child of the zygote, which is not reaped during the experiment.
+        read_fd: non-blocking read end of the guest's result pipe.
     """
 
     def __init__(self, spec: GuestSpec, pid: int, read_fd: int) -> None:
@@ -29,17 +28,17 @@ class Worker:
         self.pid = pid
         self.read_fd = read_fd
         self.partial = b""
-        """The beginning of a line whose end has not been read yet."""
+        """An incomplete line read from the result pipe."""
         self.outcome = "survived"
         self._clock = ProcessCpuClock(pid)
         self._start_ns = 0
 
     def fileno(self) -> int:
-        """Descriptor of its reports."""
+        """Returns the file descriptor of the result pipe."""
         return self.read_fd
 
     def zero(self) -> None:
-        """Counts CPU time from now on."""
+        """Resets the CPU time counter."""
         self._start_ns = self._clock.read()
 
     @property
@@ -48,25 +47,25 @@ class Worker:
         return self._start_ns
 
     def cpu_ns(self) -> int:
-        """Returns its CPU time since `zero`, its own by the operating system."""
+        """Returns the process's CPU time since `zero` was called."""
         return self._clock.read() - self._start_ns
 
     def halt(self) -> None:
-        """Stops it; it keeps its memory and gets no time."""
+        """Pauses the process with SIGSTOP."""
         self._signal(signal.SIGSTOP)
 
     def go(self) -> None:
-        """Lets it run as the system's scheduler decides."""
+        """Resumes the process with SIGCONT."""
         self._signal(signal.SIGCONT)
 
     def flush(self) -> None:
-        """Lets it hand on its last results and stop itself; `state` says when it has."""
-        # In this order: one that runs could have stopped itself before it is let go.
+        """Tells the process to flush its results and stop. Poll `state` for completion."""
+        # Resume first. Otherwise SIGCONT could undo the stop that follows the flush.
         self.go()
         self._signal(FLUSH)
 
     def state(self) -> str:
-        """Returns the letter of procfs: `T` stopped, `Z` ended, `X` gone."""
+        """Returns the procfs state code, e.g. `T` (stopped), `Z` (zombie) or `X` (gone)."""
         try:
             text = Path(f"/proc/{self.pid}/stat").read_text(encoding="utf-8", errors="replace")
         except OSError:

@@ -1,7 +1,7 @@
-"""`python -m maxwell.lab.zygote FD PARENT`: loads the engine once and forks one process a guest.
+"""`python -m maxwell.lab.zygote FD PARENT`: loads Wasmtime once and forks each guest.
 
-Every process here dies with its parent (PR_SET_PDEATHSIG), however that dies: the guests with this
-one, this one with the experiment. They share a session, so that one signal ends them all.
+PR_SET_PDEATHSIG kills the guests when the zygote dies, and the zygote when the experiment dies.
+They share a process group, so one signal terminates them all.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from maxwell.lab.wasm_process import Engine, GuestOrder
 
 _PR_SET_PDEATHSIG: Final = 1
 ORDER_BYTES_MAX: Final = 1 << 22
-"""An order of 512 guests with long paths takes half a megabyte."""
+"""Launch request size limit. A request for 512 guests with long paths is about 0.5 MB."""
 
 
 class Order(msgspec.Struct, frozen=True, kw_only=True):
-    """What to start."""
+    """A request to the zygote to launch guests."""
 
     metered: bool
     guests: tuple[GuestOrder, ...]
 
 
 class Started(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer: a process id for each guest, in the order's order."""
+    """The zygote's response: one PID per guest, in request order."""
 
     pids: tuple[int, ...]
 
 
 def die_with(parent: int) -> None:
-    """Asks the kernel for SIGKILL when the parent ends; ends at once when it has ended already."""
+    """Requests SIGKILL on parent death, and exits now if the parent is already gone."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:
@@ -44,7 +44,7 @@ def die_with(parent: int) -> None:
 
 
 def _run_guest(engine: Engine, order: GuestOrder, parent: int) -> None:
-    """The life of a forked process; never returns."""
+    """Entry point of a forked guest process. Never returns."""
     code = 1
     try:
         die_with(parent)
@@ -52,14 +52,15 @@ def _run_guest(engine: Engine, order: GuestOrder, parent: int) -> None:
         engine.run(order)
         code = 0
     except BaseException as error:
-        # Whatever it was ends this process only; the experiment finds it dead and quotes this.
+        # Never unwind into the zygote's code. The experiment detects the exit and reports this
+        # message.
         sys.stderr.write(f"guest {order.name}: {type(error).__name__}: {error}\n")
         sys.stderr.flush()
     os._exit(code)
 
 
 def main(arguments: list[str]) -> int:
-    """Reads one order, starts its guests, and waits for the end of the control pipe."""
+    """Reads a launch request, forks the guests and waits for the control socket to close."""
     descriptor, parent = (int(argument) for argument in arguments)
     die_with(parent)
     control = socket.socket(fileno=descriptor)
@@ -68,7 +69,7 @@ def main(arguments: list[str]) -> int:
     engine = Engine(metered=order.metered)
     for guest in order.guests:
         engine.compile(guest.module)
-    # What guests print is nobody's to read here.
+    # Discard the guests' standard output.
     devnull = os.open(os.devnull, os.O_RDWR)
     os.dup2(devnull, 0)
     os.dup2(devnull, 1)
@@ -80,7 +81,7 @@ def main(arguments: list[str]) -> int:
             _run_guest(engine, guest, own)
         pids.append(pid)
     control.sendall(msgspec.json.encode(Started(pids=tuple(pids))) + b"\n")
-    # Guests that end stay zombies, whose CPU time can still be read.
+    # Do not reap exited guests, so that their CPU time remains readable.
     while control.recv(1):
         pass
     return 0
