@@ -1,10 +1,12 @@
-"""Runs benches and keeps their lines: `python benches [NAME…] [--smoke] [--out FILE] [-- WORD…]`.
+"""Runs benchmarks and saves their results.
 
-Without names all of `BENCHES` run but `BY_NAME_ONLY`, the most telling first, in a quarter of an
-hour (after Rust is compiled): what has not begun after `BEGIN_S` is left, and named. A bench that
-ends well replaces its own lines of `docs/measurements/bench.jsonl`, which the manual makes its
-tables of; one that fails leaves them, and the next one runs. `--smoke` keeps nothing unless `--out`
-says where. What follows `--` goes to each bench.
+Usage: `python benches [NAME…] [--smoke] [--out FILE] [-- ARG…]`
+
+By default, runs `BENCHES` except `BY_NAME_ONLY`, most important first, in about 15 minutes plus
+Rust compilation. Benchmarks not started within `BEGIN_S` are skipped and listed. A successful
+benchmark replaces its results in `docs/measurements/bench.jsonl`, the source of the manual's
+tables; a failed one keeps its old results and does not stop the run. `--smoke` saves nothing
+without `--out`. Arguments after `--` go to each benchmark.
 """
 
 from __future__ import annotations
@@ -46,17 +48,20 @@ BENCHES: Final = (
     "onnx_agreement",
     "heat_scenarios",
 )
-"""Files of this folder, and `crate/name` of those of Rust, but for `scientist_vs_leech` and
-`proofs_vs_ezkl`: `make lab` and `make bench-ezkl` write tables of their own."""
+"""Python benchmarks in this directory, and Rust benchmarks as `crate/name`.
+
+Excludes `scientist_vs_leech` and `proofs_vs_ezkl`, because `make lab` and `make bench-ezkl` write
+separate tables.
+"""
 
 BY_NAME_ONLY: Final = {"heat_scenarios", "metering"}
-"""The first is simulated, and equal on every machine; the second takes ten minutes."""
+"""Skipped by default: `heat_scenarios` is machine-independent and `metering` is slow."""
 
 BEGIN_S: Final = 12 * 60
 
 
 def command_of(name: str) -> list[str]:
-    """Returns what runs a bench."""
+    """Returns the command line that runs a benchmark."""
     crate, slash, file = name.partition("/")
     if not slash:
         return [sys.executable, str(REPOSITORY / "benches" / f"{name}.py")]
@@ -65,7 +70,7 @@ def command_of(name: str) -> list[str]:
 
 
 def compile_first(names: list[str]) -> None:
-    """Compiles what is in Rust, so that no measurement waits for it; its own run names a fault."""
+    """Builds the Rust benchmarks up front. Build errors are reported when each one runs."""
     for name in names:
         if "/" in name:
             note(f"compiling {name}: minutes, the first time")
@@ -73,7 +78,7 @@ def compile_first(names: list[str]) -> None:
 
 
 def run(name: str, words: list[str], *, smoke: bool) -> list[dict[str, Any]] | None:
-    """Runs a bench, passes its lines on and returns them; None when it failed."""
+    """Runs a benchmark, echoing its output; returns the results, or None on failure."""
     of = {"of": name}
     asked = f"'{name} -- {' '.join(words)}'" if words else name
     first: dict[str, Any] = of | machine() | {"command": f"make bench BENCH={asked}"}
@@ -99,7 +104,7 @@ def run(name: str, words: list[str], *, smoke: bool) -> list[dict[str, Any]] | N
 
 
 def keep(name: str, lines: list[dict[str, Any]], file: Path) -> None:
-    """Puts a bench's lines in the place of its earlier ones."""
+    """Atomically replaces a benchmark's results in `file`."""
     text = file.read_text(encoding="utf-8") if file.exists() else ""
     kept = [json.loads(line) for line in text.splitlines()]
     order = {one: place for place, one in enumerate(BENCHES)}
@@ -113,7 +118,6 @@ def keep(name: str, lines: list[dict[str, Any]], file: Path) -> None:
 
 
 def main() -> None:
-    """Runs what is asked for."""
     parser = argparse.ArgumentParser(prog="benches", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(BENCHES))
     parser.add_argument("--smoke", action="store_true", help="shortest runs, for tests: no figures")

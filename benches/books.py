@@ -1,12 +1,12 @@
-"""What it costs a node to keep its money on disk.
+"""Benchmarks ledger persistence and crash recovery.
 
-Goal: settling a thousand processes, with the transaction that writes it, takes a fraction of the
-second after which it is done again, is as quick as SQLite itself, and disturbs nobody's work; a
-node that was killed with a thousand leases serves again about as soon as a new one.
+Settling and committing 1,000 processes should take a fraction of the one-second settlement
+interval, match raw SQLite, and not slow guests down. A daemon killed with 1,000 leases should
+restart about as fast as a new one.
 
-Method: the product's ledger and store, with meters that grow between two settlements. The peer
-writes the same rows, encoded before, with the same settings. Work is the CPU time of two endless
-guests on a private node, beside which a thousand others sleep and pay rent.
+Uses the real ledger and store, advancing the meters between settlements. The baseline writes the
+same pre-encoded rows with the same SQLite settings. Interference is measured on a private node with
+two busy guests and 1,000 sleeping guests that pay rent.
 
 `python benches/books.py [--smoke]`
 """
@@ -50,14 +50,14 @@ FIELDS: Final = (
 
 
 def taken_ms(work: Callable[[], None]) -> float:
-    """Returns how long a piece of work takes."""
+    """Returns the wall time of a call to `work`."""
     begin = time.perf_counter()
     work()
     return 1_000 * (time.perf_counter() - begin)
 
 
 def measure_settlement(folder: Path, leases: int, turns: int) -> None:
-    """A settlement of many processes, in memory and on disk."""
+    """Measures settlement and commit latency against raw SQLite."""
     note(f"{leases:,} leases are settled {turns:,} times")
     store = Store(folder / "node.db")
     books = Books(store, Fence(folder, store))
@@ -110,7 +110,7 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
 
     ours: list[float] = []
     theirs: list[float] = []
-    for _ in range(turns):  # side by side: the disk's mood changes
+    for _ in range(turns):  # Interleave the two, because disk latency drifts.
         for key, row in kept.items():
             table[key] = row
         ours.append(taken_ms(store.commit))
@@ -143,7 +143,7 @@ def engine_s(pid: int) -> float:
 
 
 def measure_work(leases: int, seconds: float) -> None:
-    """What the engine takes from two guests that never end, with many who sleep."""
+    """Measures the engine's CPU overhead with two busy guests and many sleeping ones."""
     note(f"two guests work for {seconds:g} s beside {leases:,} that sleep")
     with maxwell.local_node(cells=2, power=POWER) as node:
         for _ in range(leases):
@@ -165,7 +165,7 @@ def measure_work(leases: int, seconds: float) -> None:
 
 
 def measure_recovery(folder: Path, leases: int) -> None:
-    """A start after a kill, beside that of a new node."""
+    """Compares startup time after SIGKILL with that of a new daemon."""
     note(f"a node with {leases:,} leases is killed")
 
     def start(name: str) -> tuple[subprocess.Popen[bytes], float]:
@@ -198,7 +198,6 @@ def measure_recovery(folder: Path, leases: int) -> None:
 
 
 def main() -> None:
-    """Measures all of it."""
     smoke = parse_options(__doc__ or "").smoke
     leases = 20 if smoke else LEASES
     with tempfile.TemporaryDirectory(prefix="maxwell-books-") as text:

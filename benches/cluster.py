@@ -1,11 +1,11 @@
-"""What a submission costs the nodes of a cluster, beside the same one to a node that is alone.
+"""Compares the CPU cost of a job on a three-node cluster and on a standalone node.
 
-Goal: a short job that is submitted to one of three nodes, run and waited for takes at most twice
-the CPU time of all nodes together that a lone node takes.
+Submitting, running and awaiting a short job should cost the whole cluster at most twice the CPU
+time of a standalone node.
 
-Method: a lone node, and three that have joined a NATS server of their own, all with one cell.
-Blocks of jobs, one job at a time, go to the one and the others in turns. CPU time is that of all
-processes of the nodes, with what they do besides; the NATS server's is told apart.
+Every node has one cell, and the cluster uses a private NATS server. Batches of sequential jobs
+alternate between the two setups. CPU time covers all node processes, including background work;
+NATS is reported separately.
 
 `python benches/cluster.py [--smoke]`
 """
@@ -36,13 +36,13 @@ JOIN_S: Final = 60
 
 
 def run_jobs(node: SyncNode, count: int) -> None:
-    """Submits short jobs, each when the last has ended."""
+    """Runs short jobs sequentially."""
     for _ in range(count):
         node.submit(HELLO, funds="10 mJ").wait()
 
 
 def await_joined(node: SyncNode) -> None:
-    """Waits until a node knows all others."""
+    """Waits until the node sees all cluster members as up."""
     end = time.monotonic() + JOIN_S
     while sum(one.state == "up" for one in node.ask(nodes())) < len(NODES):
         assert time.monotonic() < end, "the nodes do not find each other"
@@ -50,7 +50,6 @@ def await_joined(node: SyncNode) -> None:
 
 
 def main() -> None:
-    """Measures."""
     options = parse_options(__doc__ or "")
     blocks, jobs = (1, 1) if options.smoke else (BLOCKS, JOBS)
     with ExitStack() as stack:
@@ -71,7 +70,7 @@ def main() -> None:
         used = dict.fromkeys(parts, 0.0)
         note(f"{blocks * jobs} short jobs to a lone node, and to one of {len(NODES)}")
         for node in (alone, joined[0]):
-            run_jobs(node, jobs)  # the first ones load what is loaded once
+            run_jobs(node, jobs)  # Warm-up.
         for _ in range(blocks):
             for node, counted in ((alone, ("alone",)), (joined[0], ("joined", "server"))):
                 before = {part: cpu_s(parts[part]) for part in counted}

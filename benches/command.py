@@ -1,13 +1,11 @@
-"""What a budget costs a Linux command: CPU time, start-up, and the watching of many processes.
+"""Benchmarks the CPU, startup and supervision overhead of a budgeted Linux command.
 
-Goal: a command uses within 2 % of the CPU time that it uses alone, and starts later by 20 starts of
-Python at the most. Beside them: what `timeout` of GNU adds, which watches the command alone and
-counts nothing.
+The targets are at most 2 % extra CPU time and a startup delay of at most 20 Python startups. GNU
+`timeout`, which supervises one process without metering, is shown for comparison.
 
-Method: a program hashes a fixed amount of data and says what CPU time the system counted for it,
-alone and under Maxwell in turns; the ratio of the medians. Start-up is the wall time of a whole
-`true`, less that of `true` alone, medians in turns with `python -c pass`. The keeper's share is its
-CPU time over the time that 300 sleeping processes live, on each meter that this machine has.
+CPU overhead is the ratio of median CPU times for a fixed hashing workload, alternating with and
+without Maxwell. Startup delay is the median extra wall time of `true`, interleaved with `python -c
+pass`. Supervisor CPU usage is measured with 300 sleeping processes on each available meter.
 
 `python benches/command.py [--smoke]`
 """
@@ -52,21 +50,21 @@ os.killpg(0, 9)
 
 
 def cpu_ms(before: Sequence[str], mebibytes: int) -> float:
-    """Returns the CPU time that the work says it took."""
+    """Returns the hashing workload's self-reported CPU time under the given wrapper."""
     words = [*before, sys.executable, "-S", "-c", WORK, str(mebibytes)]
     done = subprocess.run(words, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     return int(done.stdout) / 1e6
 
 
 def wall_ms(command: Sequence[str]) -> float:
-    """Returns how long a command takes."""
+    """Returns a command's wall time."""
     start = time.perf_counter()
     subprocess.run(command, check=True, stderr=subprocess.DEVNULL)
     return (time.perf_counter() - start) * 1e3
 
 
 def keeper_percent(meter: str, processes: int, seconds: float) -> float:
-    """Returns the share of a core that watching so many sleeping processes takes."""
+    """Returns the supervisor's CPU usage, in % of a core, for sleeping processes."""
     keeping = Keeping()
     words = [sys.executable, "-S", "-c", CROWD, str(processes), str(seconds)]
     keeping.begin(["setsid", *words], meter=meter)
@@ -79,7 +77,7 @@ def keeper_percent(meter: str, processes: int, seconds: float) -> float:
                     keeping.allow(1 << 60, 1 << 59)
                 case ("used", int(), int(), int(alive), int(own_ns)):
                     keeping.allow(1 << 60, 1 << 59)
-                    if alive > processes:  # all are there
+                    if alive > processes:  # All children have started.
                         last = (time.monotonic_ns(), own_ns)
                         first = first if first[0] else last
                 case ("gone", *_):
@@ -91,7 +89,7 @@ def keeper_percent(meter: str, processes: int, seconds: float) -> float:
 
 
 def has(meter: str) -> bool:
-    """Whether this machine lets this user meter in this way."""
+    """Returns whether the current user can use this metering backend."""
     if meter == METERS[-1]:
         return True
     group = make_group(16, meter)
@@ -101,7 +99,6 @@ def has(meter: str) -> bool:
 
 
 def main() -> None:
-    """Measures everything in turns."""
     is_short = parse_options(__doc__ or "").smoke
     runs = 1 if is_short else RUNS
     os.environ.pop("MAXWELL_METER", None)

@@ -1,13 +1,12 @@
-"""What counting frees costs and how well it counts: the same module with and without rewriting.
+"""Benchmarks the overhead and accuracy of instrumenting modules to count freed memory.
 
-Goal: the rewriting adds at most 3 % to programs that do something with their memory, and counts
-what an instrumented native allocator counts on the same workload, within 1 %.
+Instrumentation should add at most 3 % to programs that use their memory, and match an instrumented
+native allocator within 1 %.
 
-Method, overhead: modules alone on Maxwell's engine, metered, as they are and counted, in turns;
-best CPU time of each. `churn` does nothing but allocate and free, and is report only.
-Method, counts: the same C sources compiled by the system's compiler with malloc and its kin wrapped
-(`erasure/counting_allocator.c`); Lua for 32 bits, so that its objects have the sizes that they have
-in WebAssembly. Lua needs `tools/prepare_lua.py`; without it it is left out, with a note.
+Overhead compares the best CPU times of alternating metered runs with and without instrumentation.
+`churn` only allocates and frees, so it has no target. Accuracy compares against native builds of
+the same C sources with a wrapped allocator (`erasure/counting_allocator.c`). Native Lua is 32-bit
+so that object sizes match WebAssembly. Lua is skipped unless `tools/prepare_lua.py` has run.
 
 `python benches/erasure.py [--smoke]`
 """
@@ -35,19 +34,19 @@ WRAPPED = "-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free"
 
 
 class Program(NamedTuple):
-    """A module, what it is run with, and whether its overhead is promised."""
+    """A benchmark module, its arguments, and whether the overhead target applies."""
 
     name: str
     wasm: Path
     args: list[str]
     promised: bool
     source: Path | None
-    """What is compiled natively; None for Lua, which is compiled beforehand."""
+    """C source for the native build; None for Lua, which is prebuilt."""
     dirs: list[tuple[str, str | PathLike[str], bool]]
 
 
 def programs(*, smoke: bool) -> list[Program]:
-    """Two own guests, a stress test, and Lua where it was prepared."""
+    """Returns two sample guests, an allocator stress test, and Lua if available."""
     guests = REPOSITORY / "guests"
     batches = ["20", "512"] if smoke else ["500", "4096"]
     found = [
@@ -66,7 +65,7 @@ def programs(*, smoke: bool) -> list[Program]:
 
 
 def run(program: Program, *, counted: bool, repeat: int) -> tuple[int, int]:
-    """Runs it `repeat` times; returns the best CPU time in ns and the bytes freed in each."""
+    """Returns the best CPU time in ns over `repeat` runs, and the bytes freed per run."""
     runs = measure(
         program.wasm.read_bytes(),
         args=[program.name, *program.args],
@@ -79,7 +78,7 @@ def run(program: Program, *, counted: bool, repeat: int) -> tuple[int, int]:
 
 
 def native_freed_bytes(program: Program, folder: Path) -> int:
-    """Runs it natively on the counting allocator; returns what that counted."""
+    """Returns the bytes freed by a native build linked to the counting allocator."""
     binary = LUA / "lua32"
     arguments = program.args
     if program.source is not None:
@@ -97,7 +96,7 @@ def native_freed_bytes(program: Program, folder: Path) -> int:
 
 
 def report_overhead(program: Program, rounds: int) -> int:
-    """Prints what counting adds; returns what was counted."""
+    """Reports the instrumentation overhead and returns the freed byte count."""
     best = {True: 1 << 62, False: 1 << 62}
     freed = 0
     for number in range(2 * rounds):
@@ -123,7 +122,6 @@ def report_overhead(program: Program, rounds: int) -> int:
 
 
 def main() -> None:
-    """Measures every program."""
     options = parse_options(__doc__ or "")
     with tempfile.TemporaryDirectory() as folder:
         for program in programs(smoke=options.smoke):

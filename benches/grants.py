@@ -1,11 +1,11 @@
-"""What a grant costs a node: to let somebody in, and to refuse whoever made it up.
+"""Benchmarks accepting valid grants and rejecting forged ones.
 
-Goal: a grant that was narrowed five times is read, and all its conditions are checked, in no more
-time than its signatures take when `cryptography` verifies them one by one; what was forged is
-refused as quickly. A process that runs on such a grant costs the node at most a thousandth of the
-5 J that it spends more than one that runs on an account.
+Parsing and checking a grant attenuated five times should take no longer than verifying its
+signatures individually with `cryptography`. Rejecting a forgery should be as fast. Compared with a
+plain account, a grant should add at most 0.1 % to a process that spends 5 J (one second on a 5 W
+core).
 
-Method: CPU time of this thread, the median of blocks of calls. 5 J are a second of a core of 5 W.
+Reports the median thread CPU time over batches of calls.
 
 `python benches/grants.py [--smoke]`
 """
@@ -36,7 +36,7 @@ SPENT_US: Final = 1_000_000
 
 
 def cost_us(work: Callable[[], object], blocks: int) -> float:
-    """Returns the CPU time of a call."""
+    """Returns the median CPU time per call."""
     costs: list[float] = []
     for _ in range(blocks):
         begin_ns = time.thread_time_ns()
@@ -47,7 +47,7 @@ def cost_us(work: Callable[[], object], blocks: int) -> float:
 
 
 def life_us(token: str, mint: str, blocks: int) -> float:
-    """Returns what the node does for a process on a grant, less what it does on an account."""
+    """Returns the extra CPU time to fund a process from a grant instead of an account."""
     whole = Token(token, mint).grant
     ledger = Ledger()
     ledger.mint(2 * whole.energy_uj, line="opening")
@@ -74,7 +74,6 @@ def life_us(token: str, mint: str, blocks: int) -> float:
 
 
 def main() -> None:
-    """Measures."""
     options = parse_options(__doc__ or "")
     blocks = 1 if options.smoke else 40
     mint = Mint(bytes(32))
@@ -100,7 +99,7 @@ def main() -> None:
     signature, public = key.sign(data), key.public_key()
 
     def verify() -> None:
-        for _ in range(BLOCKS + 1):  # the last signs that nothing follows
+        for _ in range(BLOCKS + 1):  # The extra signature seals the chain.
             public.verify(signature, data)
 
     note(f"a grant of {BLOCKS} blocks is admitted {blocks * CALLS:,} times")

@@ -1,12 +1,9 @@
-"""What the heat planes cost: CPU time of one node's second, signatures and sealing included.
+"""Benchmarks a node's CPU usage for thermal gossip, including signing and encryption.
 
-Goal: the share of a core that gossip at 1 Hz takes with a full view; not: the simulator's speed.
-
-Method: one node with real Ed25519 keys and 38 nodes in view is driven by its own timers through
-simulated seconds. Each second it opens and takes in three sealed messages of eight entries, all
-newly signed and all news (the worst case: 24 verifications), two readings and ten guard steps,
-and it signs, packs and seals its own three messages. What the others do to make those messages is
-not counted. The value is CPU time over simulated time, best of the blocks.
+One node with real Ed25519 keys and 38 peers runs in virtual time. Each second it decrypts three
+messages of eight new entries (the worst case: 24 verifications), handles two readings and ten guard
+steps, and signs and encrypts its own messages. Generating the peers' messages is excluded. The
+result is CPU time divided by virtual time, best of several runs.
 
 `python benches/heat_cost.py [--smoke]`
 """
@@ -28,7 +25,7 @@ TARGET_RATIO = 0.01
 
 
 class Others:
-    """Signs and seals what arrives."""
+    """Generates signed and encrypted gossip from simulated peers."""
 
     def __init__(self, count: int) -> None:
         self.signers = [Ed25519Signer(bytes([i + 1]) * 32) for i in range(count)]
@@ -36,7 +33,7 @@ class Others:
         self.seq = 0
 
     def entry(self, i: int, now_ms: int) -> bytes:
-        """Returns a new entry of node i on the wire."""
+        """Returns a new entry for peer `i` in wire format."""
         self.seq += 1
         body = make_entry(
             state=0, zone=i // 8, node=self.signers[i].node, boot=1, seq=self.seq, t_ms=now_ms,
@@ -55,7 +52,7 @@ class Others:
 
 
 def run(seconds: int) -> tuple[float, int]:
-    """Returns CPU seconds of one node, and the entries that it verified."""
+    """Returns the node's CPU seconds and the number of entries it verified."""
     others = Others(NODES - 1)
     own = Ed25519Signer(bytes(32))
     keys = KeyRing()
@@ -97,7 +94,6 @@ def run(seconds: int) -> tuple[float, int]:
 
 
 def main() -> None:
-    """Prints the share of a core."""
     options = parse_options(__doc__ or "")
     seconds, blocks = (20, 1) if options.smoke else (200, 5)
     best = 1e9

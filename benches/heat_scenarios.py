@@ -1,11 +1,9 @@
-"""What the heat planes do when fans die, packets are lost, nodes lie: the worst over the seeds.
+"""Reports worst-case thermal metrics under fan failure, packet loss and dishonest nodes.
 
-Goal: the figures that `maxwell lab heat` promises, at several sizes; not: a given server. Equal
-seeds give equal figures on every machine.
-
-Method: the shipped cores in simulated time, on a modelled plant, with seeds that nothing was tuned
-on; at 10,000 nodes the vectorised model of them. `--seeds` says how many seeds at 10 nodes; larger
-clusters and other scenarios than a dead fan get fewer.
+Checks the `maxwell lab heat` targets at several cluster sizes. The production controller runs in
+virtual time on modelled hardware, using seeds that were not used for tuning; 10,000-node runs use
+the vectorised model. Results are machine-independent and describe no particular server. `--seeds`
+applies to fan failure at 10 nodes; other cases use fewer.
 
 `python benches/heat_scenarios.py [--seeds N] [--smoke]`
 """
@@ -28,12 +26,12 @@ if TYPE_CHECKING:
 FIRST_SEED: Final = 101
 SEEDS: Final = 20
 FAN_DEATH: Final = {10: 1.0, 100: 0.2, 1_000: 0.05, 10_000: 0.05}
-"""Of the seeds, by number of nodes."""
+"""Fraction of the seeds to run, by cluster size."""
 OTHERS: Final = {10: 0.25, 100: 0.05}
 
 
 class Column(NamedTuple):
-    """A figure of a report: its unit, and what tables call it."""
+    """A metric's unit and table label."""
 
     unit: str
     what: str
@@ -65,7 +63,7 @@ def simulate(scenario: str, nodes: int, seed: int) -> HeatReport:
 
 
 def limit(key: str, one: HeatReport) -> float | None:
-    """Returns what a figure must not exceed, where its scenario is held to that."""
+    """Returns a metric's upper bound, or None if the scenario has none."""
     if key == "informed99_rounds":
         return rounds_limit(one.nodes, lossy=one.scenario == "fan-death-lossy")
     target = TARGETS.get(key)
@@ -73,7 +71,7 @@ def limit(key: str, one: HeatReport) -> float | None:
 
 
 def report(table: str, scenario: str, nodes: int, found: list[HeatReport]) -> None:
-    """Prints the worst of each figure, where the scenario has it."""
+    """Prints the worst value across seeds of each applicable metric."""
     row = f"{scenario}, {nodes:,} nodes, {len(found)} seed{'s' if len(found) > 1 else ''}"
     name = f"{table}.{scenario}.{nodes}"
     for key, column in COLUMNS.items():

@@ -1,11 +1,9 @@
-"""What information costs and brings: a belief and its symbol, and bits per joule of the learner.
+"""Benchmarks the per-symbol cost of prediction and the learner's bits per joule.
 
-Goal: the host's part of a symbol (`believe` and `observe` together) is small beside what a model
-takes to form its belief; and the learner's bits per joule, the figure that the project is about.
-
-Method: a guest that believes the uniform distribution, and one that only reads, are fed the same
-text alone on one cell; CPU time of their slices over the symbols. The learner is run alone on the
-text of the example. Best of several runs, each its own fleet.
+The host's cost per symbol (`believe` plus `observe`) should be small compared with a model's
+prediction time. A guest that predicts the uniform distribution and one that only reads each process
+the same text alone on one cell, as does the sample learner. Results are the best of several
+separate runs.
 
 `python benches/information.py [--smoke]`
 """
@@ -30,7 +28,7 @@ TEXT = REPOSITORY / "examples" / "information" / "devil.txt"
 RUNS = 7
 KAPPA = "36 uJ"
 SHARE_MAX = 0.2
-"""Of what the learner takes for a symbol."""
+"""Limit on host time per symbol, as a fraction of the learner's total."""
 
 UNIFORM = """(module
   (import "maxwell" "believe" (func $believe (param i32 i32 i32) (result i32)))
@@ -49,7 +47,7 @@ BELIEF = "(drop (call $believe (i32.const 0) (i32.const 0) (i32.const 1024)))"
 
 
 def run_alone(module: str, symbols: int) -> ProcessRecord:
-    """Runs one process on the first `symbols` of the text and returns its account."""
+    """Runs one guest on the first `symbols` of the text and returns its record."""
     data: dict[str, object] = {
         "node": {"cells": 1, "seed": 7, "duration": "60 s"},
         "sponsor": [{"name": "reader", "escrow": "10 J"}],
@@ -71,14 +69,13 @@ def run_alone(module: str, symbols: int) -> ProcessRecord:
 
 
 def symbol_ns(folder: Path, name: str, belief: str, *, symbols: int, runs: int) -> float:
-    """Returns the CPU time of a symbol in ns; the best of several runs."""
+    """Returns the CPU time per symbol, best of several runs."""
     path = folder / f"{name}.wasm"
     path.write_bytes(wasmtime.wat2wasm(UNIFORM.replace("{belief}", belief)))
     return min(run_alone(str(path), symbols).cpu_ns for _ in range(runs)) / symbols
 
 
 def main() -> None:
-    """Runs the benchmark and prints its lines."""
     options = parse_options(__doc__ or "")
     symbols, runs = (2_000, 1) if options.smoke else (TEXT.stat().st_size, RUNS)
     with tempfile.TemporaryDirectory() as folder:

@@ -1,17 +1,14 @@
-"""What the market costs: time of the cells that is not time of guests, over all their time.
+"""Benchmarks the fraction of cell CPU time spent on auctions and settlement.
 
-Goal: the share of a core that decisions and settlements take, with 1,000 processes and slices of
-100 µs, seen from outside the loop; not: what metering slows guests down (`metering.py`). Of timed
-modules, with the slices that they have, it is at most 0.3 % among 100 of them, and among 1,000 no
-more than of counted ones.
+The main case has 1,000 processes and 100 µs slices. For timed modules, the target is at most 0.3 %
+with 100 processes and no more than counted modules with 1,000. `metering.py` covers the slowdown of
+the guests themselves.
 
-Method: 1,000 endless loops with equal funds run for a short and for a long time. The long run less
-the short one is steady state: births and deaths, which both have, cancel. Guest time is what the
-slices were billed; the cells' time is taken from two clocks: the cells' own thread clock, and the
-operating system's account of ended child processes. The parent runs on the same machine, unpinned,
-as it does in any run. A first run sets the quantum so that a slice, ten quanta, takes 100 µs in
-the mean. The value is of all blocks together: the difference of two runs on a machine whose speed
-changes between them may be too small as well as too large, so that the best block proves nothing.
+Equally funded busy loops run once briefly and once for longer; subtracting the two cancels startup
+and exit costs. Guest time is the billed slice time. Cell time comes from both thread clocks and OS
+process accounting. The parent is unpinned, as usual. A calibration run sizes the quantum so that
+ten quanta average 100 µs. Repetitions are pooled instead of taking the best, because speed drift
+can bias a difference in either direction.
 
 `python benches/market_cost.py [--smoke]`
 """
@@ -39,7 +36,7 @@ TIMED_RATIO_MAX = 0.003
 
 
 def report(cells: int, differences: Sequence[Sums], wholes: Sequence[Sums]) -> None:
-    """Prints the figures of all blocks together."""
+    """Prints the results pooled over all repetitions."""
     pooled = reduce(Sums.plus, differences)
     whole = reduce(Sums.plus, wholes)
     of = f"_{cells}_cell" + ("s" if cells > 1 else "")
@@ -73,7 +70,7 @@ def report(cells: int, differences: Sequence[Sums], wholes: Sequence[Sums]) -> N
 
 
 def compare_meterings(runnable: int, seconds: tuple[float, float], blocks: int) -> None:
-    """Prints what auctions and settlement take of a core, for both kinds of modules."""
+    """Compares auction and settlement overhead for timed and counted modules."""
     sums: dict[str, Sums] = {}
     for metering in ("timed", "counted"):
         note(f"market cost: {runnable} {metering} processes")
@@ -96,7 +93,6 @@ def compare_meterings(runnable: int, seconds: tuple[float, float], blocks: int) 
 
 
 def main() -> None:
-    """Measures one cell and two, then timed modules."""
     options = parse_options(__doc__ or "")
     slices = counted_slices(SLICE_US, processes=PROCESSES, tries=not options.smoke)
     processes = 20 if options.smoke else PROCESSES

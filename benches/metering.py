@@ -1,18 +1,16 @@
-"""What metering costs guests: timed and counted modules beside unmetered ones, on the same engine.
+"""Benchmarks timed and counted modules against unmetered runs on the same engine.
 
-Goal: timed modules take at most 2 % more CPU time than unmetered ones in the median of all programs
-and 5 % at worst, among 2 and among 100 that compete for a core. What counting costs is only
-reported: it is the price of billing by instruction. What auctions cost is in `market_cost.py`.
+Timed modules should add at most 2 % CPU time in the median and 5 % at worst, with 2 or 100 guests
+per core. Counting overhead, the cost of per-instruction billing, has no target. `market_cost.py`
+covers auctions.
 
-Method: as many unmetered runs as there are guests share the core as threads that Linux schedules,
-then one has the core and its caches for itself; the guests of a cell follow, and both kinds of
-unmetered ones again. The values are medians of what a guest was billed, in CPU time, beside the
-unmetered runs before and after it, so that a machine that is slower for a while is so for both. A
-hundred of CPython or nextpnr would take minutes and gigabytes: there one competes with sieves, and
-bids what wins it half of the core; unmetered, with one sieve. What is not prepared (`make fleet`,
-`make lua`) is left out, with a note.
+Each metered run is compared with unmetered runs just before and after it, to cancel speed drift,
+and the median is reported. There are two baselines: an equal number of Linux threads sharing the
+core, and one run with the core to itself. A hundred copies of CPython or nextpnr would take minutes
+and gigabytes, so one copy bids for half the core against sieves; its baseline competes with one
+sieve. Programs not prepared by `make fleet` or `make lua` are skipped.
 
-`python benches/metering.py [--smoke]`: fifteen minutes.
+`python benches/metering.py [--smoke]` takes about fifteen minutes.
 """
 
 from __future__ import annotations
@@ -37,37 +35,37 @@ if TYPE_CHECKING:
 METERINGS: Final = ("timed", "counted")
 COMPETITORS: Final = (2, 100)
 ROUNDS: Final = {"timed": 7, "counted": 2}
-"""Of small programs; large ones, which take longer and vary less, have half as many."""
+"""Rounds per small program. Large programs are slower and less noisy, so they get half."""
 SMALL_RUNS: Final = 5
 FEW_TIMES: Final = 3
-"""Rounds of two small programs, which are soon over, for each of a hundred."""
+"""Multiplier on the rounds for two-guest runs of small programs, which finish quickly."""
 MEDIAN_MAX: Final = 0.02
 WORST_MAX: Final = 0.05
 
 HALF_BID_PPM: Final = 3_154_000
-"""At T = 1/4 a bid weighs its fourth power: this one as much as 99 of the reserve."""
+"""The bid that matches 99 reserve bids combined, since weight is bid^4 at T = 1/4."""
 
 
 class Setting(NamedTuple):
-    """How a program runs as a guest."""
+    """A metering mode and the number of competing guests."""
 
     metering: str
     guests: int
 
 
 class Overhead(NamedTuple):
-    """CPU time of a program as a guest."""
+    """A program's metering overhead and billed CPU time."""
 
     ratio: float
-    """What it adds beside unmetered runs that share the core, too."""
+    """Overhead relative to unmetered runs that also share a core."""
     ratio_alone: float
-    """Beside unmetered ones that have it for themselves."""
+    """Overhead relative to an unmetered run on an uncontended core."""
     cpu_ms: float
 
 
 @contextmanager
 def beside_a_sieve() -> Generator[None]:
-    """Lets an endless, unmetered sieve compete for this core."""
+    """Runs a competing unmetered sieve on this core for the duration of the context."""
     code = "import harness.programs as p; p.spin_sieve()"
     with subprocess.Popen([sys.executable, "-c", code], cwd=Path(__file__).parent) as rival:
         try:
@@ -104,12 +102,12 @@ class Unmetered(NamedTuple):
     """CPU time of unmetered runs, ms."""
 
     beside: float
-    """Of those that share the core as guests would."""
+    """CPU time when sharing the core with competing runs."""
     alone: float
 
 
 def unmetered(program: Program, setting: Setting, *, is_large: bool) -> Unmetered:
-    """Runs a program unmetered, beside others and alone."""
+    """Measures a program unmetered, with and without contention."""
     runs = 1 if is_large else SMALL_RUNS
     if is_large and setting.guests > 2:
         with beside_a_sieve():
@@ -123,7 +121,7 @@ def unmetered(program: Program, setting: Setting, *, is_large: bool) -> Unmetere
 def overheads(
     program: Program, settings: list[Setting], *, smoke: bool, is_large: bool
 ) -> dict[Setting, Overhead]:
-    """Returns what each setting adds."""
+    """Measures a program's overhead under each setting."""
     found: dict[Setting, Overhead] = {}
     for one in settings:
         note(f"metering: {program.name}, {one.guests} {one.metering}")
@@ -146,7 +144,7 @@ def overheads(
 
 
 def report(program: Program, found: Mapping[Setting, Overhead]) -> None:
-    """Prints one program's figures."""
+    """Prints one program's results."""
     for (metering, guests), overhead in found.items():
         emit(
             f"metering.{program.name}_{metering}_{guests}",
@@ -161,7 +159,7 @@ def report(program: Program, found: Mapping[Setting, Overhead]) -> None:
 
 
 def summary(timed: list[Overhead]) -> None:
-    """Prints the median and the worst of all programs, beside both kinds of unmetered runs."""
+    """Prints the median and worst overhead of all programs against both baselines."""
     for suffix, kind, ratios in (
         ("", "unmetered ones that share a core, too", [one.ratio for one in timed]),
         ("_alone", "an unmetered one alone", [one.ratio_alone for one in timed]),
@@ -175,7 +173,6 @@ def summary(timed: list[Overhead]) -> None:
 
 
 def main() -> None:
-    """Measures every program."""
     smoke: bool = parse_options(__doc__ or "").smoke
     os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     competitors = (2, 5) if smoke else COMPETITORS

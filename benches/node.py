@@ -1,13 +1,13 @@
-"""What a node that stays up costs: idle, for each submission, and after very many of them.
+"""Benchmarks the daemon's idle cost, submission latency, memory growth and fairness.
 
-Goal: an idle node is as good as none; a submitted guest runs at once; a node that has run 100,000
-processes is as large and as quick as one that has run half of them; whoever follows logs costs the
-guests next to nothing; CPU time follows the bids, whatever runs; a Wasm guest beside a command
-waits no longer than the command's block.
+Idle CPU usage should be negligible and guests should start immediately. Memory and throughput
+should be the same after 50,000 and 100,000 processes. Log followers should not affect guests, CPU
+shares should follow bids for every workload type, and a Wasm guest should wait no longer than a
+competing command's time slice.
 
-Method: a private node on two cells, driven through its socket as any client does it. Memory is what
-the parent and the cells alone hold (`Private_*` in `smaps_rollup`). Shares are the energy of two
-processes without an end that differ in their bid alone, on one cell, against bid^(1/T).
+A private node is driven through its client socket. Memory is the private memory of the engine and
+cells (`Private_*` in `smaps_rollup`). Shares compare the energy of two busy loops with different
+bids on one cell against bid^(1/T).
 
 `python benches/node.py [--smoke] [--long]`
 """
@@ -42,7 +42,7 @@ TEMPERATURE_LOG2: Final = 2
 
 
 def members(node: SyncNode) -> dict[str, int]:
-    """Returns the processes of a node: the engine, its HTTP child and its cells."""
+    """Returns the PIDs of a node's engine, API process and cells."""
     card = read_card(Path(node.info().state))
     assert card is not None
     found = {"engine": card.pid}
@@ -58,7 +58,7 @@ def members(node: SyncNode) -> dict[str, int]:
 
 
 def private_kib(pid: int) -> int:
-    """Returns what a process holds alone."""
+    """Returns a process's private (unshared) memory."""
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return sum(int(line.split()[1]) for line in lines if line.startswith("Private_"))
 
@@ -69,7 +69,7 @@ def cpu_s(pids: list[int]) -> float:
 
 
 def measure_idle(seconds: float) -> None:
-    """An empty node, and what it takes of a core."""
+    """Measures an idle daemon's CPU usage."""
     note(f"an idle node for {seconds:g} s")
     with maxwell.local_node(cells=2, power=POWER) as node:
         pids = list(members(node).values())
@@ -81,7 +81,7 @@ def measure_idle(seconds: float) -> None:
 
 
 def native_start_ms(count: int) -> list[float]:
-    """Returns how long the smallest program takes from its start to its end, ascending."""
+    """Returns the sorted wall times of running `true`."""
     took: list[float] = []
     for _ in range(count):
         begin = time.monotonic()
@@ -91,7 +91,7 @@ def native_start_ms(count: int) -> list[float]:
 
 
 def measure_latency(count: int) -> None:
-    """From the client's call to the news that the guest runs, on an idle node."""
+    """Measures the latency from submission to the `started` event on an idle node."""
     note(f"{count} submissions, one at a time")
     took: list[float] = []
     with maxwell.local_node(cells=2, power=POWER) as node:
@@ -152,7 +152,7 @@ async def _submit_many(node: AsyncNode, count: int) -> None:
 
 
 def measure_many(half: int) -> None:
-    """Very many short processes: submissions a second, and memory after half and all of them."""
+    """Measures throughput and memory growth over two equal batches of short jobs."""
     note(f"two times {half:,} short processes, {CLIENTS} at a time")
     with maxwell.local_node(cells=2, power=POWER) as node:
         state, pids = node.info().state, members(node)
@@ -187,13 +187,13 @@ def measure_many(half: int) -> None:
 
 
 def energies(node: SyncNode, pair: list[str]) -> list[int]:
-    """Returns what two processes have burned."""
+    """Returns the energy consumed by each of two processes, in µJ."""
     found = {process.name: process.energy_uj for process in node.processes()}
     return [found[name] for name in pair]
 
 
 def measure_shares(seconds: float, ratios: tuple[float, ...] = (1.0, 1.1, 1.2)) -> None:
-    """Two processes of different bids on one core, against the auction's law."""
+    """Compares the CPU shares of two bidders on one core with the auction's prediction."""
     cases = {
         "modules": ("two modules", (SPIN, SPIN)),
         "commands": ("two commands", (SHELL, SHELL)),
@@ -226,7 +226,7 @@ def measure_shares(seconds: float, ratios: tuple[float, ...] = (1.0, 1.1, 1.2)) 
 
 
 def measure_neighbour(seconds: float) -> None:
-    """How late a guest wakes that shares its core with a command, bidding alike."""
+    """Measures the wake-up latency of a guest that shares a core with a command."""
     note("a guest that wakes each millisecond, beside a command")
     with maxwell.local_node(cells=1, power=POWER) as node:
         node.submit(SHELL, funds="1 kJ", bid=2.0)
@@ -250,7 +250,7 @@ async def _follow(state: str, name: str, followers: int, seconds: float) -> None
         async with maxwell.connect(state) as node:
             async for _ in node.process(name).logs(follow=True):
                 if index == 0:
-                    await asyncio.sleep(0.1)  # a slow one
+                    await asyncio.sleep(0.1)  # Simulate one slow client.
 
     tasks = [asyncio.create_task(read(index)) for index in range(followers)]
     await asyncio.sleep(seconds)
@@ -260,7 +260,7 @@ async def _follow(state: str, name: str, followers: int, seconds: float) -> None
 
 
 def measure_followers(followers: int, seconds: float) -> None:
-    """What those who follow a log cost the guests, and the node."""
+    """Measures the effect of log followers on guest shares and API CPU usage."""
     note(f"{followers} clients follow one log")
     with maxwell.local_node(cells=1, power=POWER) as node:
         state, pids = node.info().state, members(node)
@@ -289,7 +289,7 @@ def measure_followers(followers: int, seconds: float) -> None:
 
 
 def main() -> None:
-    """Measures all of it; the 100,000 processes take minutes, and are left to `--long`."""
+    """Runs all measurements. The 100,000-process case takes minutes and needs `--long`."""
     options = parse_options(__doc__ or "", long="100,000 processes instead of 4,000")
     smoke = options.smoke
     measure_idle(0.5 if smoke else IDLE_S)

@@ -1,21 +1,16 @@
-"""How often our integers equal onnxruntime's: the share of equal cells, of cells one unit apart.
+"""Measures how closely Maxwell's integer inference matches onnxruntime.
 
-Goal: what a user who knows a model's quantised outputs from onnxruntime gets from us; and what the
-two trained models lose when we quantise them.
+Each network is quantised by onnxruntime's static quantiser (QDQ, int8, per channel) from 128
+calibration inputs. Both runtimes then process 10^4 random inputs. Multi-layer networks are also
+compared one operation at a time, on onnxruntime's intermediate values. The baseline is
+onnxruntime's disagreement with itself when its optimiser is off and it multiplies in floating
+point.
 
-Method: each network is quantised by onnxruntime's own static quantiser (QDQ, int8, per channel),
-from 128 calibration inputs. The file then runs on 10^4 random inputs with onnxruntime, its
-optimiser on as by default, and as integers by our reference after import. For networks each
-operation is also compared by itself, on integers of onnxruntime's as inputs. The peer is
-onnxruntime against itself: the same file with its optimiser off, which multiplies in floating
-point instead of integers.
+Known differences: average pooling sums rounded products, so ties (a quarter of four-element means)
+round either way, even for equal sums. Single precision also moves a few sums per million onto a tie
+(`maxwell.proofs.rounding`). These errors propagate through later layers.
 
-What differs: an average pool sums rounded products, so that a mean halfway between two integers
-(one in four, of four) falls to either side, not even as a function of the sum; products differ in
-the few sums per million that single precision moves onto a tie (`maxwell.proofs.rounding`); and
-in networks, such cells spread.
-
-The trained models, quantised by our calibrator, read the images that no training saw.
+Also reports the held-out accuracy of two trained models quantised by Maxwell.
 
 `python benches/onnx_agreement.py [--smoke]`
 """
@@ -49,7 +44,7 @@ ort = cast(Any, onnxruntime)  # its types are incomplete
 
 
 def quantised(source: bytes, samples: Floats, folder: Path, input_name: str) -> Path:
-    """Returns the file that onnxruntime's quantiser writes."""
+    """Quantises a model with onnxruntime and returns the output path."""
     quantiser = cast(Any, quantization)
 
     class Samples(quantiser.CalibrationDataReader):
@@ -75,13 +70,13 @@ def quantised(source: bytes, samples: Floats, folder: Path, input_name: str) -> 
 
 
 class Session:
-    """onnxruntime on a quantised file, one thread."""
+    """A single-threaded onnxruntime inference session."""
 
     def __init__(self, model: bytes, *, optimised: bool = True) -> None:
         settings = ort.SessionOptions()
         settings.intra_op_num_threads = 1
         settings.log_severity_level = 3
-        # Else sums of bytes saturate where the processor has no VNNI.
+        # Prevent int8 sums from saturating on CPUs without VNNI.
         settings.add_session_config_entry("session.x64quantprecision", "1")
         if not optimised:
             settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_DISABLE_ALL
@@ -94,7 +89,7 @@ class Session:
 
 
 def rounded_outputs(model: onnx.ModelProto, nodes: list[str]) -> list[str]:
-    """Returns, for each node, the name of the integers that its result is rounded to."""
+    """Returns the name of each node's quantised output tensor."""
     by_input = {name: node for node in model.graph.node for name in node.input[:1]}
     by_name = {node.name: node for node in model.graph.node}
     found: list[str] = []
@@ -107,7 +102,7 @@ def rounded_outputs(model: onnx.ModelProto, nodes: list[str]) -> list[str]:
 
 
 def exposed(model: onnx.ModelProto, names: list[str]) -> bytes:
-    """Returns the file with these tensors as outputs."""
+    """Serialises a copy of the model with the named tensors as its outputs."""
     other = onnx.ModelProto()
     other.CopyFrom(model)
     del other.graph.output[:]
@@ -117,7 +112,7 @@ def exposed(model: onnx.ModelProto, names: list[str]) -> bytes:
 
 
 def alone(model: onnx.ModelProto, given: str, wanted: str, like: NDArray[np.integer]) -> bytes:
-    """Returns the part of a file between two of its integer tensors, which its engine can fuse."""
+    """Extracts the subgraph between two quantised tensors, so onnxruntime can fuse it."""
     needed, nodes = {wanted}, list[onnx.NodeProto]()
     for node in reversed(model.graph.node):
         if given not in node.output and needed.intersection(node.output):
@@ -137,9 +132,9 @@ def alone(model: onnx.ModelProto, given: str, wanted: str, like: NDArray[np.inte
 
 
 def by_operation(source: bytes, network: Network, x: Floats) -> list[tuple[str, int, int]]:
-    """Compares each operation by itself: its kind, cells that differ, and cells.
+    """Returns (kind, differing elements, total elements) for each operation in isolation.
 
-    Inputs are onnxruntime's integers; it then runs the one operation, fused as it likes.
+    Both runtimes receive onnxruntime's intermediate values, and onnxruntime may fuse the operation.
     """
     onnx_model = onnx.load_from_string(source)
     first = next(node for node in onnx_model.graph.node if node.op_type == "QuantizeLinear")
@@ -159,7 +154,7 @@ def by_operation(source: bytes, network: Network, x: Floats) -> list[tuple[str, 
         for part in np.array_split(given, max(1, len(given) // 1_000)):
             want = session.run(part)[0].astype(np.int64) - int(constants[zeros[names[index + 1]]])
             ints = part.astype(np.int64) - int(constants[zeros[names[op.input]]])
-            # Only the tensor that is read is needed; networks with sums are not compared here.
+            # Only one input tensor is needed, because these networks have no Add operations.
             tensors = [ints.astype(np.int16)] * (index + 1)
             acc = semantics.accumulate(op, tensors, weights, double=double)
             have = semantics.requantise(acc, op.requant, table, axis)
@@ -170,12 +165,14 @@ def by_operation(source: bytes, network: Network, x: Floats) -> list[tuple[str, 
 
 
 def differences(source: bytes, network: Network, x: Floats) -> tuple[NDArray[np.int16], float]:
-    """Returns |ours − theirs| of every output cell, in units of the output's scale.
+    """Compares a network's outputs with those of onnxruntime.
 
-    Beside it the share of cells in which onnxruntime without its optimiser differs from itself.
+    Returns:
+        The absolute difference per element in quantisation steps, and the fraction of elements that
+            change when onnxruntime's optimiser is disabled.
     """
     sessions = Session(source), Session(source, optimised=False)
-    # Windows of a convolution are unfolded in double precision: 8 bytes a multiplication.
+    # Bound memory: unfolded convolution windows take 8 bytes per multiplication.
     cells = max(1, network.proof_model.macs() // 4)
     chunk = max(64, min(4_096, CHUNK_CELLS // cells))
     parts: list[Any] = []
@@ -191,7 +188,7 @@ def differences(source: bytes, network: Network, x: Floats) -> tuple[NDArray[np.
 
 
 def measure(name: str, source: bytes, samples: Floats, x: Floats, input_name: str = "x") -> None:
-    """Measures one network and prints its lines."""
+    """Measures and reports the agreement for one network."""
     note(f"onnx agreement: {name}")
     with tempfile.TemporaryDirectory() as folder:
         path = quantised(source, samples, Path(folder), input_name)
@@ -248,7 +245,7 @@ def digits(name: str, inputs: int) -> None:
 
 
 def accuracy(name: str) -> None:
-    """Prints how many unseen images a trained model reads wrongly, as integers and as floats."""
+    """Prints a trained model's test error rate, both quantised and in floating point."""
     folder = REPOSITORY / "examples" / "models"
     data = np.load(folder / "digits_test.npz")
     images, labels = (data["images"] / np.float32(16)).astype(np.float32), data["labels"]
@@ -270,9 +267,8 @@ def accuracy(name: str) -> None:
 
 
 def main() -> None:
-    """Measures the trained models, then every case of the table."""
     options = parse_options(__doc__ or "")
-    logging.getLogger().setLevel(logging.ERROR)  # the quantiser advises on every call
+    logging.getLogger().setLevel(logging.ERROR)  # The quantiser logs a warning on every call.
     inputs = 100 if options.smoke else INPUTS
     for name in ("digits_mlp", "digits_cnn"):
         digits(name, inputs)

@@ -1,19 +1,18 @@
-"""Proving and verifying the promised layers and networks, and verifying against running again.
+"""Benchmarks proving and verification against re-executing the model.
 
-Goal: for each case wall time of proving and verifying, CPU time, proof bytes; verify time over that
-of running again; the batch from which verifying is the cheaper one. Not: other provers, which
-`proofs_vs_ezkl.py` has, or kernels, which the Rust bench of the crate has.
+Reports wall time, CPU time, proof size, and the batch size at which verification becomes cheaper
+than re-execution. See `proofs_vs_ezkl.py` for other provers and the crate's Rust benchmark for
+kernels.
 
-Method: the ONNX files of `harness/onnx_cases.py`, imported as a user would, best of several proofs,
-each verified and its output compared with the reference. `prove_ms`, `verify_ms` and `cpu_ms` (of
-proving) are on all cores, in a process of their own. Running again is the fastest integer run that
-we have, exact products through BLAS or the native forward pass, whichever is quicker; both it and
-verifying run on one thread for `rerun_ratio` and `breakeven_batch`. A matrix product of n rows is a
-batch of n. The break-even batch is solved from measured batches and measured itself; null means
-that no measured batch is one. Proving is promised as a multiple of running again, verifying as one
-of hashing the proof's bytes with BLAKE2b.
+Models come from `harness/onnx_cases.py` through the public importer. Results are the best of
+several proofs, each verified and checked against the reference. `prove_ms`, `verify_ms` and
+`cpu_ms` (proving) use all cores in a separate process. `rerun_ratio` and `breakeven_batch` use one
+thread and the faster of exact BLAS and the native forward pass. An n-row matrix product counts as a
+batch of n. The break-even batch is measured, and null if none was found. The proving target is a
+multiple of re-execution time; the verification target is a multiple of hashing the proof with
+BLAKE2b.
 
-At 128 bits (`proofs128.…`) three cases are measured, in the same run and beside their 100 bits.
+Three cases are also measured at 128-bit security (`proofs128.…`) and compared with 100-bit.
 
 `python benches/proofs.py [--smoke] [--profile plain|zk] [--security 100|128] [--case NAME]…`
 """
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 PROOFS: Final = 7
 
 CASES_128: Final = ("a_dense64", "c_mlp_784_128_64_10", "d_dense1024")
-"""What is measured at 128 bits too."""
+"""Cases that are also measured at 128-bit security."""
 
 RERUN_RATIO_MAX: Final = {"d_matmul512": 1.0}
 
@@ -46,7 +45,7 @@ def _row(case: str, mode: str) -> str:
 
 
 def report(case: str, mode: str, figures: Mapping[str, Any], one: Mapping[str, Any]) -> None:
-    """Prints the lines of one case and mode."""
+    """Prints the results for one case and mode."""
     name = f"proofs.{case}" if mode == "plain" else f"proofs.{case}.{mode}"
     row = _row(case, mode)
     prove_times, size = TARGETS[case]
@@ -98,7 +97,7 @@ def report(case: str, mode: str, figures: Mapping[str, Any], one: Mapping[str, A
 
 
 def report_128(case: str, mode: str, figures: Mapping[str, Any], beside: Mapping[str, Any]) -> None:
-    """Prints the lines of one case and mode at 128 bits, beside the same at 100."""
+    """Prints a case's 128-bit results, with its 100-bit results as the baseline."""
     name = f"proofs128.{case}" if mode == "plain" else f"proofs128.{case}.{mode}"
     columns = (
         ("prove_ms", "ms", "prove, 128 bits"),
@@ -120,7 +119,7 @@ def report_128(case: str, mode: str, figures: Mapping[str, Any], beside: Mapping
 
 
 def report_hidden_input() -> None:
-    """Prints how large a proof is that hides its input, beside one that shows it."""
+    """Compares proof sizes with a hidden and a public input."""
     folder = REPOSITORY / "examples" / "models"
     model = Model.from_onnx(
         folder / "digits_mlp.onnx",
@@ -141,7 +140,6 @@ def report_hidden_input() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """Parses the command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="one small case, for tests")
     parser.add_argument("--profile", choices=MODES, help="one of the profiles, not all")
@@ -151,7 +149,6 @@ def parse() -> argparse.Namespace:
 
 
 def main() -> None:
-    """Measures every case in each profile that this build has."""
     options = parse()
     emit_machine()
     cases = options.case or list(TARGETS)[: 1 if options.smoke else None]

@@ -1,18 +1,17 @@
-"""Proving the same ONNX files with Maxwell and, where it is installed, with EZKL.
+"""Compares Maxwell's prover with EZKL, if installed, on the same ONNX models.
 
-Goal: setup, prove and verify time, proof and key bytes, peak memory and CPU seconds of both, on one
-machine in one run, with what each leaves out. Not: which of the two is right for a purpose.
+Reports setup, proving and verification time, proof and key size, peak memory and CPU time from one
+run on one machine. The caveats in `LEFT_OUT` are printed with the table; the numbers alone do not
+show which prover suits a use case.
 
-Method: every case is an ONNX file of float weights (`harness/onnx_cases.py`). Ours: imported with
-64 standard-normal inputs as calibration, in a process of its own; the best of several proofs, each
-verified and compared with the reference. EZKL: `harness/ezkl_side.py`, one process a phase, once.
-Times are wall, CPU time beside them; EZKL's proving includes its witness.
-
-What is left out: see `LEFT_OUT`, which is printed with the table.
+Models have float weights (`harness/onnx_cases.py`). Maxwell calibrates on 64 standard-normal inputs
+in a separate process and reports the best of several proofs, each verified and checked against the
+reference. EZKL (`harness/ezkl_side.py`) runs once, with one process per phase, and its proving time
+includes witness generation. Times are wall time unless labelled as CPU time.
 
 `python benches/proofs_vs_ezkl.py [--smoke] [--case NAME]… [--profile plain|zk] [--ezkl PYTHON]
-[--cache FOLDER] [--out RESULT.json]`; the table is the last thing on stderr, and
-`docs/images/draw_proofs.py RESULT.json` draws it and writes the manual's table.
+[--cache FOLDER] [--out RESULT.json]` prints the table to stderr. `docs/images/draw_proofs.py
+RESULT.json` generates the manual's plot and table.
 """
 
 from __future__ import annotations
@@ -70,13 +69,13 @@ COLUMNS: Final = (
 
 
 def cache_folder() -> Path:
-    """Returns where reference strings and keys are kept between runs and clones."""
+    """Returns the per-user cache directory for EZKL's reference strings and keys."""
     home = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(home) / "maxwell" / "ezkl"
 
 
 def ezkl(python: Path, case: Case, folder: Path, cache: Path) -> dict[str, Any] | None:
-    """Runs EZKL on a case; None when it cannot."""
+    """Benchmarks EZKL on a case; returns None if it is too large or a phase fails."""
     if case.name in EZKL_CANNOT:
         return None
     own = folder / case.name
@@ -100,7 +99,7 @@ def ezkl(python: Path, case: Case, folder: Path, cache: Path) -> dict[str, Any] 
 
 
 def _figures(peer: dict[str, Any]) -> dict[str, Any]:
-    """Returns EZKL's figures under our names."""
+    """Converts EZKL's measurements to Maxwell's metric names and units."""
     prove, setup, witness = peer["prove"], peer["setup"], peer["witness"]
     return {
         "setup_ms": setup["wall_s"] * 1e3,
@@ -115,7 +114,7 @@ def _figures(peer: dict[str, Any]) -> dict[str, Any]:
 
 
 def report(case: Case, mode: str, figures: dict[str, Any], peer: dict[str, Any] | None) -> None:
-    """Prints the lines of one case and mode."""
+    """Prints the results for one case and mode."""
     row = title(case.name) + ("" if mode == "plain" else ", hiding")
     for key, _ in COLUMNS:
         emit(
@@ -141,7 +140,7 @@ def report(case: Case, mode: str, figures: dict[str, Any], peer: dict[str, Any] 
 
 
 def table(results: list[dict[str, Any]]) -> str:
-    """Returns all results as text."""
+    """Formats all results as a text table."""
     head = ["case", "prover", *(title for _, title in COLUMNS), "prove, times"]
     rows = [head]
     for result in results:
@@ -164,7 +163,6 @@ def _cells(figures: dict[str, Any]) -> list[str]:
 
 
 def parse() -> argparse.Namespace:
-    """Parses the command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="one small case, for tests")
     parser.add_argument("--case", action="append", choices=[case.name for case in CASES])
@@ -176,7 +174,6 @@ def parse() -> argparse.Namespace:
 
 
 def main() -> None:
-    """Measures every case with both."""
     options = parse()
     emit_machine()
     on = machine()

@@ -1,16 +1,13 @@
-"""What receipts cost: CPU time of making, signing and writing them, over all CPU time of the run.
+"""Benchmarks the CPU overhead of creating, signing and writing receipts.
 
-Goal: at most 0.1 % of the run's CPU time (parent, cells and helpers), for a small fleet with
-epochs of one second and for 1,000 processes, whose epochs are longer.
+The target is 0.1 % of total CPU time (parent, cells and helpers), both for a small fleet with
+one-second epochs and for 1,000 processes with longer epochs.
 
-Method: a fleet of endless loops runs with a folder. The methods through which the node makes
-receipts are timed by the parent's thread clock, the clock's own cost included; all CPU time is the
-operating system's account of the parent from the start of the run, and of its ended children.
-What is paid once a run (loading the library and the key, the opening) is a line of its own: it is
-a share of nothing. On a machine with other load the run gets fewer seconds of CPU for as many
-receipts a second; `receipts_cost_of_cores` is the share of the time of its cores, which does not
-depend on that. The peer is one signature for each process and second, made of the same parts:
-a receipt and a signature, timed here.
+A fleet of busy loops runs with an output directory. The receipt methods are timed with the thread
+clock, including the clock's own overhead. Total CPU time comes from OS accounting. One-time
+initialisation is reported separately. Background load reduces the run's CPU time but not its
+receipt rate, so `receipts_cost_of_cores` also gives the cost relative to core wall time. The
+baseline is one signed receipt per process per second, computed from the measured unit costs.
 
 `python benches/receipts.py [--smoke]`
 """
@@ -39,11 +36,11 @@ TARGET_RATIO = 0.001
 CELLS = 2
 SMALL = (8, 20.0)
 LARGE = (1_000, 40.0)
-"""Processes and seconds."""
+"""The large fleet's process count and duration in seconds."""
 
 
 class Cost(NamedTuple):
-    """CPU time of a run, in nanoseconds."""
+    """CPU times and receipt counts of one run."""
 
     receipts_ns: int
     once_ns: int
@@ -55,13 +52,13 @@ class Cost(NamedTuple):
 
 
 class Stopwatch:
-    """Adds up the thread time of the methods it is put around."""
+    """Accumulates the thread CPU time of wrapped methods."""
 
     def __init__(self) -> None:
         self.total_ns = 0
 
     def around(self, method: Callable[P, R]) -> Callable[P, R]:
-        """Returns the method, timed."""
+        """Wraps a method so that its CPU time is added to the total."""
 
         def timed(*args: P.args, **kwargs: P.kwargs) -> R:
             start = time.thread_time_ns()
@@ -74,13 +71,13 @@ class Stopwatch:
 
 
 def children_ns() -> int:
-    """CPU time of all children that have ended."""
+    """Returns the CPU time of all exited child processes."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return round((usage.ru_utime + usage.ru_stime) * 1e9)
 
 
 def run(processes: int, seconds: float, folder: Path) -> Cost:
-    """Runs the loops and returns what receipts cost."""
+    """Runs a fleet of busy loops and measures the cost of its receipts."""
     from maxwell.node.receipts import Receipts
     from maxwell.token.store import read_file
     from maxwell.token.verify import Verifier
@@ -144,7 +141,6 @@ def verify_rate(folder: Path) -> float:
 
 
 def main() -> None:
-    """Measures a small fleet and a large one."""
     options = parse_options(__doc__ or "")
     with tempfile.TemporaryDirectory() as temporary:
         os.environ.setdefault("MAXWELL_DATA_DIR", temporary)

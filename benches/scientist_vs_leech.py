@@ -1,8 +1,8 @@
-"""What the market is worth: verified results per joule beside the metered fair scheduler.
+"""Compares verified results per joule under the market and the metered fair scheduler.
 
-Goal: how much of the ceiling N + 1 the market reaches with N leeches per scientist, and what it
-costs with none; not: the other baselines (`make lab`). A value is the part of the ceiling that is
-lost, 1 - ratio / (N + 1), which is to stay below a tenth; `ratio` is in the line too.
+With N leeches per scientist, the best possible ratio is N + 1. Each result is the shortfall, 1 -
+ratio / (N + 1), which should stay below 0.1; `ratio` is also included. N = 0 measures the market's
+overhead. `make lab` covers the other baselines.
 
 `python benches/scientist_vs_leech.py [--smoke]`
 """
@@ -13,12 +13,11 @@ from harness import emit, note, parse_options
 from maxwell.lab import Plan, scientist_vs_leech
 
 LOST_MAX = 0.1
-"""0.9 · (N + 1) at the least."""
+"""Maximum shortfall: the ratio must reach 0.9 · (N + 1)."""
 PARASITES_MAX = 0.1
 
 
 def main() -> None:
-    """Measures four numbers of leeches."""
     options = parse_options(__doc__ or "")
     for leeches in (1,) if options.smoke else (0, 1, 3, 10):
         plan = Plan(leeches=leeches, seed=1)
@@ -35,7 +34,7 @@ def main() -> None:
             1 - ratio / found.ceiling,
             "share",
             what=f"lost of the ceiling {leeches + 1}: {leeches} {noun} per scientist",
-            # Without leeches the figure is the market's cost: report only.
+            # Without leeches this measures market overhead, which has no target.
             target=LOST_MAX if leeches and not options.smoke else None,
             peer=metered.scheduler,
             peer_value=1 - 1 / found.ceiling,

@@ -1,11 +1,9 @@
-"""Tier T1: checking a layer's sums against a secret vector, beside computing the layer.
+"""Compares a tier T1 secret-vector check of a layer with recomputing the layer.
 
-Goal: microseconds of one check of a 768→3072 layer, from Python, and of the layer itself on one
-thread. Not: the audit of a whole network, whose requantisation is elementwise on top.
-
-Method: int8 weights and one int8 row; `holds` of the native module, which Python's
-`SecretVectors.audit` calls, on the bytes of row and sums. The layer is the fastest exact run we
-have: single precision through BLAS, or int64 in numpy. Best of many blocks.
+Measures one 768→3072 layer with int8 weights and one input row, from Python on one thread. A full
+network audit also performs elementwise requantisation, which is excluded. The check is the native
+`holds` that `SecretVectors.audit` calls. The baselines are exact runs with single-precision BLAS
+and int64 NumPy. Results are the best of many batches.
 
 `python benches/secret_vectors.py [--smoke]`
 """
@@ -33,7 +31,7 @@ LAYER_SHARE_MAX: Final = 0.1
 
 
 def best_us(work: Callable[[], object], *, blocks: int, calls: int) -> float:
-    """Returns microseconds a call, in the fastest block."""
+    """Returns the time per call in the fastest batch."""
     took: list[float] = []
     for _ in range(blocks):
         start = time.perf_counter()
@@ -44,7 +42,6 @@ def best_us(work: Callable[[], object], *, blocks: int, calls: int) -> float:
 
 
 def main() -> None:
-    """Measures check, layer and preparation."""
     options = parse_options(__doc__ or "")
     blocks, calls = (1, 2) if options.smoke else (50, 200)
     rng = np.random.default_rng(0)

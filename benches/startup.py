@@ -1,11 +1,12 @@
-"""What a user waits for when a program of half a millisecond runs, from the second run on.
+"""Benchmarks CLI startup latency with warm caches.
 
-Goal: `maxwell run samples:hello.wasm` takes at most five times what the `wasmtime` package of PyPI
-takes for the same module, and an answer about the command line eight times `python -c pass`.
+`maxwell run samples:hello.wasm` (a 0.5 ms program) should take at most five times as long as the
+`wasmtime` PyPI package. Help, version and completion should take at most eight times as long as
+`python -c pass`.
 
-Method: whole processes in turns, from their start to their end, the module compiled before on both
-sides: the median of the wall time, and of the CPU time with that of all children. The first run,
-which measures the machine and compiles the module, has a cache of its own and is only reported.
+Commands run interleaved, with the module precompiled for both runtimes. Results are the median wall
+time and CPU time, including children. The cold first run, which calibrates the machine and compiles
+the module, has no target.
 
 `python benches/startup.py [--smoke]`
 """
@@ -64,7 +65,7 @@ def timed_ms(command: Sequence[str], variables: Mapping[str, str]) -> tuple[floa
 
 
 def medians_ms(ways: Mapping[str, Way], runs: int) -> dict[str, tuple[float, float]]:
-    """Returns the medians of the wall and the CPU time of each command, run in turns."""
+    """Runs the commands interleaved and returns each one's median wall and CPU time."""
     times: dict[str, list[tuple[float, float]]] = {name: [] for name in ways}
     for number in range(runs + 1):
         for name, way in ways.items():
@@ -79,7 +80,6 @@ def medians_ms(ways: Mapping[str, Way], runs: int) -> dict[str, tuple[float, flo
 
 
 def main() -> None:
-    """Measures the run beside its peer, then the answers."""
     runs = 1 if parse_options(__doc__ or "").smoke else RUNS
     run = (*MAXWELL, "run", "samples:hello.wasm")
     with tempfile.TemporaryDirectory(prefix="maxwell-bench-") as cache:

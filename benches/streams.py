@@ -1,12 +1,9 @@
-"""A guest's standard streams through pipes, beside the same module under stock wasmtime.
+"""Compares guest stdin and stdout pipe throughput with unmodified Wasmtime.
 
-Goal: lines a second that a C program prints, and megabytes a second that go out of a guest and into
-one. Not: how long a start takes, which is taken away by running a short program too.
-
-Method: `guests/streamer.c` and `guests/chatty.c` in processes of their own, Maxwell's whole program
-(metering, market and receipt included) and the `wasmtime` package of PyPI with `inherit_stdout` and
-`inherit_stdin`; this program holds the other end of the pipe and reads or writes as fast as it can.
-The best of several runs. Report only.
+`guests/streamer.c` and `guests/chatty.c` run under the full Maxwell CLI (metering, market and
+receipts) and under the `wasmtime` PyPI package with inherited stdio. This script reads or writes
+the other end of the pipe at full speed. A short run is subtracted to exclude startup time. Results
+are the best of several runs and have no target.
 
 `python benches/streams.py [--smoke]`
 """
@@ -48,7 +45,7 @@ BLOCK = b"0123456789abcdef" * 4096
 
 @dataclass(frozen=True)
 class Work:
-    """What a guest does `amount` times, and what of it is counted."""
+    """An I/O workload and the unit in which its throughput is reported."""
 
     name: str
     what: str
@@ -81,7 +78,7 @@ WORKS = (
 
 
 def seconds(command: list[str], *, given_bytes: int) -> float:
-    """Runs a program, feeds it and reads what it prints."""
+    """Returns a command's wall time while feeding its stdin and draining its stdout."""
     start = time.monotonic()
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -98,7 +95,7 @@ def seconds(command: list[str], *, given_bytes: int) -> float:
 
 
 def rate(work: Work, start: list[str], amount: int, repeats: int) -> float:
-    """Units a second, without what a run of a hundredth takes besides."""
+    """Returns units per second, subtracting a 1 % run to exclude startup time."""
 
     def best(amount: int) -> float:
         given = amount if work.reads else 0
@@ -110,7 +107,6 @@ def rate(work: Work, start: list[str], amount: int, repeats: int) -> float:
 
 
 def main() -> None:
-    """Measures each work, here and there."""
     options = parse_options(__doc__ or "")
     for work in WORKS:
         amount, repeats = (work.amount // 100, 1) if options.smoke else (work.amount, REPEATS)

@@ -1,15 +1,13 @@
-"""From the end of a sleep to the first instruction, among 1,000 runnable guests on one core.
+"""Benchmarks wake-up latency with 1,000 runnable guests on one core.
 
-Goal: how late a guest that sleeps 1 ms again and again wakes, bidding like the others and bidding
-more. A timed one that outbids all others waits a slice in the middle and three at the 99th
-percentile; one that bids like them waits its turn, a slice of each other one in the mean. Counted
-ones are only reported, beside the same C program as a native process among busy processes on one
-core under Linux, of equal and of the strongest nice level.
+A timed guest that outbids all others should wait at most one slice at the median and three at p99.
+With an equal bid it waits one slice per competitor on average. Counted guests have no target; they
+are compared with a native Linux process at equal and at highest priority.
 
-Method: `guests/waker.c` prints how late each of its sleeps ended, by the machine's monotonic
-clock. Under Maxwell it runs on a cell with 1,000 endless loops, whose slices are 100 µs; of equal
-bidders there are `EQUALS`, since each sleeps only ten times a second. Natively it is pinned with
-`NATIVE_BUSY` busy processes to one core (1,000 would starve this machine).
+`guests/waker.c` repeatedly sleeps for 1 ms and prints its wake-up delay on the monotonic clock.
+Under Maxwell it competes with 1,000 busy loops using 100 µs slices. The equal-bid case runs
+`EQUALS` copies, because each yields only ten samples per second. The native process shares a core
+with `NATIVE_BUSY` busy loops, since 1,000 would starve the machine.
 
 `python benches/wakeup.py [--smoke]`
 """
@@ -47,21 +45,21 @@ SECONDS = 6.0
 SLICE_US = 100
 EQUALS = 20
 HIGH_BID_PPM = 64_000_000
-"""Sixty-four times the reserve, which the loops bid: at T = 1/4 it outweighs all 1,000 of them."""
+"""A bid of 64 times the reserve, which outweighs 1,000 reserve bids at T = 1/4."""
 
 SLICES_MAX = {"high_bid": {50: 1.0, 99: 3.0}, "equal_bid": {50: 760.0, 99: 5_600.0}}
-"""How many slices a timed guest among `RUNNABLE` waits at most, by percentile."""
+"""Latency targets for a timed guest, in slices, by percentile."""
 
 
 def latencies(lines: bytes) -> list[float]:
-    """Parses the waker's output, in microseconds and ascending order; a last half line is left."""
+    """Parses the waker's output into sorted microseconds, ignoring a partial last line."""
     return sorted(int(line) / 1_000 for line in lines.split(b"\n")[:-1])
 
 
 def guest_latencies(
     *, runnable: int, bid_ppm: int | None, seconds: float, slices: Mapping[str, object]
 ) -> list[float]:
-    """Runs the waker among endless loops on one cell; `slices` are the node's keys for them."""
+    """Runs the waker against busy loops on one cell, with slice settings `slices`."""
     wakers = EQUALS if bid_ppm is None else 1
     said: defaultdict[str, bytes] = defaultdict(bytes)
 
@@ -83,7 +81,7 @@ def guest_latencies(
         "funds": "50 J",
         "count": wakers,
     }
-    # Loops and an ordinary waker bid the reserve, the least that is accepted.
+    # Loops and equal-bid wakers bid the reserve price, which is the minimum.
     waker["bid_ppm"] = bid_ppm or 1_000_000
     loops = {
         "name": "loop",
@@ -107,14 +105,14 @@ def native_waker(folder: Path) -> Path:
 
 
 def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> list[float]:
-    """Runs the native waker among busy processes, all on the first core that we may use."""
+    """Runs the native waker against busy processes, all pinned to one core."""
     core = {min(os.sched_getaffinity(0))}
     loops: list[subprocess.Popen[bytes]] = []
     try:
         for _ in range(busy):
             loops.append(subprocess.Popen(["/bin/sh", "-c", "while :; do :; done"]))
             os.sched_setaffinity(loops[-1].pid, core)
-        # Until the last of them has left its start behind.
+        # Wait for the busy processes to finish starting.
         time.sleep(seconds / 10)
         command = [str(program), str(SLEEP_NS), str(seconds)]
         waker = subprocess.Popen(command, stdout=subprocess.PIPE)
@@ -122,7 +120,7 @@ def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> 
         os.setpriority(os.PRIO_PROCESS, waker.pid, nice)
         said, _ = waker.communicate()
     finally:
-        # All first: one that is waited for alone would share its core with the others.
+        # Kill all before waiting, or each exit would compete with the remaining loops.
         for loop in loops:
             loop.kill()
         for loop in loops:
@@ -132,7 +130,7 @@ def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> 
 
 
 def nice_of_high_bid() -> int:
-    """Returns the strongest nice level that this user may give to a process."""
+    """Returns nice level -20 if permitted, otherwise the current level."""
     own = os.getpriority(os.PRIO_PROCESS, 0)
     try:
         os.setpriority(os.PRIO_PROCESS, 0, -20)
@@ -145,7 +143,7 @@ def nice_of_high_bid() -> int:
 def report_counted(
     name: str, runnable: int, ours: list[float], peer: str, theirs: list[float]
 ) -> None:
-    """Prints the median and the 99th percentile beside a native process's."""
+    """Prints counted guests' p50 and p99 latency against a native process."""
     for per_cent in (50, 99):
         emit(
             f"wakeup_{name}_n{runnable}_p{per_cent}",
@@ -159,7 +157,7 @@ def report_counted(
 
 
 def report_timed(name: str, runnable: int, ours: list[float]) -> None:
-    """Prints the same two of timed guests, beside the length of a slice."""
+    """Prints timed guests' p50 and p99 latency against the slice length."""
     for per_cent, slices in SLICES_MAX[name].items():
         emit(
             f"wakeup_{name}_timed_n{runnable}_p{per_cent}",
@@ -174,7 +172,6 @@ def report_timed(name: str, runnable: int, ours: list[float]) -> None:
 
 
 def main() -> None:
-    """Measures both bids and the peer."""
     options = parse_options(__doc__ or "")
     runnable, busy, seconds = (30, 2, 0.5) if options.smoke else (RUNNABLE, NATIVE_BUSY, SECONDS)
     kinds = {"counted": counted_slices(SLICE_US, processes=runnable, tries=False)}

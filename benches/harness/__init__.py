@@ -1,10 +1,9 @@
-"""What the benchmarks share: the format of a result line, the machine, percentiles, fleets.
+"""Shared benchmark utilities: result output, machine details, percentiles and fleets.
 
-A result is one JSON object a line on stdout: `bench`, `value`, `unit`, `target`, `peer`,
-`peer_value`, `ok`, and where it differs `cpu_value`. A line with `target: null` is only reported.
-`what` says in words what the value is, and `row` of what, where several are compared: the manual's
-tables are made of them. Processors differ by a factor of five, so that speed is promised as a
-multiple of what a peer takes in the same run: `target_times_peer`. Progress goes to stderr.
+Results are JSON Lines on stdout with the keys `bench`, `value`, `unit`, `target`, `peer`,
+`peer_value`, `ok` and optionally `cpu_value`. A null `target` means informational. `what` and `row`
+label the metric and the case in the manual's tables. CPU speeds vary fivefold, so speed targets are
+multiples of a baseline (the peer) from the same run: `target_times_peer`. Progress goes to stderr.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ SAMPLES: Final = REPOSITORY / "python" / "maxwell" / "samples"
 
 
 def parse_options(description: str, *, long: str | None = None) -> argparse.Namespace:
-    """Parses the command line of a benchmark: `--smoke` runs it as short as it can be.
+    """Parses a benchmark's options and prints the machine record.
 
-    With `long`, the help of `--long`, there is more that it does not measure by default.
+    `--smoke` selects the shortest run. Passing `long` adds a `--long` flag with that help text.
     """
     parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="shortest run, for tests: no figures")
@@ -62,10 +61,13 @@ def emit(
     peer_value: float | None = None,
     more: Mapping[str, object] | None = None,
 ) -> None:
-    """Prints one result; with a target the value must not exceed it. `more` adds keys.
+    """Prints one result as a JSON line.
 
-    With `times_peer` the target is that many times the peer's value. A value that does not exist,
-    such as a crossing of lines that do not cross, is None.
+    Args:
+        value: the measurement, or None if undefined (e.g. there is no break-even point).
+        target: upper bound for `value`.
+        times_peer: sets the target to this multiple of `peer_value`.
+        more: extra keys to include.
     """
     if times_peer is not None and peer_value is not None:
         target = _rounded(times_peer * peer_value)
@@ -87,17 +89,17 @@ def emit(
 
 
 def _rounded(value: float) -> float:
-    """Five significant digits: more would be noise."""
+    """Rounds to five significant digits; further digits are noise."""
     return float(f"{value:.5g}")
 
 
 def emit_machine() -> None:
-    """Prints the machine that the figures are of."""
+    """Prints the record that describes the benchmark machine."""
     print(json.dumps(machine() | {"command": Path(sys.argv[0]).name}), flush=True)
 
 
 def machine() -> dict[str, object]:
-    """Returns the line that names the machine, and what else the figures depend on."""
+    """Returns the hardware, load and software versions that affect the results."""
     return {
         "bench": "machine",
         "date": today(),
@@ -112,7 +114,7 @@ def machine() -> dict[str, object]:
 
 
 def note(text: str) -> None:
-    """Says on stderr what is being done."""
+    """Prints a progress message to stderr."""
     sys.stderr.write(f"bench: {text}\n")
 
 
@@ -130,14 +132,14 @@ def run_processes(
     on_output: Callable[[str, str, bytes, int], None] | None = None,
     until: Callable[[NodeView], bool] | None = None,
 ) -> Report:
-    """Runs a fleet made of tables as they stand in a fleet file, or `until` it says so."""
+    """Runs a fleet given as fleet file tables, stopping early if `until` returns True."""
     tables: dict[str, object] = {"node": dict(node), "process": [dict(p) for p in processes]}
     config = parse_fleet(tables, REPOSITORY, source=Source("bench"))
     return run_fleet(config, on_output=on_output, until=until)
 
 
 def spin_fuel_per_us() -> float:
-    """Fuel that the endless loop uses in a microsecond on this machine; the fastest of five."""
+    """Measures a busy loop's fuel consumption per microsecond, best of five runs."""
     from maxwell._native import measure
 
     wasm = (SAMPLES / "spin.wasm").read_bytes()

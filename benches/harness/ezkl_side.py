@@ -1,11 +1,11 @@
-"""Runs EZKL on one ONNX file, for comparison; started by `proofs_vs_ezkl.py` with EZKL's Python.
+"""Benchmarks EZKL on one ONNX file. `proofs_vs_ezkl.py` runs this in EZKL's environment.
 
-EZKL is not a dependency of Maxwell and has no licence: `make bench-ezkl` installs it from PyPI into
-an environment of its own. Each phase is a process of its own, so that its peak memory is its own;
-the structured reference string is made by EZKL's test function, which is not secure.
+EZKL has no licence and is not a Maxwell dependency; `make bench-ezkl` installs it from PyPI into a
+separate environment. Each phase runs in its own process to isolate peak memory. The structured
+reference string (SRS) comes from EZKL's insecure test generator.
 
-Reference strings are kept in the cache folder, and so are circuit and keys of a model whose keys
-are small enough, with what making them cost: then setup is not measured again, and says so.
+The SRS is cached. So are the circuit, keys and setup measurements if the keys are small enough;
+cached measurements are marked `kept`.
 
 `python ezkl_side.py MODEL.onnx FOLDER CACHE` prints one JSON object.
 """
@@ -38,7 +38,7 @@ KEPT: Final = ("settings.json", "circuit", "vk", "pk")
 
 
 class Side:
-    """The phases of EZKL on one model."""
+    """Runs the phases of the EZKL pipeline for one model."""
 
     def __init__(self, model: Path, folder: Path, cache: Path) -> None:
         self.model = str(model)
@@ -47,16 +47,16 @@ class Side:
         self.ezkl: Any = None
 
     def at(self, name: str) -> str:
-        """Returns a path in the folder."""
+        """Returns the path of a file in the working directory."""
         return str(self.folder / name)
 
     def logrows(self) -> int:
-        """Returns the logarithm of the circuit's rows."""
+        """Returns log2 of the circuit's row count."""
         settings = json.loads((self.folder / "settings.json").read_text(encoding="utf-8"))
         return int(settings["run_args"]["logrows"])
 
     def prepare(self) -> dict[str, object]:
-        """Chooses the circuit and compiles it."""
+        """Calibrates the settings and compiles the circuit."""
         arguments = self.ezkl.PyRunArgs()
         arguments.input_visibility = arguments.output_visibility = "public"
         arguments.param_visibility = "fixed"
@@ -69,11 +69,11 @@ class Side:
         return {"logrows": self.logrows()}
 
     def srs(self) -> Path:
-        """Returns where the reference string for this many rows is."""
+        """Returns the cache path of the reference string for this circuit size."""
         return self.cache / f"kzg-{self.logrows()}.srs"
 
     def reference_string(self) -> dict[str, object]:
-        """Makes the structured reference string; kept for models of equal size."""
+        """Generates the structured reference string unless it is cached."""
         made = self.srs()
         kept = made.exists()
         if not kept:
@@ -83,18 +83,18 @@ class Side:
         return {"srs_bytes": made.stat().st_size, "kept": kept}
 
     def setup(self) -> dict[str, object]:
-        """Makes the keys."""
+        """Generates the proving and verifying keys."""
         srs = str(self.srs())
         self.ezkl.setup(self.at("circuit"), self.at("vk"), self.at("pk"), srs)
         return {f"{k}_bytes": (self.folder / k).stat().st_size for k in ("pk", "vk")}
 
     def witness(self) -> dict[str, object]:
-        """Runs the circuit."""
+        """Generates the witness."""
         self.ezkl.gen_witness(self.at("input.json"), self.at("circuit"), self.at("witness.json"))
         return {}
 
     def prove(self) -> dict[str, object]:
-        """Proves once."""
+        """Generates one proof and reports its size."""
         srs = str(self.srs())
         self.ezkl.prove(
             self.at("witness.json"), self.at("circuit"), self.at("pk"), self.at("proof.json"), srs
@@ -104,7 +104,7 @@ class Side:
         return {"proof_bytes": size}
 
     def verify(self) -> dict[str, object]:
-        """Verifies three times; the fastest counts."""
+        """Reports the fastest of three verifications."""
         srs = str(self.srs())
         took: list[float] = []
         for _ in range(3):
@@ -117,7 +117,7 @@ class Side:
         return {"wall_s": min(took)}
 
     def phases(self) -> dict[str, Callable[[], dict[str, object]]]:
-        """Returns the phases in their order."""
+        """Returns the phases in execution order."""
         return {
             "prepare": self.prepare,
             "reference_string": self.reference_string,
@@ -129,7 +129,7 @@ class Side:
 
 
 def run_phase(side: Side, phase: str) -> None:
-    """Runs one phase in this process and prints what it cost."""
+    """Runs one phase in this process and prints its time and memory usage."""
     side.ezkl = import_module("ezkl")
     start, cpu = time.perf_counter(), time.process_time()
     result = side.phases()[phase]()
@@ -140,12 +140,12 @@ def run_phase(side: Side, phase: str) -> None:
 
 
 def limit() -> None:
-    """Bounds a phase's memory; runs in the child before it starts."""
+    """Sets a phase's memory limit. Runs in the child before exec."""
     resource.setrlimit(resource.RLIMIT_DATA, (PHASE_BYTES_MAX, PHASE_BYTES_MAX))
 
 
 class Kept:
-    """Circuit and keys of one model in the cache folder, with what making them cost."""
+    """Caches one model's circuit, keys and setup measurements."""
 
     PHASES: Final = ("prepare", "reference_string", "setup")
 
@@ -156,7 +156,7 @@ class Kept:
         self.side = side
 
     def take(self) -> dict[str, object]:
-        """Links what is kept into the working folder; returns its figures, or nothing."""
+        """Links cached files into the working directory; returns their measurements, if any."""
         figures = self.folder / "figures.json"
         if not figures.exists():
             return {}

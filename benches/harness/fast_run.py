@@ -1,8 +1,8 @@
-"""The fastest integer run of a proof model that we know of: what takes the place of verifying.
+"""Fast, exact re-execution of a proof model, as the baseline for verification time.
 
-Products in single precision through BLAS, wherever the static bound keeps every sum below 2^24 so
-that they are exact, else in double precision; requantisation in double precision, exact below 2^52.
-The outputs are those of the reference, bit for bit, which `FastRun` asserts when it is made.
+Matrix products use single-precision BLAS when the static bound keeps every sum below 2^24, and
+double precision otherwise. Requantisation uses double precision, which is exact below 2^52.
+`FastRun` asserts on construction that its output matches the reference exactly.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ DOUBLE_EXACT = 1 << 52
 
 @dataclass(frozen=True)
 class _Step:
-    """One product, ready to run."""
+    """A dense or convolution layer prepared for execution."""
 
     op: Dense | Conv2d
     matrix: NDArray[Any]
     bias: NDArray[np.float64]
     scale: NDArray[np.float64]
-    """m / 2^s, one or one per channel: exact in double precision."""
+    """Requantisation scale m / 2^s, per tensor or per channel; exact in double precision."""
     q_lo: int
     table: NDArray[np.int16]
 
 
 class FastRun:
-    """A model of products alone, with its weights laid out."""
+    """Executes a model of dense and convolution layers with BLAS."""
 
     def __init__(self, model: ProofModel, x: NDArray[np.int16]) -> None:
         self._shape = model.output_shape

@@ -1,4 +1,4 @@
-"""Endless loops on cells, and how much of the cells' time was not theirs."""
+"""Measures cell scheduling overhead using busy-loop guests."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ if TYPE_CHECKING:
 
 SLICE_QUANTA = 10
 FUNDS_J = 1_000
-"""Of all loops together: several times what two cores draw in a long run, at twice the reserve."""
+"""Total guest funds: several times the cost of a long two-core run at twice the reserve."""
 
 
 class Sums(NamedTuple):
-    """Nanoseconds and slices of all cells of a run."""
+    """CPU times and slice counts, summed over a run's cells."""
 
     cpu_ns: int
     slice_ns: int
     slices: int
     os_cpu_ns: int
-    """CPU time of all processes that the run started and ended: cells, and the admission's."""
+    """CPU time of the run's child processes, including cells and module compilation."""
 
     def plus(self, other: Sums) -> Sums:
         """Returns the sum, field by field."""
@@ -34,17 +34,17 @@ class Sums(NamedTuple):
 
     @property
     def cost_ratio(self) -> float:
-        """Cells' time outside slices over all of it, by the cells' thread clocks."""
+        """Fraction of cell CPU time spent outside guest slices, by thread clocks."""
         return (self.cpu_ns - self.slice_ns) / self.cpu_ns
 
     @property
     def os_cost_ratio(self) -> float:
-        """The same by the operating system's account of the cells' processes."""
+        """Fraction of CPU time spent outside guest slices, by OS process accounting."""
         return (self.os_cpu_ns - self.slice_ns) / self.os_cpu_ns
 
 
 def children_cpu_ns() -> int:
-    """CPU time of all children that have ended."""
+    """Returns the CPU time of all exited child processes."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return round((usage.ru_utime + usage.ru_stime) * 1e9)
 
@@ -52,7 +52,7 @@ def children_cpu_ns() -> int:
 def run_loops(
     seconds: float, *, cells: int, processes: int, seed: int, slices: Mapping[str, object]
 ) -> Sums:
-    """Runs loops with equal funds; `slices` are the node's keys for them."""
+    """Runs equally funded busy loops. `slices` holds the node's slice settings."""
     before = children_cpu_ns()
     node = {
         "cells": cells,
@@ -82,11 +82,11 @@ def steady(
     processes: int,
     slices: Mapping[str, object],
 ) -> tuple[list[Sums], list[Sums]]:
-    """Runs loops for a short and for a long time, `blocks` times.
+    """Runs `blocks` pairs of short and long busy-loop fleets.
 
     Returns:
-        What each long run has more than its short one, so that births and deaths cancel; and the
-        whole long runs.
+        The long-minus-short differences, in which startup and exit costs cancel, and the totals of
+            the long runs.
     """
     differences: list[Sums] = []
     wholes: list[Sums] = []
@@ -101,12 +101,11 @@ def steady(
 
 
 def counted_slices(slice_us: int, *, processes: int, tries: bool) -> dict[str, object]:
-    """Returns the keys with which a mean slice of counted loops takes so long.
+    """Returns node settings that give fuel-counted loops a mean slice of `slice_us`.
 
     Args:
-        slice_us: how long.
-        processes: among how many loops.
-        tries: whether a run finds out; a loop that starts each slice with cold caches does less.
+        processes: number of competing loops.
+        tries: calibrate with a trial run, because cold caches slow down each slice.
     """
     guess = max(1_000, round(spin_fuel_per_us() * slice_us / SLICE_QUANTA))
     keys: dict[str, object] = {"quantum_fuel": guess, "slice_quanta": SLICE_QUANTA}

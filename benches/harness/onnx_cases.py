@@ -1,8 +1,8 @@
-"""The networks that proofs are measured on, as ONNX files: layers and nets with random weights.
+"""Generates ONNX models with random weights for the proof benchmarks.
 
-Names, shapes and operators are those of the design's table of cases, so that figures of other
-systems on the same shapes can stand beside ours. Weights have variance 1 / fan-in; the seed of a
-case is its name's. All are float32; each prover quantises in its own way.
+Names, shapes and operators follow the design's table of cases, so results are comparable with other
+systems. Weights are float32 with variance 1 / fan-in, seeded from the case name. Each prover
+applies its own quantisation.
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ class Layer:
     kind: str
     """`Gemm`, `MatMul` or `Conv`."""
     weights: tuple[int, ...]
-    """`(K, N)` or `(O, C, KH, KW)`."""
+    """Weight shape: `(K, N)` or `(O, C, KH, KW)`."""
     relu: bool = False
     attributes: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
 @dataclass(frozen=True)
 class Case:
-    """A network."""
+    """The definition of a benchmark network."""
 
     name: str
     input: tuple[int, ...]
-    """With the batch first."""
+    """Input shape, with the batch dimension first."""
     layers: tuple[Layer, ...]
 
     @property
     def seed(self) -> int:
-        """A number that only the name decides."""
+        """A random seed derived from the case name."""
         return int.from_bytes(hashlib.sha256(self.name.encode()).digest()[:4], "little")
 
     def inputs(self, count: int, seed: int = 0) -> NDArray[np.float32]:
-        """Returns `count` standard-normal inputs, without the batch that the file fixes."""
+        """Returns `count` standard-normal inputs, regardless of the model's batch size."""
         rng = np.random.default_rng(self.seed + 1 + seed)
         return rng.standard_normal((count, *self.input[1:])).astype(np.float32)
 
     def onnx(self, *, open_batch: bool = False) -> bytes:
-        """Returns the ONNX file; `open_batch` leaves the first axis open."""
+        """Serialises the model to ONNX. `open_batch` makes the batch dimension dynamic."""
         rng = np.random.default_rng(self.seed)
         nodes: list[Any] = []
         constants: list[Any] = []
@@ -126,7 +126,7 @@ CASES: Final = (
         for n in (64, 128, 256, 512)
     ),
 )  # fmt: skip
-"""In the order of their cost."""
+"""The benchmark networks, ordered by cost."""
 
 
 TITLES: Final = {
@@ -146,10 +146,9 @@ TITLES: Final = {
 
 
 def title(name: str) -> str:
-    """Returns what tables call a case."""
+    """Returns a case's display name for tables."""
     return TITLES.get(name) or f"matmul {name.removeprefix('d_matmul')}³"
 
 
 def case_named(name: str) -> Case:
-    """Returns a case by its name."""
     return next(case for case in CASES if case.name == name)

@@ -1,4 +1,4 @@
-"""Programs that benches run as guests, from a tight loop to an interpreter and a chip's router."""
+"""Benchmark guest programs, from tight loops to interpreters and an FPGA router."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LUA_SCRIPTS = REPOSITORY / "benches" / "erasure"
 
 
 class Program(NamedTuple):
-    """A program and its world."""
+    """A Wasm program with its arguments, environment and directories."""
 
     name: str
     file: Path
@@ -30,9 +30,9 @@ class Program(NamedTuple):
     dirs: list[tuple[str, str | PathLike[str], bool]]
 
     def unmetered_ms(self, runs: int, *, at_once: int = 1) -> list[float]:
-        """Returns the CPU time of complete runs, unmetered, on Maxwell's engine.
+        """Returns the CPU times of unmetered runs on Maxwell's engine.
 
-        Those `at_once` share the core as threads that Linux schedules.
+        `at_once` runs share the core as Linux threads.
         """
         measured = measure(
             self.file.read_bytes(),
@@ -48,7 +48,7 @@ class Program(NamedTuple):
         return [run.cpu_ns / 1e6 for run in measured]
 
     def table(self) -> dict[str, object]:
-        """Returns what a fleet file says of it, without its name."""
+        """Returns the program's fleet file process table, without a name."""
         return {
             "module": str(self.file),
             "args": self.args,
@@ -58,7 +58,7 @@ class Program(NamedTuple):
 
 
 def small_programs(*, smoke: bool) -> list[Program]:
-    """Returns three kernels, and Lua where it is prepared; 20 to 50 ms each."""
+    """Returns three compute kernels, plus Lua if available. Each takes 20 to 50 ms."""
     files = {"sieve": SAMPLES / "sieve.wasm"}
     files |= {name: GUESTS / f"{name}.wasm" for name in ("sha256", "matmul")}
     args = {"sieve": ["2000000", "15"], "sha256": ["4096"], "matmul": ["256", "2"]}
@@ -74,13 +74,13 @@ def small_programs(*, smoke: bool) -> list[Program]:
 
 
 def spin_sieve() -> None:
-    """Runs a sieve unmetered until somebody ends this process."""
+    """Runs an unmetered sieve until the process is killed."""
     args = ["2000000", "1000000000"]
     Program("sieve", SAMPLES / "sieve.wasm", args, [], []).unmetered_ms(1)
 
 
 def large_programs() -> list[Program]:
-    """Returns CPython and nextpnr as the example fleet runs them; seconds each."""
+    """Returns CPython and nextpnr from the example fleet. Each takes several seconds."""
     names = {"agent": "cpython", "route-a": "nextpnr"}
     try:
         fleet = load_fleet(REPOSITORY / "examples" / "fleet.toml")

@@ -1,8 +1,8 @@
-"""Measures one case of the proof benches in a process of its own, so that its memory is its own.
+"""Measures one proof benchmark case in a separate process to isolate its memory usage.
 
-`python -m harness.proof_case CASE MODE COUNT` with two threads prints what proving costs, at 100
-bits or `--security 128`; `--one-thread` what verifying and running again cost on one core, and
-where they cross.
+`python -m harness.proof_case CASE MODE COUNT` prints the multithreaded proving cost at 100-bit
+security (or `--security 128`). With `--one-thread` it prints single-core verification and
+re-execution times and their break-even batch size.
 """
 
 from __future__ import annotations
@@ -48,20 +48,23 @@ TARGETS: Final[dict[str, tuple[float, float | None]]] = {
     "d_ffn_768_3072": (400, 850_000),
     "d_matmul512": (300, None),
 }
-"""Promised with hiding: proving takes at most so many times running again, exactly and as fast as
-we can on one thread; bytes of the proof. Without it proofs are 100 kB smaller."""
+"""Limits for hiding proofs: (proving time, proof size in bytes).
+
+Proving time is a multiple of the fastest exact single-threaded re-execution. Non-hiding proofs are
+100 kB smaller.
+"""
 
 VERIFY_TIMES_HASH: Final = 20
-"""Verifying takes at most so many times what hashing the proof's bytes with BLAKE2b takes."""
+"""Verification time limit, as a multiple of hashing the proof with BLAKE2b."""
 
 HIDING_BYTES: Final = 100_000
 
 BATCH_MAX: Final = 4_096
 CELLS_MAX: Final = 1 << 22
-"""Largest tensor of a batch that is still proved here; more takes minutes."""
+"""Maximum tensor elements per batch. Larger batches take minutes to prove."""
 
 BATCH_ONCE: Final = 16
-"""Largest batch where each figure is taken once only, so that the bench runs, for a test."""
+"""Maximum batch size in smoke runs, which take each measurement only once."""
 
 NARROWINGS: Final = 4
 
@@ -69,7 +72,7 @@ NARROWINGS: Final = 4
 def in_child(
     case: str, mode: str, count: int, *, one_thread: bool = False, security: int = 100
 ) -> dict[str, Any]:
-    """Runs this module in a child and returns its figures."""
+    """Runs this module in a subprocess and returns its measurements."""
     command = [sys.executable, "-m", "harness.proof_case", case, mode, str(count)]
     command += ["--security", str(security)]
     environment = dict(os.environ)
@@ -87,7 +90,7 @@ def in_child(
 
 
 def imported(case: Case) -> Network:
-    """Imports a case as a user would."""
+    """Loads a case through the public ONNX importer."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / f"{case.name}.onnx"
         path.write_bytes(case.onnx())
@@ -95,7 +98,7 @@ def imported(case: Case) -> Network:
 
 
 def best_ms(work: Callable[[], object], *, seconds: float = 0.1, least: int = 3) -> float:
-    """Returns the shortest of several runs."""
+    """Returns the best wall time of several calls."""
     took: list[float] = []
     until = time.perf_counter() + seconds
     while len(took) < least or (time.perf_counter() < until and len(took) < 200):
@@ -106,7 +109,7 @@ def best_ms(work: Callable[[], object], *, seconds: float = 0.1, least: int = 3)
 
 
 def proving(case: Case, mode: str, count: int, security: int) -> dict[str, Any]:
-    """Registers once, proves and verifies several times."""
+    """Measures one model setup and `count` rounds of proving and verification."""
     network = imported(case)
     x = case.inputs(case.input[0])
     start, cpu = time.perf_counter(), time.process_time()
@@ -138,7 +141,7 @@ def proving(case: Case, mode: str, count: int, security: int) -> dict[str, Any]:
 
 
 class Crossing:
-    """Verifying against running again, by batch, on one core."""
+    """Finds the batch size at which verification beats re-execution on one core."""
 
     def __init__(self, case: Case, mode: str, batch_max: int) -> None:
         self.case, self.mode, self.batch_max = case, mode, batch_max
@@ -147,11 +150,11 @@ class Crossing:
         self.measured: dict[int, tuple[float, float]] = {}
 
     def at(self, batch: int) -> tuple[float, float]:
-        """Returns milliseconds of verifying and of running again, for a batch."""
+        """Returns the verification and re-execution times for a batch size, in ms."""
         if batch not in self.measured:
             real = self.case.inputs(batch)
             x = self.network.to_ints(real)
-            # A hiding commitment may be opened a few times only: a model for each proof.
+            # A hiding commitment allows few openings, so use a new model for each proof.
             model = self.model if self.mode == "plain" else Model(self.network, hiding=True)
             proof = model.prove(real)
             fast = FastRun(self.network.proof_model, x)
@@ -165,10 +168,10 @@ class Crossing:
         return max(1, min(self.batch_max, CELLS_MAX // cells))
 
     def solve(self) -> None:
-        """Measures batches near the one from which verifying is cheaper.
+        """Searches for the break-even batch size.
 
-        Steps along the line through the last two measured batches until verifying is cheaper, then
-        narrows the bracket by the same line.
+        Extrapolates from the last two measurements until verification is cheaper, then narrows the
+        bracket by linear interpolation.
         """
         limit = self.limit()
         low, high = 1, min(limit, 16)
@@ -194,7 +197,7 @@ class Crossing:
 
 
 def crossing(case: Case, mode: str, count: int) -> dict[str, Any]:
-    """Measures the ratio at the case's own batch, and the batch where it falls below one."""
+    """Measures the verification to re-execution ratio and the break-even batch size."""
     found = Crossing(case, mode, BATCH_MAX if count > 1 else BATCH_ONCE)
     verify, rerun = found.at(case.input[0])
     found.solve()
@@ -212,7 +215,6 @@ def crossing(case: Case, mode: str, count: int) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Prints one JSON object."""
     parser = argparse.ArgumentParser()
     parser.add_argument("case")
     parser.add_argument("mode", choices=MODES)
