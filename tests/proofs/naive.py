@@ -1,7 +1,7 @@
-"""An oracle for the reference: the normative page in plain Python, one cell at a time.
+"""A scalar, pure-Python implementation of the proof model specification, used as an oracle.
 
-Nothing here is shared with `maxwell.proofs.semantics`: loops instead of arrays, Python's integers
-instead of int64, floor division instead of shifts.
+It shares no code with `maxwell.proofs.semantics`: it uses loops instead of arrays, Python integers
+instead of int64, and floor division instead of shifts.
 """
 
 from __future__ import annotations

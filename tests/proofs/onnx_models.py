@@ -1,4 +1,4 @@
-"""Small ONNX models, made as the tests need them, and the oracle that runs them."""
+"""Helpers that build small ONNX test models and run them on the reference evaluator."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ Array = Any
 
 @dataclass
 class Recipe:
-    """A model under construction: nodes in order, constants by name."""
+    """A fluent builder for ONNX test models."""
 
     shape: list[Any]
-    """Of the input `x`, batch first."""
+    """Shape of the input `x`, batch axis first."""
     nodes: list[NodeProto] = field(default_factory=list[NodeProto])
     constants: dict[str, Array] = field(default_factory=dict[str, Array])
     opset: int = 20
@@ -29,12 +29,11 @@ class Recipe:
     output_dtype: int = TensorProto.FLOAT
 
     def node(self, op: str, *inputs: str, to: str = "y", **attributes: Any) -> Recipe:
-        """Appends a node that makes `to`, and is called `n_TO`."""
+        """Appends a node named `n_{to}` whose output is `to`."""
         self.nodes.append(helper.make_node(op, list(inputs), [to], name=f"n_{to}", **attributes))
         return self
 
     def constant(self, name: str, values: Array) -> Recipe:
-        """Adds a constant."""
         self.constants[name] = np.asarray(values)
         return self
 
@@ -49,7 +48,7 @@ class Recipe:
         return self.node("DequantizeLinear", f"{to}_q", f"{grid}_s", f"{grid}_z", to=to)
 
     def model(self, output: str = "y") -> Any:
-        """Returns the model, unchecked: some are meant to be wrong."""
+        """Builds the model without validation, since some tests need invalid models."""
         graph = helper.make_graph(
             self.nodes,
             "g",
@@ -62,7 +61,7 @@ class Recipe:
         return model
 
     def bytes(self, output: str = "y") -> bytes:
-        """Returns the file."""
+        """Returns the serialised ONNX file."""
         return cast(bytes, self.model(output).SerializeToString())
 
     def network(self, *, bits: int | None = None, samples: Array = None, **options: Any) -> Network:
@@ -75,12 +74,12 @@ class Recipe:
         )
 
     def oracle(self, x: Array) -> Array:
-        """Runs the model as ONNX defines it."""
+        """Runs the model on the ONNX reference evaluator."""
         return evaluate(self.model(), x)
 
 
 def random_ints(rng: np.random.Generator, shape: tuple[int, ...], dtype: str = "int8") -> Array:
-    """Draws integers over the whole range of a type; a tenth of them are its corners."""
+    """Returns random integers spanning the dtype; about 10% are its minimum, maximum or 0."""
     limits = np.iinfo(dtype)
     values = rng.integers(limits.min, limits.max + 1, shape, dtype=np.int64)
     corners = rng.choice([limits.min, limits.max, 0], shape)

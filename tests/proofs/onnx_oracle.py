@@ -1,9 +1,9 @@
-"""What an ONNX file computes, alike on every processor: the reference evaluator of `onnx`.
+"""A CPU-independent ONNX oracle based on the numpy reference evaluator in `onnx`.
 
-Engines differ with the processor: without VNNI onnxruntime saturates sums of unsigned by signed
-bytes at 16 bits. The evaluator is plain numpy. In one point it departs from the operators' text:
-QLinearMatMul and QLinearConv add the zero point before they round, so that beside an odd zero point
-a tie goes to the odd neighbour. Both are done here from the text, exactly:
+onnxruntime is unsuitable because, without VNNI, it saturates uint8 × int8 sums at 16 bits. The
+reference evaluator deviates from the specification in one respect: QLinearMatMul and QLinearConv
+add the zero point before rounding, so ties round to odd when the zero point is odd. This module
+overrides both operators with the specified formula, in exact arithmetic:
 
     y = saturate(round_half_even(sum · x_scale · w_scale / y_scale) + y_zero_point)
 """
@@ -20,7 +20,7 @@ from onnx.version_converter import convert_version
 
 
 def requantised(sums, x_scale, w_scales, y_scale, y_zero):
-    """Returns the output for exact sums; their last axis is that of the weights' scales."""
+    """Requantises exact accumulators whose last axis is the output channel."""
     limits = np.iinfo(y_zero.dtype)
     scales = np.broadcast_to(w_scales, sums.shape[-1:])
     y = np.empty(sums.shape, y_zero.dtype)
@@ -33,7 +33,7 @@ def requantised(sums, x_scale, w_scales, y_scale, y_zero):
 
 
 class QLinearMatMul(OpRun):
-    """Scales and zero points of `b` are scalars or one for each column."""
+    """Exact QLinearMatMul. The scale and zero point of `b` may be scalar or per column."""
 
     def _run(self, a, a_scale, a_zero, b, b_scale, b_zero, y_scale, y_zero):
         sums = (a.astype(np.int64) - a_zero) @ (b.astype(np.int64) - b_zero)
@@ -41,7 +41,7 @@ class QLinearMatMul(OpRun):
 
 
 class QLinearConv(OpRun):
-    """The evaluator's own convolution, of integers; zero points of weights are 0."""
+    """Exact QLinearConv using the evaluator's Conv on integers. Weight zero points must be 0."""
 
     def _run(self, x, x_scale, x_zero, w, w_scale, w_zero, y_scale, y_zero, b, **attributes):
         assert not np.any(w_zero)
@@ -51,7 +51,7 @@ class QLinearConv(OpRun):
 
 
 def evaluate(model, x):
-    """Returns the first output; an older file is read as version 21, which says the same."""
+    """Returns the model's first output. Opsets before 19 are upgraded to equivalent opset 21."""
     if model.opset_import[0].version < 19:
         model = convert_version(model, 21)
     evaluator = ReferenceEvaluator(model, new_ops=[QLinearMatMul, QLinearConv])

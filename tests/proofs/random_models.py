@@ -1,4 +1,4 @@
-"""Random proof models with corner values, each within the static bound."""
+"""Generates random proof models that include boundary values and satisfy the static bound."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from maxwell.proofs.model import (
 
 
 def random_model(seed: int, *, wide: bool = False, operations: int = 0) -> ProofModel:
-    """Returns a model of so many operations, 0 for one to four; `wide` uses the whole of int16."""
+    """Returns a model with `operations` ops (1 to 4 if 0). `wide` uses the full int16 range."""
     rng = np.random.default_rng(seed)
     top = 32_767 if wide else 127
     image = bool(rng.integers(2))
@@ -66,7 +66,7 @@ def _extended(model: ProofModel, rng: np.random.Generator, top: int) -> ProofMod
     else:
         op = Lookup(source, unset)
     bounds = accumulator_bounds(op, ranges, weights)
-    # A ratio with which q covers a few thousand values, clamped or not.
+    # Choose a ratio that makes q span up to a few thousand values.
     target = float(rng.uniform(100, 5_000))
     fits = [s for s in (8, 16, 24, 32, 40) if target / max(*bounds, 1) * 2**s >= 1]
     shift = int(rng.choice(fits))

@@ -1,9 +1,9 @@
-"""The oracle of the secret-vector check: the same idea in numpy, with other primes.
+"""An independent numpy implementation of the Freivalds check, using different primes.
 
-Arithmetic is modulo primes below 2^31, so that int64 is exact: |x| ≤ 2^15 times 2^31, over sums of
-at most 2^16, stays below 2^62. A wrong sum differs from the true one by less than the product of
-the primes, so that it differs modulo one of them; each has two vectors, and a wrong row passes with
-probability at most 2^-61.
+The primes are below 2^31, so int64 is exact: a sum of up to 2^16 terms, each at most 2^15 · 2^31,
+stays below 2^62. An incorrect sum is off by less than the product of the primes, so it differs
+modulo at least one of them. With two vectors per prime, an incorrect row passes with probability at
+most 2^-61.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Oracle:
         self._secrets = [_Secret(prime, matrix, bias, rng) for prime in PRIMES]
 
     def holds(self, rows: NDArray[np.int64], sums: NDArray[np.int64]) -> bool:
-        """Says whether `sums` are the products of `rows`, for all rows."""
+        """Returns whether `sums` equals `rows @ matrix + bias` modulo every prime."""
         return all(secret.holds(rows, sums) for secret in self._secrets)
 
 
@@ -43,7 +43,7 @@ class _Secret:
     ) -> None:
         self.prime = prime
         self.r = seed.integers(0, prime, (matrix.shape[1], 2), dtype=np.int64)
-        # Column by column: a product below 2^31 · 2^15, summed over channels one at a time.
+        # Reduce after each column to avoid overflow; each product is below 2^31 · 2^15.
         projected = np.zeros((matrix.shape[0], 2), np.int64)
         for channel in range(matrix.shape[1]):
             projected = (projected + matrix[:, channel : channel + 1] * self.r[channel]) % prime
@@ -51,7 +51,7 @@ class _Secret:
         self.bias = (bias[:, np.newaxis] % prime * self.r % prime).sum(axis=0) % prime
 
     def holds(self, rows: NDArray[np.int64], sums: NDArray[np.int64]) -> bool:
-        """Says whether `sums` are the products of `rows`, for all rows."""
+        """Returns whether `sums` equals `rows @ matrix + bias` modulo this prime."""
         want = (rows @ self.projected + self.bias) % self.prime
         reduced = sums % self.prime
         have = np.stack(

@@ -1,6 +1,4 @@
-"""Goal: files of inputs are measured before they are unpacked, wherever one is read.
-
-Method: files as numpy writes them, and files whose headers, sizes or packing lie."""
+"""Tests that `.npy` and `.npz` inputs are validated before they are loaded or decompressed."""
 
 from __future__ import annotations
 
@@ -39,7 +37,7 @@ def test_what_numpy_writes_is_read(tmp_path: Path, dtype: str, shape: tuple[int,
 
 
 def header(shape: object, descr: str = "<f8", *, order: bool = False) -> bytes:
-    """A header that says anything."""
+    """Builds a `.npy` header with arbitrary, unvalidated fields."""
     text = f"{{'descr': '{descr}', 'fortran_order': {order}, 'shape': {shape}, }}"
     return np.lib.format.magic(1, 0) + len(text).to_bytes(2, "little") + text.encode()
 
@@ -89,7 +87,7 @@ def test_whatever_lies_is_an_error(tmp_path: Path, data: bytes) -> None:
 
 
 def sparse(path: Path, cells: int) -> None:
-    """A file of zeros that takes no disk; its header tells the truth."""
+    """Writes a valid `.npy` file of zeros as a sparse file."""
     head = header((cells,))
     with path.open("wb") as file:
         file.write(head)
@@ -111,7 +109,7 @@ def test_what_is_too_large_is_refused_before_it_is_read(tmp_path: Path) -> None:
 
 
 def test_an_archive_that_lies_about_an_array_is_an_error(tmp_path: Path) -> None:
-    """Its directory says fewer bytes than are packed, and then more."""
+    """The zip central directory first understates and then overstates the array's size."""
     path = tmp_path / "x.npz"
     np.savez(path, x=np.zeros(1_000))
     data = path.read_bytes()

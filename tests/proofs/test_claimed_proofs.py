@@ -1,5 +1,4 @@
-"""Goal: a claim of tier T3 is paid only with a proof of the very inference that it claims. Method:
-a process that holds true proofs of other inputs, outputs and claims, and tries to be paid."""
+"""Tests that a T3 claim rejects valid proofs of other inputs, outputs or claims."""
 
 from __future__ import annotations
 
@@ -70,7 +69,7 @@ def test_the_proof_of_the_claim_is_paid_once(model: Model) -> None:
 def test_a_true_proof_of_something_else_is_refused(model: Model) -> None:
     made, proof = honest(model, 1)
     _, other = honest(model, 2)
-    # Bound to the claim, and about an input that was easier.
+    # This proof is bound to the right claim but covers a different input.
     swapped = model.prove(inputs(model, 2), context=made.digest())
     lie = claim_of(model, inputs(model, 1), proof.output_ints ^ 1)
     lying = model.prove(inputs(model, 1), context=lie.digest())

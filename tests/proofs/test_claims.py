@@ -1,6 +1,7 @@
-"""Goal: a claim is paid once, to whom it was ordered from, for what was ordered, in time, and every
-other one is refused with nothing remembered. Method: each field changed in turn, by a process that
-holds its own key and signs whatever it likes; bytes changed one at a time; replays."""
+"""Tests that a matching, unexpired claim is paid once and that rejections change no state.
+
+The cases cover replays, single-byte corruption and validly signed claims with altered fields.
+"""
 
 from __future__ import annotations
 
@@ -115,7 +116,7 @@ def test_a_good_claim_is_paid_once() -> None:
 
 
 def test_another_run_of_the_same_input_is_not_paid_again() -> None:
-    """A new slice, new joules, a new price: the nullifier is the same."""
+    """Changing the slice, meter readings or price does not change the nullifier."""
     payments = Payments()
     payments.accept(SignedClaim.sign(claim(), PROCESS), ORDER, epoch=5)
     rerun = claim(statement(slice_id=18, fuel=5), price_ppm=1, output_commitment=b"z" * 32)
@@ -147,12 +148,12 @@ def test_a_claim_expires_with_the_earlier_of_claim_and_order() -> None:
     ],
 )
 def test_a_claim_about_something_else_is_refused(field: str, value: Any) -> None:
-    """The process signs it properly: what it is about decides."""
+    """The signature is valid, but the claim does not match the order."""
     refused(SignedClaim.sign(claim(**{field: value}), PROCESS), "MX1712")
 
 
 def test_another_process_cannot_claim() -> None:
-    """It may own a statement about itself, or copy that of the process that ran."""
+    """Another process can use neither its own meter statement nor a copied one."""
     mine = statement(process_id=process_id(public(OTHER)))
     own = claim(mine, process_key=public(OTHER))
     assert "process" in refused(SignedClaim.sign(own, OTHER), "MX1712").message
@@ -166,7 +167,7 @@ def test_the_nonce_is_the_node_s_word() -> None:
 
 
 def test_joules_are_the_node_s_word() -> None:
-    """A process cannot raise its energy, nor bring a node of its own."""
+    """A process cannot inflate its energy reading or substitute another node's key."""
     data, _ = sign_meter(statement(energy_hi_uj=10**9), NODE)
     forged = claim(meter=None)
     forged = replace(forged, meter=data)
@@ -177,7 +178,7 @@ def test_joules_are_the_node_s_word() -> None:
 
 
 def test_a_statement_cannot_be_used_as_a_claim() -> None:
-    """Signatures have domains: the node's over a statement is none over a claim."""
+    """Domain separation keeps a meter statement's signature from being valid for a claim."""
     data, signature = sign_meter(statement(), NODE)
     refused(SignedClaim(claim=data, signature=signature), "MX1711")
 
@@ -285,7 +286,7 @@ def test_any_bytes_end_in_a_claim_or_an_error(data: bytes) -> None:
 
 
 def test_commitments_hide_and_bind() -> None:
-    """Name, shape, nonce and every cell change it; equal ones give it again."""
+    """The commitment is deterministic and depends on the name, shape, nonce and every element."""
     seen = {commit_tensor(b"in", X, BUYER_NONCE)}
     assert commit_tensor(b"in", X.copy(), BUYER_NONCE) in seen
     seen.add(commit_tensor(b"out", X, BUYER_NONCE))

@@ -1,5 +1,7 @@
-"""Goal: the two trained models keep their accuracy as integers. Method: the 360 images that no
-training saw; onnxruntime runs the float model. The figures are in docs/measurements.md."""
+"""Tests that the two trained digits models keep their accuracy after quantisation.
+
+The baseline is onnxruntime's float result on 360 held-out images. See docs/measurements.md.
+"""
 
 from __future__ import annotations
 
@@ -49,14 +51,14 @@ def test_quantised_accuracy_is_within_one_point_of_the_float_model(name: str) ->
 
 @pytest.mark.parametrize("name", FLOAT)
 def test_the_flow_before_rounding_is_the_onnx_model(name: str) -> None:
-    """Goal: what calibration runs is the model. Method: real arithmetic against onnxruntime."""
+    """The floating-point evaluation used for calibration matches onnxruntime."""
     x, _ = images()
     flow = build(read_onnx(MODELS / f"{name}.onnx"))
     np.testing.assert_allclose(run_real(flow, x), with_onnxruntime(name, x), atol=1e-4)
 
 
 def test_a_model_that_another_quantiser_wrote_gives_its_outputs() -> None:
-    """onnxruntime's own static quantiser: nearly all cells equal, none off by more than one."""
+    """For a model quantised by onnxruntime, nearly all outputs match and the rest differ by 1."""
     x, _ = images()
     path = MODELS / "digits_mlp_int8.onnx"
     network = load_onnx(path)
@@ -69,7 +71,7 @@ def test_a_model_that_another_quantiser_wrote_gives_its_outputs() -> None:
 
 
 def test_the_models_have_a_fixed_meaning() -> None:
-    """Goal: equal files give equal integers on every machine, since a digest stands for them."""
+    """Importing must be deterministic because the digest covers the resulting integers."""
     one, other = (
         load_onnx(MODELS / "digits_cnn.onnx", calibration=calibration()) for _ in range(2)
     )

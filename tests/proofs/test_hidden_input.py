@@ -1,6 +1,8 @@
-"""Goal: proofs that hide their input, from Python and the command line: they convince, they do not
-have the input, and who holds the opening can show whose input it was. Method: a small network and
-the digits; files and secrets that are wrong, changed or missing."""
+"""Tests hidden-input proofs through the Python API and the CLI.
+
+Proofs must verify without containing the input, and the opening must identify that input. The cases
+include wrong, modified and missing files and secrets.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +103,7 @@ def test_it_convinces_and_goes_through_a_file(
 
 
 def test_what_is_bound_is_bound(model: Model, x: Any, proof: Proof) -> None:
-    """Another commitment, output, batch, context or model is refused, and so is an input shown."""
+    """Verification fails if the commitment, output, batch, context or input visibility changes."""
     other = model.prove(x, context=b"c", hide_input=True)
     for changed in (
         replace(proof, input_commitment=other.input_commitment),
@@ -118,7 +120,7 @@ def test_what_is_bound_is_bound(model: Model, x: Any, proof: Proof) -> None:
 
 
 def test_the_file_does_not_have_the_input(model: Model, network: Network, tmp_path: Path) -> None:
-    """An input of recognisable values: no four of its integers are anywhere in the bytes."""
+    """No distinctive run of four input values appears in the proof file."""
     shape = network.proof_model.input_shape
     x = random_input(network.proof_model, np.random.default_rng(7), 16)
     proof = model.prove(x, hide_input=True)
@@ -132,7 +134,7 @@ def test_the_file_does_not_have_the_input(model: Model, network: Network, tmp_pa
         part = flat[begin : begin + 4]
         for width in ("<i2", "<i4", "<i8"):
             window = part.astype(width).tobytes()
-            if len(set(window)) > 4:  # zeros and small numbers are anywhere
+            if len(set(window)) > 4:  # Zeros and small numbers occur by chance.
                 found[True] += window in hidden
                 found[False] += window in shown
     assert found[True] == 0
@@ -148,7 +150,7 @@ def test_two_proofs_of_one_input_have_nothing_in_common(model: Model, x: Any) ->
     assert shares <= 4, "32 bytes agree in five places with probability 2^-22"
     windows = {one.proof[i : i + 16] for i in range(len(one.proof) - 16)}
     again = {two.proof[i : i + 16] for i in range(len(two.proof) - 16)}
-    # Weights of one commitment may be opened at one place twice: 8 bytes a row, never zero rows.
+    # Allow some overlap: both proofs may open the same weight position (8 bytes per row).
     common = windows & again
     assert len(common) < len(windows) // 20
 
@@ -156,7 +158,7 @@ def test_two_proofs_of_one_input_have_nothing_in_common(model: Model, x: Any) ->
 def test_every_part_of_a_file_is_needed_as_it_is(
     model: Model, proof: Proof, tmp_path: Path
 ) -> None:
-    """Single bits all over the file, and every other shape of the map."""
+    """Flips bits throughout the file, then adds, removes and alters CBOR fields."""
     path = tmp_path / "p.bin"
     proof.save(path)
     data = path.read_bytes()
@@ -200,7 +202,7 @@ def test_whoever_has_the_opening_shows_the_input(
     assert opening == opening_of(proof)
     assert opening.seed.hex() not in repr(opening)
     proof.check_input(x, opening)
-    # Without the model's scales, the integers themselves.
+    # Without the model's scales, only quantised integers can be checked.
     path = tmp_path / "p.bin"
     proof.save(path)
     stranger = Proof.load(path, ModelStore(tmp_path / "none"))
@@ -214,10 +216,10 @@ def test_whoever_has_the_opening_shows_the_input(
     refused("MX1717", proof.check_input, x)
     other = model.prove(x, context=b"c", hide_input=True)
     refused("MX1706", proof.check_input, x, opening_of(other))
-    # A seed that was made up, under the proof's own commitment.
+    # A forged seed does not open the proof's commitment.
     refused("MX1706", proof.check_input, x, replace(opening, seed=bytes(32)))
     refused("MX1706", proof.check_input, x, replace(opening, seed=b"short"))
-    # A proof that shows its input needs no secret.
+    # A proof with a public input needs no opening.
     shown = model.prove(x)
     shown.check_input(x)
     refused("MX1706", shown.check_input, wrong)
@@ -253,7 +255,7 @@ def test_a_plain_model_hides_no_input(network: Network, x: Any) -> None:
     assert "zk=True" in str(error.hint)
     made = prove(network, x, zk=True, hide_input=True)
     made.verify(made.digest)
-    # A header that hides nothing, with a commitment: the verifier says no, and does not crash.
+    # A non-hiding header with an input commitment is rejected without crashing.
     plain = Model(network)
     forged = replace(plain.prove(x), input=b"", input_commitment=bytes(32))
     refused("MX1706", forged.verify, plain)
@@ -284,7 +286,7 @@ def test_openings_are_counted_and_survive_a_refresh(network: Network, x: Any) ->
 def test_a_count_of_the_store_reaches_the_native_prover(
     network: Network, x: Any, tmp_path: Path
 ) -> None:
-    """Who loads a commitment and proves past `Model` still finds its budget spent."""
+    """The native prover enforces the stored opening count even if `Model` is bypassed."""
     store = ModelStore(tmp_path)
     saved = Model(network, hiding=True, openings=4)
     saved.save(store)
@@ -296,7 +298,7 @@ def test_a_count_of_the_store_reaches_the_native_prover(
         backend.prove(registered, x, shape, b"")
     refused("MX1716", backend.prove, registered, x, shape, b"")
     refused("MX1716", backend.prove_hidden_input, registered, x, b"")
-    # A count that is lost is a count that is reached.
+    # A missing counter is treated as exhausted.
     (tmp_path / saved.digest / "hiding/0/openings").unlink()
     registered = Model.stored(saved.digest, store)._registered  # pyright: ignore[reportPrivateUsage]
     refused("MX1716", backend.prove, registered, x, shape, b"")
@@ -331,7 +333,7 @@ def test_a_claim_on_a_hidden_input_needs_its_opening(model: Model, x: Any) -> No
     wrong = x.copy()
     wrong.reshape(-1)[0] ^= 1
     refused("MX1706", proof.verify_claim, made, x=wrong, opening=opening)
-    # The proof is of x, the claim commits to another input.
+    # The proof covers x, but the claim commits to a different input.
     other = replace(made, input_commitment=commit_tensor(b"in", wrong, BUYER_NONCE))
     bound = model.prove(x, context=other.digest(), hide_input=True)
     error = refused("MX1712", bound.verify_claim, other, x=x, opening=opening_of(bound))
@@ -379,17 +381,17 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
         assert (done.code, done.out, "[MX1706]" in done.err) == (1, "", True)
     done = maxwell("verify", "p.bin", "--model", digest, "--input", "x.npy")
     assert (done.code, "[MX1717]" in done.err) == (125, True)
-    # The flag alone serves a model that hides already.
+    # `--hide-input` does not need `--zk` if the model is already hiding.
     done = maxwell("prove", digest, "x.npy", "-o", "q.bin", "--hide-input", "--opening", "secret")
     assert (done.code, (own_store / "secret").exists()) == (0, True)
     assert "keep secret:" in done.err
     assert maxwell("verify", "q.bin", "--model", digest).code == 0
-    # A proof that cannot be written does not cost the secret of the one before.
+    # Failing to write a proof must not overwrite the previous proof's opening.
     secret = (own_store / "secret").read_bytes()
     full = ("-o", "/dev/full", "--hide-input", "--opening", "secret")
     assert "cannot write /dev/full" in maxwell("prove", digest, "x.npy", *full).err
     assert (own_store / "secret").read_bytes() == secret
-    # A shown input is compared without a secret.
+    # A public input can be checked without an opening.
     maxwell("prove", digest, "x.npy", "-o", "r.bin")
     assert maxwell("verify", "r.bin", "--model", digest, "--input", "x.npy").code == 0
     assert maxwell("verify", "r.bin", "--model", digest, "--input", "y.npy").code == 1

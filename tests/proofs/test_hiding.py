@@ -1,5 +1,4 @@
-"""Goal: models whose weights are hidden, from Python and the command line: proofs convince, the
-digest survives a refresh, secrets stay with their owner. Method: a small network, the digits."""
+"""Tests hiding models through the API and CLI: verification, refreshes and secret storage."""
 
 from __future__ import annotations
 
@@ -73,7 +72,7 @@ def test_proofs_convince_and_are_counted(network: Network) -> None:
 
 @pytest.mark.parametrize("name", ["digits_mlp", "digits_mlp_int8", "digits_cnn"])
 def test_the_digits_are_proved_hidden(name: str) -> None:
-    """Honest control on trained networks and real images."""
+    """Hiding proofs verify for trained networks on real images."""
     samples = np.load(SAMPLES)
     model = Model.from_onnx(EXAMPLES / f"{name}.onnx", calibration=samples, hiding=True)
     proof = model.prove(samples[:3])
@@ -93,7 +92,7 @@ def test_a_misfit_costs_no_opening_and_a_failure_does(
     def fails(*_: object) -> None:
         raise ProofError("interrupted")
 
-    # Counted before anything could be shown.
+    # The opening is recorded before the prover can reveal anything.
     monkeypatch.setattr(backend, "prove", fails)
     refused("MX1700", model.prove, inputs(network))
     assert model.proofs_left == before - 1
@@ -121,7 +120,7 @@ def test_the_digest_survives_refreshes(network: Network, tmp_path: Path) -> None
         loaded = Proof.load(path, ModelStore(tmp_path / "elsewhere"))
         assert loaded.digest == digest
         loaded.verify(digest)
-    # No link may be left out, exchanged, damaged or put in front of another model.
+    # Reject links that are missing, reordered, corrupt or attached to another model.
     links = decode_lineage(proofs[2].lineage)
     (first, link), (second, _) = links
     damaged = bytes([link[0] ^ 1]) + link[1:]
@@ -156,7 +155,7 @@ def test_a_spent_commitment_can_still_be_refreshed_once(network: Network) -> Non
 def test_a_refresh_that_fails_can_be_tried_again(
     network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The disk is full when the new commitment is saved, after the old one was opened."""
+    """Saving the new commitment fails with ENOSPC after the old one has been opened."""
     model = Model(network, hiding=True, openings=4)
     model.save(ModelStore(tmp_path))
     model.prove(inputs(network))
@@ -169,7 +168,7 @@ def test_a_refresh_that_fails_can_be_tried_again(
     with monkeypatch.context() as disk:
         disk.setattr("maxwell.proofs.hidden._write_private", full)
         refused("MX1715", model.refresh)
-        # Whoever refreshes unasked leaves the last opening alone, however often.
+        # Automatic refreshes never use the last opening, however often they are retried.
         for _ in range(2):
             refused("MX1716", lambda: model.refresh(keep_last=True))
     again = Model.stored(model.digest, ModelStore(tmp_path))
@@ -196,7 +195,7 @@ def test_no_refresh_leads_beyond_what_verifiers_follow(
 def test_no_refresh_makes_proofs_too_long_to_be_read(
     network: Network, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Links of a large model reach the limit of a file long before their number does."""
+    """A large model's lineage reaches the size limit long before the entry limit."""
     model = Model(network, hiding=True)
     model.refresh()
     one = len(model.prove(inputs(network)).lineage)
@@ -209,7 +208,7 @@ def test_no_refresh_makes_proofs_too_long_to_be_read(
     assert "register the model again" in str(refused("MX1716", model.refresh).hint)
     assert 2 <= refreshes <= 4
     assert model.proofs_left == left, "a refusal costs nothing"
-    # What was made is read, and what is longer is not.
+    # The longest lineage the prover creates is accepted, but one over the limit is rejected.
     proof = model.prove(inputs(network))
     proof.save(tmp_path / "p.bin")
     Proof.load(tmp_path / "p.bin", ModelStore(tmp_path)).verify(model.digest)
@@ -285,7 +284,7 @@ def test_the_command_line_hides(maxwell: Maxwell, own_store: Path) -> None:
     assert done.code == 0, done.err
     made: Any = json.loads(done.out)
     assert (made["model"], made["hiding"], made["proofs_left"]) == (digest, True, 2)
-    # Without the flag as well: what is registered as hidden is never shown.
+    # A hiding model produces hiding proofs even without `--zk`.
     assert json.loads(maxwell("prove", digest, "x.npy", "-o", "q.bin", "--json").out)["hiding"]
     done = maxwell("verify", "p.bin", "--model", digest, "--json")
     assert json.loads(done.out)["output"] == made["output"]
@@ -311,7 +310,7 @@ def test_hiding_what_was_registered_openly_needs_a_registration(
     digest = maxwell("model", "register", INT8).out.strip()
     done = maxwell("prove", digest, "x.npy", "-o", "p.bin", "--zk")
     assert (done.code, "registered without hiding" in done.err) == (125, True)
-    # By its file it is registered again, hidden.
+    # Passing the ONNX file registers it again as a hiding model.
     done = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
     assert json.loads(done.out)["model"] != digest
     done = maxwell("model", "refresh", digest)
@@ -319,7 +318,7 @@ def test_hiding_what_was_registered_openly_needs_a_registration(
 
 
 def test_openings_are_counted_in_one_store(network: Network, tmp_path: Path) -> None:
-    """Two folders with one seed would be two budgets for the same commitment."""
+    """Saving one seed to two stores would double the commitment's opening budget."""
     model = Model(network, hiding=True, openings=4)
     first = model.save(ModelStore(tmp_path / "a"))
     assert model.save(ModelStore(tmp_path / "a")) == first
@@ -331,7 +330,7 @@ def test_openings_are_counted_in_one_store(network: Network, tmp_path: Path) -> 
 
 
 def test_proofs_and_refreshes_in_threads_open_no_more_than_is_counted(network: Network) -> None:
-    """What is opened is what was counted, whoever comes in between."""
+    """Each proof counts against the commitment it opened, even during a concurrent refresh."""
     model = Model(network, hiding=True, openings=16)
     proofs: list[Proof] = []
 

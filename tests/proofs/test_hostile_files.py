@@ -1,5 +1,7 @@
-"""Goal: a file from anyone ends in a model or in a ProofError, whatever its bytes. Method: cuts,
-flips and lies about sizes, paths and order; memory and time stay those of a small file."""
+"""Tests that any ONNX file either imports or raises `ProofError`, using bounded resources.
+
+The cases cover truncation, bit flips, forged sizes, external paths and invalid node order.
+"""
 
 from __future__ import annotations
 
@@ -50,14 +52,14 @@ def test_a_cut_file_is_refused_at_every_length() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_flipped_bytes_never_escape(seed: int) -> None:
-    """Either the damage is noticed, or what remains is a model within all bounds."""
+    """A corrupt file is either rejected or imports as a model within all limits."""
     rng = np.random.default_rng(seed)
     outcomes: set[str] = set()
     for name in ("digits_cnn.onnx", "digits_mlp_int8.onnx"):
         data = bytearray((EXAMPLES / name).read_bytes())
         for _ in range(25):
             damaged = bytearray(data)
-            # The structure is at the ends; the middle is weights, which are free.
+            # Corrupt the structure at both ends. The middle holds weights, which can be any value.
             ends = np.concatenate([np.arange(200), np.arange(len(data) - 600, len(data))])
             for position in rng.choice(ends, 3):
                 damaged[position] ^= 1 << int(rng.integers(8))
@@ -109,7 +111,7 @@ def test_shapes_that_lie_are_refused_before_allocation(dims: list[int], what: st
 
 
 def test_a_tensor_without_bytes_is_refused() -> None:
-    """A claim of 2 GiB with nothing behind it."""
+    """The tensor declares a large shape but contains no data."""
     model = plain().model()
     weight(model).ClearField("raw_data")
     weight(model).dims[0] = 2**20
@@ -178,7 +180,7 @@ def test_many_operations_are_refused() -> None:
 def test_absurd_magnitudes_are_a_model_or_an_error(
     weight_of: float, bias_of: float, op: str
 ) -> None:
-    """Warnings are errors here: nothing overflows on the way."""
+    """Warnings are treated as errors, so any intermediate overflow fails this test."""
     recipe = Recipe(["N", 40]).constant("w", np.full((40, 3), weight_of, np.float32))
     recipe.constant("b", np.full(3, bias_of, np.float32))
     recipe.node("Gemm", "x", "w", "b", to="g").node(op, "g")

@@ -1,5 +1,7 @@
-"""Goal: a proof model's two forms are those of the normative page. Method: bytes written out by
-hand for a model with one operation of each kind; round trips; every key missing or added."""
+"""Tests a proof model's binary and JSON encodings against the specification.
+
+The cases cover literal bytes for each operation type, round trips, and missing or unknown keys.
+"""
 
 from __future__ import annotations
 
@@ -100,7 +102,7 @@ def test_the_json_form_round_trips(seed: int) -> None:
 
 
 def _paths(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
-    """Returns the way to every object in it."""
+    """Returns the path to every object in a JSON value."""
     is_object = isinstance(value, dict)
     found: list[tuple[Any, ...]] = [path] if is_object else []
     entries: Any = cast(Any, value).items() if is_object else enumerate(value)

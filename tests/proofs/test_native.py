@@ -1,6 +1,8 @@
-"""Goal: the native prover computes what the reference computes, and its header holds our canonical
-bytes. Method: random models with corner values through both; honest proofs accepted, any other
-output, input, batch or context refused."""
+"""Differential tests of the native prover against the numpy reference on random models.
+
+Outputs and canonical header bytes must match. Proofs must fail if the output, input, batch or
+context changes.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ def test_the_prover_agrees_with_the_reference(block: int, wide: bool) -> None:
     for seed in range(block * 12, block * 12 + 12):
         model = random_model(seed, wide=wide)
         if all(w is None for w in model.weights):
-            continue  # below
+            continue  # Models without weights are tested below.
         x = random_input(model, np.random.default_rng(seed), 2)
         registered = backend.register(model)
         assert registered.header.endswith(model.architecture()), seed
@@ -39,10 +41,9 @@ def test_the_prover_agrees_with_the_reference(block: int, wide: bool) -> None:
     "count", [400, pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)])]
 )
 def test_layers_agree_with_numpy(count: int) -> None:
-    """Single layers of every kind, int8 and all of int16, corners among weights and inputs.
+    """Compares native and numpy results for every layer type, with int8 and int16 extremes.
 
-    Each runs natively and in numpy, cell by cell; one in twenty is proved and verified as well, and
-    refused with one cell changed.
+    One case in twenty is also proved and verified, then rejected after one output is changed.
     """
     kinds: Counter[str] = Counter()
     for seed in range(count):
@@ -67,13 +68,13 @@ def test_layers_agree_with_numpy(count: int) -> None:
 
 
 def test_models_without_weights_are_proved_or_refused() -> None:
-    """Tables, sums and pools alone: nothing to commit to, and no reason to fall over."""
+    """A model with no weights to commit to must not crash the prover."""
     model = next(m for m in map(random_model, range(100)) if all(w is None for w in m.weights))
     x = random_input(model, np.random.default_rng(0), 2)
     try:
         registered = backend.register(model)
     except ProofError as error:
-        assert error.code == "MX1703"  # noqa: PT017 – either way is allowed
+        assert error.code == "MX1703"  # noqa: PT017 - both outcomes are valid
         return
     y, proof = backend.prove(registered, x, model.output_shape, b"context")
     assert np.array_equal(y, semantics.run(model, x))

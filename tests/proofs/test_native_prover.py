@@ -1,6 +1,6 @@
-"""Goal: the native prover from Python. Honest proofs convince, others do not, nothing panics.
+"""Tests that the native prover's bindings accept valid proofs and reject bad data cleanly.
 
-The network is small enough to be run by hand in plain integers; the Rust tests hold the rest.
+The network is small enough to evaluate with plain integers. The Rust tests cover the rest.
 """
 
 from __future__ import annotations

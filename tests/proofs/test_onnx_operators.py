@@ -1,6 +1,8 @@
-"""Goal: an imported operator means what ONNX says. Method: small models against the evaluator of
-`onnx`; tables must agree in every cell, sums that are requantised within one unit everywhere and
-exactly in nearly every cell (ties and a 13-bit multiplier are the rest)."""
+"""Compares imported operators with the ONNX reference evaluator on small models.
+
+Lookup tables must match exactly. Requantised sums must match in nearly every element and otherwise
+differ by one unit, due to ties and 13-bit multipliers.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +18,18 @@ from maxwell.proofs.model import Conv2d, Dense
 from proofs.onnx_models import Recipe, random_ints
 
 EQUAL_MIN = 0.985
-"""Least share of cells that are equal; the benchmark publishes the share."""
+"""Minimum fraction of exactly matching elements. The benchmark reports the actual fraction."""
 
 
 def agree(have: Any, want: Any) -> float:
-    """Checks that no cell is off by more than one; returns the share of equal ones."""
+    """Asserts that elements differ by at most 1 and returns the fraction that are equal."""
     difference = np.abs(have.astype(np.int64) - want.astype(np.int64))
     assert difference.max() <= 1
     return float((difference == 0).mean())
 
 
 def stored(recipe: Recipe, x: Any, bits: int | None = None) -> Any:
-    """Runs a quantised model by the reference; returns ONNX's stored values."""
+    """Runs a model on the reference implementation and returns ONNX quantised values."""
     network = recipe.network(bits=bits)
     assert network.calibration == FROM_FILE
     y = semantics.run(network.proof_model, network.to_ints(x))
@@ -70,7 +72,7 @@ def test_qlinear_matmul(x_type: str, x_zero: int, y_zero: int, per_channel: bool
     ids=str,
 )
 def test_qlinear_conv(zero: int, attributes: dict[str, Any]) -> None:
-    """Padding with a zero point that is not zero is where folding it into a bias would fail."""
+    """Covers padding with a nonzero zero point, which cannot be folded into the bias."""
     rng = np.random.default_rng(2)
     recipe = Recipe(["N", 3, 8, 7], dtype=TensorProto.INT8, output_dtype=TensorProto.INT8)
     recipe.grid("x", 0.05, zero).grid("y", 0.11, 3)
@@ -85,7 +87,7 @@ def test_qlinear_conv(zero: int, attributes: dict[str, Any]) -> None:
 
 
 def qdq(op: str, *, output: tuple[float, int, str], **attributes: Any) -> Recipe:
-    """Input, a function, and the output's grid, each with QuantizeLinear and DequantizeLinear."""
+    """Builds a one-operator model with QuantizeLinear/DequantizeLinear pairs on both sides."""
     recipe = Recipe(["N", 64]).grid("x", 0.06, 4).grid("y", *output)
     recipe.rounded("x", "x", "xr")
     extra: list[str] = []
@@ -112,7 +114,7 @@ def qdq(op: str, *, output: tuple[float, int, str], **attributes: Any) -> Recipe
 def test_tables_agree_in_every_cell(
     op: str, output: tuple[float, int, str], attributes: dict[str, Any]
 ) -> None:
-    """All 256 inputs. The oracle computes in single precision: a tie may fall either way."""
+    """Checks all 256 inputs. The oracle uses float32, so ties may round either way."""
     recipe = qdq(op, output=output, **attributes)
     recipe.opset = 21
     x = ((np.arange(256).reshape(4, 64) - 132) * np.float32(0.06)).astype(np.float32)
@@ -160,7 +162,7 @@ def test_average_pools(op: str, attributes: dict[str, Any]) -> None:
 
 
 def test_a_residual_block_in_qdq_form() -> None:
-    """Fan-out, Add of two scales, Relu, Flatten, Gemm with transB: as a quantiser writes them."""
+    """Covers typical quantiser output: fan-out, mixed-scale Add, Relu, Flatten and Gemm."""
     rng = np.random.default_rng(4)
     recipe = Recipe(["N", 2, 4, 4]).grid("x", 0.04, 0).grid("c", 0.05, 0).grid("a", 0.07, -128)
     recipe.grid("y", 0.1, 0)
@@ -183,7 +185,7 @@ def test_a_residual_block_in_qdq_form() -> None:
 @pytest.mark.parametrize("activation", ["", "Relu", "Sigmoid", "Tanh", "Gelu"])
 @pytest.mark.parametrize("per_channel", [False, True])
 def test_float_models_are_near_their_floats(activation: str, per_channel: bool) -> None:
-    """Goal: our own calibrator. Method: the error over the output's largest magnitude."""
+    """Calibration error stays small relative to the largest output magnitude."""
     rng = np.random.default_rng(5)
     w, b = rng.standard_normal((30, 8)) / 5, rng.standard_normal(8)
     recipe = Recipe(["N", 30]).constant("w", w.astype(np.float32))
@@ -218,7 +220,7 @@ def test_matmul_add_and_gemm_are_one_operation(alpha: float, beta: float) -> Non
 
 
 def test_reshape_and_flatten_cost_nothing() -> None:
-    """A flat input seen as an image, and an image flattened: no operation of their own."""
+    """Reshaping the input to an image and flattening an image add no operations."""
     rng = np.random.default_rng(7)
     recipe = Recipe(["N", 36]).constant("to", np.asarray([-1, 1, 6, 6], np.int64))
     recipe.constant("k", rng.standard_normal((2, 1, 3, 3)).astype(np.float32))
@@ -248,7 +250,7 @@ def test_a_matmul_over_rows_keeps_its_axes() -> None:
 
 
 def test_more_multiplier_bits_agree_more() -> None:
-    """The share of equal cells grows with precision up to the oracle's own 24 bits."""
+    """Agreement improves with multiplier precision, up to the oracle's 24 bits."""
     rng = np.random.default_rng(9)
     recipe = Recipe(["N", 64], dtype=TensorProto.INT8, output_dtype=TensorProto.INT8)
     recipe.grid("x", 0.03, 0).grid("w", 0.0041, 0).grid("y", 0.09, 0)

@@ -1,6 +1,8 @@
-"""Goal: what ONNX's text allows is taken, and what it says is what is proved. Method: small models
-with optional inputs left out, values at their ends and shapes of other ranks, against the evaluator
-of `onnx`; what means something else than a bias or a clamp is refused."""
+"""Tests edge cases of the ONNX specification against the reference evaluator.
+
+The cases cover omitted optional inputs, extreme values and unusual ranks. Nodes that cannot be
+expressed as a bias or clamp must be rejected.
+"""
 
 from __future__ import annotations
 
@@ -18,28 +20,28 @@ STEP = 0.0625
 
 
 def real(*shape: int) -> Any:
-    """Multiples of 1/16 in int8's range, which every grid here holds exactly."""
+    """Returns random int8 multiples of 1/16, which the test grids represent exactly."""
     return RNG.integers(-128, 128, shape).astype(np.float32) * np.float32(STEP)
 
 
 def same(recipe: Recipe, x: Any) -> None:
-    """Compares every cell with the oracle's, in units of 1/16."""
+    """Asserts that the output matches the oracle's, in units of 1/16."""
     have, want = recipe.network().run(x), recipe.oracle(x)
     assert have.shape == want.shape
     assert np.array_equal(np.rint(have / STEP), np.rint(want / STEP))
 
 
 def quantised(shape: list[Any], zero: int = 0) -> Recipe:
-    """A real input `x`, rounded to int8 as `r`; the grid `o` is for the output."""
+    """Starts a model that quantises input `x` to int8 as `r` and defines output grid `o`."""
     recipe = Recipe(shape, opset=21).grid("g", STEP, zero).grid("o", STEP, 0)
     return recipe.rounded("x", "g", "r")
 
 
-# --- a constant beside a product -----------------------------------------------------------------
+# --- bias broadcasting ---
 
 
 def product(bias: Any, *, op: str) -> Recipe:
-    """A product with the identity and a bias, as `op` adds it."""
+    """Builds a model that multiplies by the identity using `op` and adds a bias."""
     recipe = quantised(["N", 3, 3, 3] if op == "Conv" else ["N", 3]).constant("b", bias)
     if op == "Gemm":
         recipe.constant("w", np.eye(3, dtype=np.float32)).node("Gemm", "r", "w", "b", to="s")
@@ -90,14 +92,14 @@ def test_one_value_is_a_bias_of_all_channels(op: str, shape: tuple[int, ...]) ->
     ],
 )
 def test_a_value_for_each_inference_or_place_is_no_bias(op: str, shape: tuple[int, ...]) -> None:
-    """As many values as channels, along another axis: the batch, the rows, or one of its own."""
+    """The constant has as many values as there are channels, but along a different axis."""
     with pytest.raises(ProofError, match="of shape") as caught:
         product(VALUES.reshape(shape), op=op).network()
     assert caught.value.code == "MX1702"
 
 
 def test_a_product_seen_in_another_shape_keeps_its_channels() -> None:
-    """`[N, 1, 3]` reshaped to `[N, 3]` still has three; `[N, 3, 1]` beside `[3]` has none."""
+    """A `[3]` bias is valid after reshaping `[N, 1, 3]` to `[N, 3]`, but not to `[N, 3, 1]`."""
     recipe = quantised(["N", 1, 3]).constant("w", np.eye(3, dtype=np.float32)).constant("b", VALUES)
     recipe.constant("to", np.asarray([0, 3], np.int64)).node("MatMul", "r", "w", to="m")
     recipe.node("Reshape", "m", "to", to="v").node("Add", "v", "b", to="s").rounded("s", "o", "y")
@@ -107,7 +109,7 @@ def test_a_product_seen_in_another_shape_keeps_its_channels() -> None:
         recipe.network()
 
 
-# --- quantised names -----------------------------------------------------------------------------
+# --- quantised tensors ---
 
 
 @pytest.mark.parametrize("dtype", ["int8", "uint8"])
@@ -136,7 +138,7 @@ def test_an_output_type_that_contradicts_its_zero_point_is_refused() -> None:
 
 @pytest.mark.parametrize("per_channel", [False, True])
 def test_weights_that_the_file_rounds_itself(per_channel: bool) -> None:
-    """Training that is aware of rounding leaves real weights behind QuantizeLinear."""
+    """Quantisation-aware training exports float weights that feed a QuantizeLinear node."""
     recipe = quantised(["N", 6]).constant("w", RNG.uniform(-9, 9, (6, 4)).astype(np.float32))
     scales = np.asarray([1 / 16, 1 / 32, 1 / 8, 1 / 64], np.float32)
     recipe.constant("w_s", scales if per_channel else scales[0])
@@ -152,7 +154,7 @@ def test_weights_that_the_file_rounds_itself(per_channel: bool) -> None:
 
 @pytest.mark.parametrize("zero", [0, -30, 17])
 def test_stored_integers_are_clamped_as_integers(zero: int) -> None:
-    """Between QuantizeLinear and DequantizeLinear a bound is a stored value, and 0 is no 0.0."""
+    """Bounds on a quantised tensor are stored integers, so a bound of 0 need not mean 0.0."""
     for op, bounds in (("Clip", (-20, 45)), ("Clip", (45, -20)), ("Relu", ())):
         recipe = Recipe(["N", 64], opset=21).grid("g", STEP, zero)
         extra = [f"c{at}" for at in range(len(bounds))]
@@ -174,7 +176,7 @@ def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
     assert caught.value.code == "MX1702"
 
 
-# --- clamps --------------------------------------------------------------------------------------
+# --- clamps ---
 
 
 @pytest.mark.parametrize(
@@ -182,7 +184,7 @@ def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
     [(-np.inf, 2.0), (-1.0, np.inf), (-np.inf, np.inf), (2.0, 1.0), (np.inf, 1.5), (3.0, 3.0)],
 )
 def test_clips_with_open_and_crossed_ends(lo: float, hi: float) -> None:
-    """Where the lower end is the larger one, every value becomes the upper one."""
+    """If the minimum exceeds the maximum, every value becomes the maximum."""
     recipe = quantised(["N", 32]).constant("lo", np.float32(lo)).constant("hi", np.float32(hi))
     recipe.node("Clip", "r", "lo", "hi", to="c").rounded("c", "o", "y")
     same(recipe, real(20, 32))
@@ -203,7 +205,7 @@ def test_a_clip_of_an_old_file_may_be_open() -> None:
     same(recipe, real(20, 32))
 
 
-# --- windows -------------------------------------------------------------------------------------
+# --- windows ---
 
 
 @pytest.mark.parametrize(
@@ -245,7 +247,7 @@ def test_a_ceiling_that_no_window_needs() -> None:
     assert np.abs(have - want).max() <= STEP / 4
 
 
-# --- shapes --------------------------------------------------------------------------------------
+# --- shapes ---
 
 
 def test_a_batch_of_one_may_be_flattened_from_its_first_axis() -> None:

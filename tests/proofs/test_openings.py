@@ -1,5 +1,4 @@
-"""Goal: a hiding commitment is never opened more often than it may be. Method: the count in its
-file, by several processes at once, by processes that are killed, with files gone or cut."""
+"""Tests the opening limit under concurrency, crashes and missing or corrupt counter files."""
 
 from __future__ import annotations
 
@@ -96,7 +95,7 @@ def test_a_count_that_is_gone_is_no_new_count(tmp_path: Path) -> None:
 
 
 def test_a_file_of_anything_counts_by_its_length(tmp_path: Path) -> None:
-    """Whatever a crash left in it, each byte is an opening; too many are as good as all."""
+    """Every byte counts as an opening whatever its value; an oversized file is exhausted."""
     path = tmp_path / "openings"
     path.write_bytes(b"\0x\xff")
     openings = FileOpenings(path, 5)

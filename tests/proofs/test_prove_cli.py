@@ -1,5 +1,4 @@
-"""Goal: the verbs of proofs, for people and for programs. Method: the command line in this process;
-what needs the prover says so by its code when there is none."""
+"""In-process tests of the proof subcommands' text output, JSON output and error codes."""
 
 from __future__ import annotations
 
@@ -96,7 +95,7 @@ def test_a_context_must_be_hexadecimal(maxwell: Maxwell) -> None:
 
 
 def test_register_prove_verify(maxwell: Maxwell, own_store: Path) -> None:
-    """The whole way, on real images: the proved output is the reference's."""
+    """Runs the full workflow on real images; `prove` and `verify` report the same output."""
     digest = maxwell("model", "register", INT8).out.strip()
     assert len(digest) == 64
     done = maxwell("prove", INT8, SAMPLES, "-o", "p.bin", "--json", "--context", "00ff")

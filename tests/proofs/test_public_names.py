@@ -1,4 +1,4 @@
-"""Goal: the names that the package offers exist, and importing it loads nothing heavy."""
+"""Tests that all `maxwell.proofs` exports resolve and that dependencies load lazily."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_importing_the_package_loads_no_numpy() -> None:
 def test_without_the_extra_the_error_names_it(
     package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An entry of None in `sys.modules` is what Python takes for "not installed"."""
+    """Setting a `sys.modules` entry to None simulates a missing package."""
     monkeypatch.setitem(sys.modules, package, None)
     path = tmp_path / "m.onnx"
     path.write_bytes(b"\x08\x08")

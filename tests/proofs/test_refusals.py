@@ -1,5 +1,4 @@
-"""Goal: what cannot be proved is refused by name, with its node, and nothing is guessed. Method:
-one small model for each operator, option and shape that is outside."""
+"""Tests that unsupported ONNX operators, options and shapes are rejected with clear errors."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Goal: a file with scales of its own is imported bit for bit wherever ONNX's operators are exact.
+"""Tests that quantised models import bit-exactly wherever ONNX's operators are exact.
 
-Method: the fitted multiplier against ONNX's formula at every step and at random sums, also that
-what it calls broken is what differs; whole operators against their exact value, cell by cell; pools
-and sums with scales that single precision holds exactly, where a tie is a tie for both.
+Fitted multipliers and their reported mismatches are checked against ONNX's formula at every
+threshold and at random accumulators. Whole operators are compared with exact results. Pooling and
+addition use scales that float32 represents exactly, so both implementations see the same ties.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def test_broken_steps_are_the_only_difference(
 
 
 def test_a_power_of_two_has_ties_that_no_multiplier_rounds_to_even() -> None:
-    """Sums of 4 and 12 eighths lie halfway: one goes down, one up. Half of the steps stay wrong."""
+    """ONNX rounds 4/8 down and 12/8 up, so any multiplier misses half the thresholds."""
     found = fit([0.125], [1_000], (-4, 4))
     assert found.broken == 4
     with pytest.raises(ProofError, match="scales"):
@@ -92,7 +92,7 @@ def test_quantised_convolutions_are_bit_exact(seed: int) -> None:
 
 
 def _same(recipe: Recipe, x: Any) -> None:
-    """All cells equal, except where a step is broken; those are within one and counted."""
+    """Asserts that outputs match the oracle, or differ by 1 if mismatches were reported."""
     network = recipe.network()
     y = semantics.run(network.proof_model, network.to_ints(x))
     have = y.reshape(len(y), *network.output_shape).astype(np.int64) + network.output_grid.zero
@@ -109,7 +109,7 @@ def _same(recipe: Recipe, x: Any) -> None:
 
 @pytest.mark.parametrize("op", ["AveragePool", "GlobalAveragePool", "Add"])
 def test_ties_go_to_the_even_neighbour(op: str) -> None:
-    """With scales that are powers of two single precision is exact, and so must we be."""
+    """With power-of-two scales float32 is exact, so the outputs must match exactly."""
     rng = np.random.default_rng(3)
     recipe = Recipe(["N", 2, 4, 4]).grid("x", 2.0**-5, 9).grid("y", 2.0**-4, -128)
     recipe.grid("h", 2.0**-4, 5)
@@ -125,7 +125,7 @@ def test_ties_go_to_the_even_neighbour(op: str) -> None:
 
 @pytest.mark.parametrize("divisor", [2, 4, 6, 9, 49])
 def test_tables_divide_exactly_but_for_ties(divisor: int) -> None:
-    """A mean in exact arithmetic, for every sum; a tie goes to one of its neighbours."""
+    """The table gives the correctly rounded mean of every sum; ties may round either way."""
     grid = Grid(float(np.float32(0.0381402)), 0, -128, 127)
     q = np.arange(-128 * divisor, 128 * divisor)
     have = table_values((Clamp(0.0, np.inf), Snap(grid)), grid.scale / divisor, q)
@@ -137,7 +137,7 @@ def test_tables_divide_exactly_but_for_ties(divisor: int) -> None:
 
 @pytest.mark.parametrize("op", ["QLinearMatMul", "QLinearConv"])
 def test_the_oracle_rounds_before_it_adds_the_zero_point(op: str) -> None:
-    """Sums of 3 and 5 halves: ONNX's text says 2 and 2, and then the zero point; engines agree."""
+    """ONNX specifies that 3/2 and 5/2 both round to 2 before the zero point is added."""
     recipe = Recipe(["N", 1, 1, 1] if op == "QLinearConv" else ["N", 1], dtype=TensorProto.INT8)
     recipe.output_dtype = TensorProto.INT8
     recipe.grid("x", 0.5, 0).grid("w", 1.0, 0).grid("y", 1.0, 3)

@@ -1,5 +1,7 @@
-"""Goal: an auditor with secret vectors accepts true sums and refuses all others. Method: random
-models; one cell off by one, by a prime, by both primes' product; sums that fit another input."""
+"""Tests that the Freivalds audit accepts correct accumulators and rejects altered ones.
+
+On random models, one element is offset by 1, a prime or a large value, or the input is swapped.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ P = 2**64 - 2**32 + 1
 
 
 def auditor(model: ProofModel, seed: int = 0) -> SecretVectors:
-    """A secret that the test can replay."""
+    """Returns secret vectors derived deterministically from `seed`."""
     return SecretVectors(
         model, entropy=lambda size: hashlib.sha256(bytes([seed % 256])).digest()[:size]
     )
@@ -30,7 +32,7 @@ def auditor(model: ProofModel, seed: int = 0) -> SecretVectors:
 
 @cache
 def cases(wide: bool) -> list[tuple[ProofModel, Any]]:
-    """Models with at least one product, and an input for each."""
+    """Returns random models that have weights, each paired with an input."""
     models = [random_model(seed, wide=wide) for seed in range(36)]
     return [
         (model, random_input(model, np.random.default_rng(seed), 2))
@@ -55,7 +57,7 @@ def test_one_wrong_cell_is_refused(wide: bool, step: int) -> None:
         sums = [block.copy() for block in sums_of(model, x)]
         block = sums[seed % len(sums)]
         cell = seed % block.size
-        # p itself does not fit int64: modulo 2^64 it is another wrong sum.
+        # p does not fit in int64, but the value is still wrong after wrapping modulo 2^64.
         wrong = (int(block.flat[cell]) + step + 2**63) % 2**64 - 2**63
         block.flat[cell] = np.int64(wrong)
         with pytest.raises(ProofError, match="not the product") as caught:
@@ -105,7 +107,7 @@ def test_malformed_sums_are_refused() -> None:
 
 
 def test_secrets_differ() -> None:
-    """The operating system's bytes are asked for, once for each product, and never twice."""
+    """Exactly one 32-byte seed is drawn per weighted operation."""
     model, _ = cases(False)[0]
     drawn: list[bytes] = []
 
@@ -119,7 +121,7 @@ def test_secrets_differ() -> None:
 
 @pytest.mark.parametrize("magnitude", [2**7, 2**20, 2**45, 2**47, 2**60])
 def test_the_native_check_agrees_with_the_oracle(magnitude: int) -> None:
-    """Random matrices, biases of any size, right sums and sums off in one cell; several rows."""
+    """Checks correct and altered sums for random matrices, row counts and bias magnitudes."""
     rng = np.random.default_rng(magnitude)
     for seed in range(60):
         rows, k, n = (int(v) for v in rng.integers(1, (4, 40, 30)))

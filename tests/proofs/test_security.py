@@ -1,6 +1,7 @@
-"""Goal: the bits of a proof are the registration's: part of its digest, kept by the store and by a
-refresh, told by whoever shows a proof, and never those of another. Method: a small network, the
-digits, and the command line in this process."""
+"""Tests that a model's security level is fixed at registration.
+
+The level must be covered by the digest, survive storage and refreshes, and appear in CLI output.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +39,7 @@ def test_proofs_are_of_one_security(network: Any, hiding: bool, tmp_path: Path) 
         assert loaded.security == bits
     assert np.array_equal(proofs[0].output_ints, proofs[1].output_ints)
     assert len(proofs[0].proof) < len(proofs[1].proof)
-    # A header of the other security, or of the other's root, takes no proof of this one.
+    # A proof fails under the other level's header, even with its own commitment root copied in.
     for own, other in (proofs, proofs[::-1]):
         refused("MX1706", own.verify, other.digest)
         moved = replace(own, header=other.header)
@@ -70,7 +71,7 @@ def test_the_store_and_a_refresh_keep_it(network: Any, tmp_path: Path) -> None:
 
 
 def test_a_lineage_is_of_one_security(network: Any) -> None:
-    """What is linked is registered for the same: no proof of fewer bits under a digest of more."""
+    """Links require equal levels, so a refresh cannot downgrade a digest's security."""
     old = backend.register(network.proof_model, seed=bytes(32), openings=3, security=128)
     for seed in (bytes(32), bytes([1] * 32)):
         new = backend.register(network.proof_model, seed=seed, openings=3, security=100)
@@ -98,7 +99,7 @@ def test_unknown_profiles() -> None:
 
 
 def test_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
-    """The whole way, on real images, each command saying which security it was."""
+    """Each command in the full workflow reports the security level."""
     digests: dict[str, str] = {}
     for bits in ("100", "128"):
         done = maxwell("model", "register", INT8, "--security", bits, "--json", "--quiet")
@@ -119,7 +120,7 @@ def test_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
     verified: Any = json.loads(maxwell("verify", "p.bin", "--model", digests["128"], "--json").out)
     assert (verified["security"], verified["hiding"]) == (128, False)
     assert maxwell("verify", "p.bin", "--model", digests["100"]).code == 1
-    # A file is proved as it was registered, but never with fewer bits than asked for.
+    # An ONNX file reuses its registration only if that meets the requested level.
     done = maxwell("prove", INT8, str(SAMPLES), "-o", "q.bin", "--security", "128", "--json")
     made: Any = json.loads(done.out)
     assert (made["model"], made["security"]) == (digests["128"], 128)
@@ -153,7 +154,7 @@ def test_a_wrong_value_is_a_usage_error(maxwell: Maxwell, bits: str) -> None:
 
 
 def test_a_fleet_names_it(base: Path, tmp_path: Path) -> None:
-    """As for the command line; without a word it is 100 bits."""
+    """Fleet files accept the same levels as the CLI and default to 100 bits."""
     for more, bits in (({}, 100), ({"security": 100}, 100), ({"security": 128}, 128)):
         fleet = parse(base, model=[{"name": "m", "onnx": INT8, **more}])
         assert fleet.models[0].security == bits

@@ -1,6 +1,7 @@
-"""Goal: the numpy reference computes what the normative page says. Method: a cell-by-cell oracle
-in Python's integers on random models with corner values; hand-made cases at the edges of the
-bound."""
+"""Tests the numpy reference implementation against the proof model specification.
+
+Random models are compared with a scalar oracle, and fixed cases cover the static bound's limits.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ IDENTITY = Table(-200, tuple(range(-200, 201)))
 
 
 def lookup(multiplier: int, shift: int, table: Table = IDENTITY) -> ProofModel:
-    """A model of one cell and one table."""
+    """Builds a model that applies one lookup table to one input element."""
     op = Lookup(0, Requant((multiplier,), shift, 0))
     return ProofModel((1,), (-100, 100), (table,), (op,), (None,))
 
@@ -42,7 +43,7 @@ def test_the_reference_agrees_with_the_oracle(block: int, wide: bool) -> None:
     [(-5, -2), (-3, -1), (-1, 0), (0, 0), (1, 1), (3, 2), (5, 3), (-4, -2), (4, 2), (-100, -50)],
 )
 def test_halves_round_up_also_below_zero(x: int, q: int) -> None:
-    """A multiplier of 128 at shift 8 is one half: −2.5 becomes −2, not −3 and not −2 by parity."""
+    """A multiplier of 128 with shift 8 scales by 1/2, and ties round up: −2.5 becomes −2."""
     out = semantics.run(lookup(128, 8), np.asarray([[x]]))
     assert out.tolist() == [[q]]
 
@@ -53,7 +54,7 @@ def test_the_corner_of_int8_does_not_saturate_before_the_sum() -> None:
     model = ProofModel(
         (2,), (-128, 127), (table,), (Dense(0, 0, 1, (0,), Requant((256,), 8, 0)),), (w,)
     )
-    # The sum is exactly 2^15: in range of the accumulator, clamped once, at the end.
+    # The sum is exactly 2^15. It fits in the accumulator and is clamped only at the end.
     with pytest.raises(ProofError, match=r"q can reach -32,768 to 32,768") as caught:
         semantics.run(model, np.full((1, 2), -128))
     assert caught.value.code == "MX1704"
@@ -62,7 +63,7 @@ def test_the_corner_of_int8_does_not_saturate_before_the_sum() -> None:
 
 
 def test_sums_beyond_double_precision_are_exact() -> None:
-    """Goal: the int64 path. Method: |acc| around 2^60, where doubles are 256 apart."""
+    """Exercises the int64 path with an accumulator above 2^53, where float64 is inexact."""
     k = 4
     w = np.full((k, 1), 32_767, np.int16)
     bias = 2**53

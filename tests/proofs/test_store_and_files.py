@@ -1,5 +1,4 @@
-"""Goal: models and proofs on disk are what was written, or an error. Method: round trips; every
-file of a stored model damaged; proof files cut, changed and lengthened."""
+"""Tests round trips and corruption detection for stored models and proof files."""
 
 from __future__ import annotations
 
@@ -71,7 +70,7 @@ def test_a_name_is_found_however_its_letters_are_composed(tmp_path: Path, networ
 
 
 def test_a_name_is_no_digest(tmp_path: Path, network: Network) -> None:
-    """A model may be called by 64 hexadecimal digits; whoever pins a digest must not get it."""
+    """A lookup by digest must not match a model whose name is 64 hexadecimal digits."""
     store = ModelStore(tmp_path)
     store.add(replace(network, name="a" * 64), header(network), DIGEST, hiding=False)
     store.add(replace(network, name="a" * 63), header(network), OTHER, hiding=False)
@@ -94,7 +93,7 @@ def test_an_empty_store_says_how_to_fill_it(tmp_path: Path) -> None:
         (name, how)
         for name in ("model.json", "weights.bin", "header.bin", "about.json")
         for how in ("cut", "flipped", "gone")
-        # Other weights are found when the model is registered again: `test_prove_cli`.
+        # Altered weights are detected on re-registration; see `test_prove_cli`.
         if (name, how) != ("weights.bin", "flipped")
     ],
 )

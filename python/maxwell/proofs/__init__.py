@@ -1,13 +1,11 @@
-"""Proof of inference: this model on this input gave this output, and anyone can check it.
-
-    from maxwell.proofs import prove
+"""Publicly verifiable proofs that a model produced a given output from a given input.
 
     proof = prove("digits_mlp.onnx", images)
     proof.verify(digest)
     print(proof.result.argmax(axis=1))
 
-A model is an ONNX file, float or quantised, whose operators are all known; it is turned into exact
-integer arithmetic first, and that is what is proved. Names are loaded when they are first used.
+A model is a float or quantised ONNX file that uses only supported operators. It is converted to
+exact integer arithmetic, and the proof covers that integer model. Exports are imported lazily.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Reading `.npy` files, and arrays of `.npz` files, that may be anything.
+"""Reads untrusted `.npy` and `.npz` files.
 
-What a header declares is measured before anything is allocated or unpacked: cells, their type, and
-that the file has just so many bytes. A file of zeros that is packed grows a thousandfold, a sparse
-one takes no disk, and a header may say whatever it likes.
+The declared shape and dtype are checked against the limits and the file size before anything is
+allocated or decompressed. This guards against zip bombs, sparse files and forged headers.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 ARRAY_BYTES_MAX: Final = 128 << 20
-"""2^24 cells, the most of one tensor with its batch, in 8 bytes each."""
+"""Size of the largest batched tensor: 2^24 elements of 8 bytes each."""
 
 _KINDS: Final = "biuf"
-"""Booleans, integers and real numbers: nothing else is an input of a model."""
+"""NumPy dtype kinds accepted as model input: boolean, integer and floating point."""
 
 
 class _Readable(Protocol):
@@ -32,14 +31,10 @@ class _Readable(Protocol):
 
 
 def load_array(path: Path, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.generic]:
-    """Returns the array of a `.npy` file; pickles are refused.
-
-    Args:
-        path: the file.
-        bytes_max: of its cells.
+    """Reads a `.npy` file with at most `bytes_max` bytes of data. Rejects pickles.
 
     Raises:
-        ProofError: MX1705 when it cannot be read, is no such file or is too large.
+        ProofError: MX1705 if the file is unreadable, malformed or too large.
     """
     try:
         if path.exists() and not path.is_file():
@@ -55,22 +50,17 @@ def load_array(path: Path, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.ge
 
 
 def load_packed(path: Path, name: str, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.generic]:
-    """Returns one array of an `.npz` file; nothing else in it is unpacked.
-
-    Args:
-        path: the file.
-        name: of the array.
-        bytes_max: of its cells.
+    """Reads one array of at most `bytes_max` bytes from an `.npz` file, skipping the others.
 
     Raises:
-        ProofError: MX1705 when it cannot be read, is not there or is too large.
+        ProofError: MX1705 if the array is unreadable, missing or too large.
     """
     try:
         with zipfile.ZipFile(path) as packed:
             item = packed.getinfo(f"{name}.npy")
             with packed.open(item) as file:
                 return _load(file, item.file_size, bytes_max)
-    # What a damaged archive may raise: zipfile has no error of its own for some of it.
+    # zipfile raises many unrelated exception types for corrupt archives.
     except (
         OSError, ValueError, KeyError, EOFError, MemoryError, OverflowError, RuntimeError,
         NotImplementedError, zipfile.BadZipFile, zlib.error,
@@ -83,7 +73,7 @@ def load_packed(path: Path, name: str, *, bytes_max: int = ARRAY_BYTES_MAX) -> N
 
 
 def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generic]:
-    """Reads a header, compares it with the file's size, and then reads the cells."""
+    """Validates the header against the file size, then reads the array data."""
     import numpy as np
     from numpy.lib import format as npy
 
@@ -96,7 +86,7 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
     }
     if version not in readers:
         raise ValueError(f"version {version} of the format")
-    # Its length is bounded by numpy.
+    # numpy limits the header length.
     shape, by_columns, dtype = cast(
         "tuple[tuple[int, ...], bool, np.dtype[Any]]", readers[version](stream)
     )
@@ -120,7 +110,7 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
 
 
 class _Counted:
-    """Counts the bytes that are read of a header."""
+    """A file wrapper that counts bytes read, used to measure the header."""
 
     def __init__(self, file: _Readable) -> None:
         self._file = file

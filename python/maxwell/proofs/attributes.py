@@ -1,4 +1,4 @@
-"""Attributes of ONNX nodes: typed, with ONNX's defaults, and what windows they describe."""
+"""Typed accessors for ONNX node attributes, and convolution and pooling window geometry."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def int_of(node: Node, key: str, default: int) -> int:
 
 
 def float_of(node: Node, key: str, default: float) -> float:
-    """Returns a number, or its default; infinite only where the default is."""
+    """Returns a float attribute or its default. Rejects infinity if the default is finite."""
     value = node.attributes.get(key, default)
     if not isinstance(value, int | float):
         raise refuse(node.where, f"the attribute {key!r} must be a number", code="MX1703")
@@ -36,7 +36,7 @@ def float_of(node: Node, key: str, default: float) -> float:
 
 
 def text_of(node: Node, key: str, default: str) -> str:
-    """Returns a text, or its default."""
+    """Returns a string attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, str):
         raise refuse(node.where, f"the attribute {key!r} must be a text", code="MX1703")
@@ -44,7 +44,7 @@ def text_of(node: Node, key: str, default: str) -> str:
 
 
 def ints_of(node: Node, key: str, default: tuple[int, ...]) -> tuple[int, ...]:
-    """Returns a list of as many integers as the default has."""
+    """Returns an integer-list attribute, which must be the same length as the default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, tuple) or len(cast("tuple[object, ...]", value)) != len(default):
         raise refuse(node.where, f"{key} must be {len(default)} integers", code="MX1703")
@@ -52,7 +52,7 @@ def ints_of(node: Node, key: str, default: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def window_of(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad]:
-    """Returns strides and pads; defaults are ones and zeroes, `auto_pad` is worked out."""
+    """Returns strides (default 1) and pads (default 0), resolving `auto_pad`."""
     if ints_of(node, "dilations", (1, 1)) != (1, 1):
         raise refuse(node.where, f"dilations = {node.attributes['dilations']}", "only 1 is proved")
     strides = cast("Pair", ints_of(node, "strides", (1, 1)))
@@ -78,10 +78,10 @@ def window_of(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad]:
 def wide_kernel(
     node: Node, values: NDArray[np.generic], pads: Quad
 ) -> tuple[NDArray[np.generic], Quad]:
-    """Returns a kernel `[O, C, KH, KW]` and pads that are smaller than it, for the same sums.
+    """Zero-pads a `[O, C, KH, KW]` kernel until it is larger than its padding.
 
-    ONNX allows any pads, the proof model only smaller ones. Zeroes around the kernel make it see
-    as much more of the padding, and change no sum.
+    ONNX allows any padding, but the proof model requires pads smaller than the kernel. The returned
+    kernel and adjusted pads compute the same convolution.
     """
     (kh, kw), (top, left, bottom, right) = values.shape[2:], pads
     above, below = max(0, bottom - kh + 1), max(0, top - kh + 1)
@@ -96,7 +96,7 @@ def wide_kernel(
 
 
 def window_count(node: Node, image: Shape, kernel: Pair, strides: Pair, pads: Quad) -> Pair:
-    """Returns how many windows fit down and across; MX1703 when none does."""
+    """Returns the output height and width; raises MX1703 if no window fits."""
     try:
         return windows(image, kernel, strides, pads)
     except ValueError as error:

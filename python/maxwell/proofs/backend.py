@@ -1,8 +1,8 @@
-"""The seam to the native prover: the only module that calls `maxwell._native` for proofs.
+"""Wraps the native prover. No other module calls the proof API of `maxwell._native`.
 
-Everything crosses as bytes and plain integers: the model's JSON form, weights as int16, inputs and
-outputs as little-endian int16 with the batch first. The native module's failures come as a kind
-and a message; here they become errors with codes.
+Values cross the boundary as bytes and integers: the model as JSON, weights as int16, and inputs and
+outputs as little-endian int16 with the batch axis first. Native failures, which have a kind and a
+message, are translated into Maxwell error codes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CODES: Final = {
     "rejected": "MX1706",
     "budget_spent": "MX1716",
 }
-"""What each kind of native failure is to a user."""
+"""Error code for each kind of native failure."""
 
 
 HINTS: Final = {
@@ -42,13 +42,13 @@ class HiddenProof(NamedTuple):
     proof: bytes
     output: bytes
     commitment: bytes
-    """32 bytes that stand for the input."""
+    """32-byte commitment to the input."""
     seed: bytes
-    """Secret: what the commitment was made with."""
+    """Secret seed used to create the input commitment."""
 
 
 def _raise(error: Exception) -> NoReturn:
-    """Raises what a native failure is to a user."""
+    """Re-raises a native failure as a Maxwell error."""
     kind, message = (*error.args, "", "")[:2]
     code = CODES.get(str(kind))
     if code is None:
@@ -64,17 +64,17 @@ def register(
     opened: int = 0,
     security: int = 100,
 ) -> Registered:
-    """Commits to a model's weights: once per model, a few ms per 10,000 weights.
+    """Commits to a model's weights. Runs once per model; takes a few ms per 10,000 weights.
 
     Args:
-        model: what to commit to.
-        seed: 32 fresh secret bytes if proofs shall hide the weights.
-        openings: how often they may then be opened.
-        opened: how often they were opened before, under the same seed.
-        security: 100 or 128 bits.
+        model: Model to register.
+        seed: 32 fresh secret bytes for a hiding commitment, or None.
+        openings: Number of openings allowed for a hiding commitment.
+        opened: Number of openings already used with this seed.
+        security: Security level, 100 or 128 bits.
 
     Raises:
-        ProofError: MX1703 for a model that is not allowed.
+        ProofError: MX1703 if the model is invalid.
     """
     try:
         return native.ProofModel(
@@ -92,10 +92,10 @@ def register(
 def run(
     model: Registered, x: NDArray[np.int16], output_shape: tuple[int, ...]
 ) -> NDArray[np.int16]:
-    """Runs a model on integers, `(batch, *input_shape)`, without proving.
+    """Runs a model on an integer input of shape `(batch, *input_shape)`, without a proof.
 
     Raises:
-        ProofError: MX1705 for an input that does not fit.
+        ProofError: MX1705 if the input is invalid.
     """
     try:
         y = model.run(to_bytes(x), batch=len(x))
@@ -105,10 +105,10 @@ def run(
 
 
 def link(old: Registered, new: Registered) -> bytes:
-    """Proves that two registrations are of the same weights; spends an opening of both.
+    """Proves that two commitments hold the same weights, using one opening of each.
 
     Raises:
-        ProofError: MX1716 when one has no opening left.
+        ProofError: MX1716 if either commitment has no openings left.
     """
     try:
         return old.link(new)
@@ -117,10 +117,10 @@ def link(old: Registered, new: Registered) -> bytes:
 
 
 def verify_link(old: bytes, new: bytes, proof: bytes) -> None:
-    """Checks that two headers are of the same weights.
+    """Verifies that two headers commit to the same weights.
 
     Raises:
-        ProofError: MX1706 when that is not proved.
+        ProofError: MX1706 if the link proof is invalid.
     """
     try:
         native.proof_verify_link(old, new, proof)
@@ -131,20 +131,21 @@ def verify_link(old: bytes, new: bytes, proof: bytes) -> None:
 def prove(
     model: Registered, x: NDArray[np.int16], output_shape: tuple[int, ...], context: bytes
 ) -> tuple[NDArray[np.int16], bytes]:
-    """Runs a model on integers and proves it.
+    """Runs a model on an integer input and proves the result.
+
+    For a hiding model, the caller must record the opening before this call.
 
     Args:
-        model: what `register` returned.
-        x: `(batch, *input_shape)`.
-        output_shape: of the model, without the batch.
-        context: what the proof is bound to, such as the digest of a claim.
+        model: Result of `register`.
+        x: Input of shape `(batch, *input_shape)`.
+        output_shape: The model's output shape, without the batch axis.
+        context: Bytes to bind the proof to, such as a claim digest.
 
     Returns:
-        `(batch, *output_shape)` and the proof.
+        The output, of shape `(batch, *output_shape)`, and the proof.
 
     Raises:
-        ProofError: MX1705 for an input that does not fit, MX1716 when hidden weights have no
-            opening left. Whoever keeps the count has counted before.
+        ProofError: MX1705 if the input is invalid; MX1716 if no openings are left.
     """
     try:
         proof, y = model.prove(to_bytes(x), context=context, batch=len(x))
@@ -154,10 +155,10 @@ def prove(
 
 
 def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, proof: bytes) -> None:
-    """Checks a proof against everything that it is about.
+    """Verifies a proof against a model header, input, output and context.
 
     Raises:
-        ProofError: MX1706 when it does not hold; also when header, input or output are no such.
+        ProofError: MX1706 if the proof is invalid, or the header, input or output is malformed.
     """
     try:
         native.proof_verify(header, proof, input=x, output=y, context=context, batch=batch)
@@ -168,15 +169,10 @@ def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, pro
 
 
 def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) -> HiddenProof:
-    """Runs a model that hides its weights on integers and proves it without telling the integers.
-
-    Args:
-        model: what `register` returned.
-        x: `(batch, *input_shape)`.
-        context: what the proof is bound to.
+    """Like `prove`, but hides the input behind a commitment. Requires a hiding model.
 
     Raises:
-        ProofError: as `prove`; MX1705 also for a model that hides nothing.
+        ProofError: Any error from `prove`, or MX1705 for a non-hiding model.
     """
     try:
         made = native.proof_prove_hidden_input(model, to_bytes(x), context=context, batch=len(x))
@@ -188,11 +184,11 @@ def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) 
 def verify_hidden_input(
     header: bytes, *, commitment: bytes, y: bytes, batch: int, context: bytes, proof: bytes
 ) -> None:
-    """Checks a proof whose input is hidden behind a commitment.
+    """Verifies a proof whose input is hidden behind a commitment.
 
     Raises:
-        ProofError: MX1706 when it does not hold; also when header, commitment or output are no
-            such, or the model hides nothing.
+        ProofError: MX1706 if the proof is invalid, the header, commitment or output is malformed,
+            or the model is non-hiding.
     """
     try:
         native.proof_verify_hidden_input(
@@ -205,10 +201,10 @@ def verify_hidden_input(
 
 
 def commit_input(header: bytes, x: bytes, *, batch: int, seed: bytes) -> bytes:
-    """Returns the commitment to an input under a seed, as a proof that hides it shows it.
+    """Recomputes the input commitment of a hidden-input proof from the input and seed.
 
     Raises:
-        ProofError: MX1706 when header, input or seed are no such, or the model hides nothing.
+        ProofError: MX1706 if the header, input or seed is malformed, or the model is non-hiding.
     """
     try:
         return native.proof_commit_input(header, x, seed=seed, batch=batch)
@@ -222,7 +218,7 @@ def digest(header: bytes) -> bytes:
     """Returns the digest of the model that a header describes.
 
     Raises:
-        ProofError: MX1706 when it is none.
+        ProofError: MX1706 if the header is malformed.
     """
     try:
         return native.proof_digest(header)
@@ -231,11 +227,11 @@ def digest(header: bytes) -> bytes:
 
 
 def secret_vector(matrix: NDArray[np.int16], bias: tuple[int, ...], seed: bytes) -> SecretVector:
-    """Prepares the check of `x · matrix + bias` against a secret drawn from 32 random bytes."""
+    """Precomputes a Freivalds check of `x · matrix + bias` from a secret 32-byte seed."""
     sums = np.asarray(bias, "<i8").tobytes()
     return native.SecretVector(to_bytes(matrix), sums, seed)
 
 
 def to_bytes(ints: NDArray[np.int16]) -> bytes:
-    """Returns a tensor as it crosses the boundary."""
+    """Encodes a tensor as contiguous little-endian int16."""
     return np.ascontiguousarray(ints, "<i2").tobytes()

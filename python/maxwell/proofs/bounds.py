@@ -1,8 +1,7 @@
-"""Static bounds: a model that could wrap, or miss a look-up, is refused before it runs.
+"""Static range analysis that rejects models that could overflow or index outside a table.
 
-The rules are those of docs/reference/proof-model.md, section "static bound". They hold for
-every input within its range, not only for those that were seen: nothing here looks at data.
-All sums are Python's integers, which do not wrap.
+Implements the "static bound" section of docs/reference/proof-model.md. The analysis uses no sample
+data, so its bounds hold for every in-range input. It uses Python integers to avoid overflow.
 """
 
 from __future__ import annotations
@@ -47,12 +46,12 @@ if TYPE_CHECKING:
     from maxwell.proofs.model import Pair, Requant
 
 FIELD_BOUND: Final = 1 << 62
-"""Below a quarter of the field's order, so that a signed value has one representative."""
+"""Magnitude limit, about a quarter of the field order, so signed values encode uniquely."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """What an operation can reach at most, over all inputs within range."""
+    """Worst-case values of an operation over all in-range inputs."""
 
     accumulator_max: int
     """Largest |acc| of any channel."""
@@ -63,14 +62,14 @@ class Bound:
 
 
 def padded(cells: int) -> int:
-    """Returns the power of two that is not below `cells`."""
+    """Rounds `cells` up to a power of two."""
     return 1 << max(0, (cells - 1).bit_length())
 
 
 def accumulator_bounds(
     op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None
 ) -> tuple[int, ...]:
-    """Returns `B_c`, the largest |acc| of each output channel; one entry without channels."""
+    """Returns `B_c`, the largest |acc| per output channel; unweighted ops have one entry."""
     x_max = max(map(abs, ranges[op.input]))
     if isinstance(op, Dense | Conv2d):
         assert weights is not None
@@ -85,7 +84,7 @@ def accumulator_bounds(
 
 
 def requant_bound(bounds: Sequence[int], requant: Requant) -> Bound:
-    """Returns what requantisation makes of accumulators within `bounds`."""
+    """Propagates accumulator bounds through requantisation."""
     half = 1 << (requant.shift - 1)
     count = max(len(bounds), len(requant.multipliers))
     channels = _spread(bounds, count)
@@ -104,16 +103,16 @@ def _spread(values: Sequence[int], count: int) -> Sequence[int]:
 
 
 def check(model: ProofModel, names: Sequence[str] | None = None, batch: int = 1) -> list[Bound]:
-    """Checks a model against every rule of the page; returns the bound of each operation.
+    """Validates a model against the specification and returns each operation's bounds.
 
     Args:
-        model: what to check.
-        names: what to call each operation in an error, such as the ONNX node it came from.
-        batch: inferences at once, for the limit on cells.
+        model: Model to validate.
+        names: Operation labels for error messages, such as the source ONNX nodes.
+        batch: Batch size, used to check the tensor size limit.
 
     Raises:
-        ProofError: MX1703 for a malformed model or one beyond a limit, MX1704 for one that could
-            wrap or miss a look-up; with the operation's name and the figure.
+        ProofError: MX1703 if the model is malformed or exceeds a limit; MX1704 if it could overflow
+            or index outside a table. The message names the operation and the value.
     """
     _check_size(model)
     shapes = model.shapes()

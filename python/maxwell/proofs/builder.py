@@ -1,7 +1,7 @@
-"""Walks an ONNX graph and builds its flow; knows what each name stands for.
+"""Converts an ONNX graph to the `Flow` intermediate representation.
 
-The meaning of each operator is in `operators` and `quantised`; here are the parts that they share:
-finding inputs, adding linear steps, merging functions into the step before them.
+The operator handlers are in `operators` and `quantised`. This module has their shared logic:
+resolving inputs, adding linear steps and fusing elementwise functions into the preceding step.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ RESHAPE_HINT: Final = "a Reshape is proved before a Gemm, or on the model's inpu
 
 
 class Builder:
-    """Walks the nodes in order; knows what each name stands for."""
+    """Builds a `Flow` from ONNX nodes, mapping each ONNX name to a tensor or constant."""
 
     def __init__(self, graph: OnnxGraph, handlers: Mapping[str, Handler]) -> None:
         shape = graph.input.shape
@@ -54,7 +54,7 @@ class Builder:
         self.uses[graph.output.name] += 1
 
     def build(self) -> Flow:
-        """Builds all steps; steps that nothing reads are left out by refusing them."""
+        """Converts all nodes in order. Rejects a graph whose last step is not its output."""
         for node in self.graph.nodes:
             handler = self._handlers.get(node.op)
             if handler is None:
@@ -84,12 +84,9 @@ class Builder:
     # --- names -------------------------------------------------------------------------------
 
     def ref(self, node: Node, index: int, *, stored: bool | None = False) -> Ref:
-        """Returns an input that must be an activation.
+        """Returns a node's input, which must be an activation.
 
-        Args:
-            node: whose input.
-            index: its place.
-            stored: whether it must be stored integers, or real numbers; None takes both.
+        `stored=True` requires quantised integers, False requires real values and None accepts both.
         """
         name = node.inputs[index] if index < len(node.inputs) else ""
         ref = self.refs.get(name)
@@ -102,7 +99,7 @@ class Builder:
         return replace(ref, sole=ref.sole and self.uses[name] == 1)
 
     def constant(self, node: Node, index: int) -> Weights | None:
-        """Returns an input that must be finite constants; None where it is left out."""
+        """Returns a node's input, which must be a finite constant, or None if it is omitted."""
         found = self._constant(node, index)
         if found is not None and not bool(np.isfinite(found.values).all()):
             raise refuse(node.where, f"its input {index} holds a NaN or an infinity", code="MX1703")
@@ -122,7 +119,7 @@ class Builder:
         return found
 
     def number(self, node: Node, index: int) -> float | None:
-        """Returns a constant input of one cell, which may be infinite."""
+        """Returns a scalar constant input, which may be infinite."""
         found = self._constant(node, index)
         if found is None:
             return None
@@ -134,7 +131,7 @@ class Builder:
         return value
 
     def raw(self, node: Node, index: int) -> NDArray[np.generic] | None:
-        """Returns a constant input as the file holds it, with its element type."""
+        """Returns a constant input with its original dtype."""
         name = node.inputs[index] if index < len(node.inputs) else ""
         if not name:
             return None
@@ -144,12 +141,12 @@ class Builder:
         return found
 
     def fold(self, node: Node, values: NDArray[np.generic]) -> None:
-        """Names the node's output as a constant that was computed here."""
+        """Binds the node's output to a constant-folded value."""
         self._raw[node.outputs[0]] = values
         self.constants[node.outputs[0]] = Weights(plain(values))
 
     def bind(self, node: Node, ref: Ref) -> None:
-        """Names the node's output."""
+        """Binds the node's output name to a tensor."""
         extra = [name for name in node.outputs[1:] if name]
         if extra:
             raise refuse(node.where, f"a second output ({extra[0]!r})")
@@ -158,7 +155,7 @@ class Builder:
     # --- steps -------------------------------------------------------------------------------
 
     def then(self, node: Node, ref: Ref, *fns: Fn) -> None:
-        """Appends functions to the step that makes `ref`, or makes a step of their own."""
+        """Fuses elementwise functions into the step producing `ref`, or adds a new step."""
         ref = replace(ref, stored=isinstance(fns[-1], Snap))
         first = fns[0]
         if (
@@ -178,7 +175,7 @@ class Builder:
         self.bind(node, ref)
 
     def dense(self, node: Node, ref: Ref, weights: Weights, bias: Weights | None) -> Ref:
-        """Adds a product with a matrix `[K, N]` over the last axis."""
+        """Adds a multiplication by a `[K, N]` matrix along the last axis."""
         if weights.values.ndim != 2:
             raise refuse(node.where, f"weights of shape {weights.values.shape}, expected [K, N]")
         k, n = weights.values.shape
@@ -225,7 +222,7 @@ class Builder:
         return ref.shape
 
     def same_view(self, node: Node, ref: Ref) -> None:
-        """Refuses a tensor that is seen in another shape than its own; the input may change."""
+        """Rejects a reshaped tensor, unless the reshape can be applied to the model input."""
         if self.flow.shape_of(ref.tensor) == ref.shape:
             return
         if ref.tensor == 0 and ref.sole:
@@ -239,33 +236,33 @@ class Builder:
 
 
 Handler: TypeAlias = Callable[[Builder, "Node"], None]
-"""What a node of one operator type does to a flow."""
+"""A function that converts ONNX nodes of one operator type."""
 
 
 def plain(values: NDArray[np.generic]) -> NDArray[np.generic]:
-    """Returns a constant in the widest type of its kind."""
+    """Widens a constant to float64 or int64."""
     return values.astype(np.float64 if values.dtype.kind == "f" else np.int64)
 
 
 def per_channel(
     node: Node, constant: Weights, seen: Shape, own: Shape | None = None, axis: int = -1
 ) -> Weights:
-    """Returns a constant that is added to a tensor as one value a channel.
+    """Converts an added constant to a bias with one value per channel.
 
-    ONNX puts shapes side by side from their last axes on, the batch being the first one. So
-    `[N, 1]` beside `[batch, N]` is one value an inference, and no bias.
+    ONNX broadcasting aligns trailing axes, and the batch axis comes first. A `[N, 1]` constant
+    added to `[batch, N]` therefore varies per inference and is not a valid bias.
 
     Args:
-        node: that adds it.
-        constant: any number of values.
-        seen: the tensor's shape as ONNX sees it, without the batch.
-        own: its own shape, where that is another.
-        axis: of the channels in its own shape.
+        node: Node that adds the constant.
+        constant: Values to add.
+        seen: The tensor's ONNX shape, without the batch axis.
+        own: The tensor's underlying shape, if it differs from `seen`.
+        axis: Channel axis in the underlying shape.
     """
     own = seen if own is None else own
     shape = constant.values.shape
     axis %= len(own)
-    # An axis that differs from the other one by axes of length 1 alone has the same stride.
+    # Compare by size and stride, so that axes of length 1 make no difference.
     place = own[axis], prod(own[axis + 1 :])
     varying = [at for at in range(-len(shape), 0) if shape[at] != 1]
     places = [(shape[at], prod(seen[at + 1 or len(seen) :])) for at in varying]

@@ -1,9 +1,9 @@
-"""Calibration: a grid for every tensor that the ONNX file leaves in real numbers.
+"""Chooses quantisation grids for the floating-point tensors of an ONNX model.
 
-Symmetric, per tensor, from the values that sample inputs produce: either the largest magnitude or a
-percentile of the magnitudes (which clips rare outliers and spends the steps on the rest). The
-samples run through the flow in real arithmetic, before any rounding of ours; grids that the file
-brings along are kept and do round. Weights need no samples: `lower` rounds them per channel.
+Grids are symmetric and per tensor. Their range is the maximum magnitude observed on sample inputs,
+or a percentile of the magnitudes, which clips outliers in exchange for finer resolution. Samples
+run in floating point, rounded only by quantisation already in the file. Weights need no samples;
+`lower` quantises them per channel.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.quantise import Floats
 
 FINE_STEPS: Final = 1_023
-"""Steps from 0 to the largest magnitude before a curve: four times finer than int8 and more."""
+"""Positive quantisation levels at the input of a smooth activation; over 4× finer than int8."""
 
 SAMPLES_DEFAULT: Final = 64
 SEED_DEFAULT: Final = 0
@@ -45,22 +45,18 @@ SEED_DEFAULT: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How real numbers become integers."""
+    """Quantisation options for floating-point models."""
 
     method: Literal["minmax", "percentile"] = "minmax"
     percentile: float = 99.99
-    """Of the magnitudes, for the method of that name."""
+    """Percentile of magnitudes at which the `percentile` method clips."""
     activation_bits: int = 8
     weight_bits: int = 8
     per_channel: bool = True
-    """One scale per output channel of the weights, or one per tensor."""
+    """Whether weights have one scale per output channel instead of one per tensor."""
 
     def __post_init__(self) -> None:
-        """Refuses what makes no sense.
-
-        Raises:
-            ProofError: MX1703.
-        """
+        """Raises `ProofError` (MX1703) if an option is invalid."""
         if not (2 <= self.activation_bits <= 12 and 2 <= self.weight_bits <= 12):
             raise ProofError(
                 f"bits {self.activation_bits} and {self.weight_bits}: 2 to 12", code="MX1703"
@@ -74,28 +70,25 @@ class Options:
 
 
 def needs_samples(flow: Flow) -> bool:
-    """Says whether the file leaves any tensor without a grid."""
+    """Returns whether any tensor still needs calibration."""
     return flow.input_grid is None or any(
         step.grid is None or _needs_fine_step(step) for step in flow.steps
     )
 
 
 def standard_samples(flow: Flow) -> Floats:
-    """Returns the inputs that stand in for real ones: standard normal, always the same."""
+    """Returns the default calibration inputs: standard-normal samples from a fixed seed."""
     rng = np.random.default_rng(SEED_DEFAULT)
     return rng.standard_normal((SAMPLES_DEFAULT, *flow.input_shape))
 
 
 def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> None:
-    """Gives a grid to every tensor of a flow that has none.
+    """Assigns a quantisation grid to every tensor that lacks one, modifying `flow` in place.
 
-    Args:
-        flow: is changed.
-        samples: `(count, *input_shape)`, real inputs like those to come.
-        options: how a grid follows from values.
+    `samples` holds representative inputs of shape `(count, *input_shape)`.
 
     Raises:
-        ProofError: MX1705 for samples of another shape, or that are not finite numbers.
+        ProofError: MX1705 if the samples have the wrong shape or are not finite.
     """
     own = flow.input_shape
     if samples.ndim < 2 or len(samples) < 1 or samples[0].size != int(np.prod(own)):
@@ -129,7 +122,7 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
 
 
 def run_real(flow: Flow, x: NDArray[np.floating]) -> Floats:
-    """Runs a flow in real numbers, with the rounding that its chains contain."""
+    """Evaluates a flow in floating point, including its quantisation steps."""
     real = x.astype(np.float64).reshape(len(x), *flow.input_shape)
     tensors = [real if flow.input_grid is None else apply(Snap(flow.input_grid), real)]
     for step in flow.steps:
@@ -138,7 +131,7 @@ def run_real(flow: Flow, x: NDArray[np.floating]) -> Floats:
 
 
 def linear(step: Step, tensors: Sequence[Floats]) -> Floats:
-    """Returns what a step's linear part makes of real tensors, bias included."""
+    """Evaluates a step's linear operation and bias in floating point."""
     x, part = tensors[step.reads[0]], step.part
     bias = np.zeros(1) if step.bias is None else step.bias.real()
     if isinstance(part, DensePart):
@@ -165,7 +158,7 @@ def _views(x: Floats, kernel: Pair, strides: Pair, pads: Quad) -> Floats:
 
 
 def _needs_fine_step(step: Step) -> bool:
-    """Says whether a curve follows a linear part, so that a step of our own is rounded to."""
+    """Returns whether a step needs an intermediate scale before its smooth activation."""
     if isinstance(step.part, SamePart) or step.fine_step is not None:
         return False
     return own_step(step.fns) is None and _has_curve(step.fns)
@@ -184,6 +177,6 @@ def _magnitude(real: Floats, options: Options) -> float:
     magnitudes = np.abs(real)
     top = float(magnitudes.max())
     if options.method == "percentile":
-        # A tensor that is nearly always zero would get the grid of its zeroes.
+        # The percentile of a mostly zero tensor can be 0; fall back to the maximum.
         return float(np.percentile(magnitudes, options.percentile)) or top
     return top

@@ -1,12 +1,12 @@
-"""Claims: "this model on this input gave this output, for this process and this nonce", signed.
+"""Signed claims that bind a model, input and output to a process and a nonce.
 
-A claim is a record in canonical CBOR (RFC 8949, section 4.2.1) that the process signs with its
-Ed25519 key. Inside it is a statement that the *node* signed: the nonce that it issued before the
-run and what its meter counted, since neither may be the process's own word. The claim's digest goes
-into the proof as its context, so that a proof is good for one claim only.
+A claim is a canonical CBOR record (RFC 8949, section 4.2.1) signed with the process's Ed25519 key.
+It embeds a statement signed by the node, containing the nonce issued before the run and the meter
+readings, because the process cannot be trusted to report either. The claim's digest is the proof's
+context, so each proof is valid for only one claim.
 
-What is paid is decided by whoever placed the order, from what they hold themselves (`Order`), and
-once: the nullifier H(model ‖ input ‖ buyer's nonce) of what was paid is kept. The record follows
+The buyer validates a claim against its own copy of the `Order`. To prevent double payment, it
+stores the nullifier H(model ‖ input ‖ buyer nonce) of each paid claim. See
 docs/how-to/prove-an-inference.md.
 """
 
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 VERSION: Final = 1
 SEMANTICS: Final = "maxwell-model/1"
 CLAIM_BYTES_MAX: Final = 2_048
-"""A claim is about 800 bytes; nothing longer is parsed."""
+"""Maximum encoded size accepted by the parser. A typical claim is about 800 bytes."""
 
 NULLIFIERS_MAX: Final = 1_048_576
-"""Kept by one `Payments`: 32 MiB of hashes and as much again of Python."""
+"""Nullifier capacity of `Payments`: 32 MiB of hashes, plus similar Python overhead."""
 
 U64_MAX: Final = 2**64 - 1
 _CLAIM_DOMAIN: Final = b"maxwell claim v1\0"
@@ -47,26 +47,26 @@ Record = TypeVar("Record")
 
 
 def _hash(domain: bytes, *parts: bytes) -> bytes:
-    """SHA-256 with a domain; parts of fixed length need no lengths between them."""
+    """Returns a domain-separated SHA-256. Fixed-length parts need no length prefixes."""
     return hashlib.sha256(domain + b"".join(parts)).digest()
 
 
 def process_id(process_key: bytes) -> bytes:
-    """Returns the id of a process, the hash of its public key of 32 bytes."""
+    """Derives a process ID by hashing the process's 32-byte public key."""
     assert len(process_key) == 32
     return _hash(_PROCESS_DOMAIN, process_key)
 
 
 def commit_tensor(name: bytes, ints: NDArray[np.int16], buyer_nonce: bytes) -> bytes:
-    """Returns the commitment to an input or an output that the buyer can compute too.
+    """Returns a commitment to an input or output tensor that the buyer can recompute.
 
-    The buyer's nonce is the salt: who does not know it cannot test guesses of a small input, and
-    who makes a claim cannot choose another salt to make one input look like two.
+    The buyer nonce is the salt. Third parties cannot brute-force a small input without it, and the
+    claimant cannot choose a different salt to be paid twice for one input.
 
     Args:
         name: `b"in"` or `b"out"`.
-        ints: the integers that are proved, batch first; the other axes are flattened.
-        buyer_nonce: 32 bytes.
+        ints: Quantised tensor with the batch axis first. The other axes are flattened.
+        buyer_nonce: 32-byte salt.
     """
     assert name in (b"in", b"out")
     assert len(buyer_nonce) == 32
@@ -76,31 +76,31 @@ def commit_tensor(name: bytes, ints: NDArray[np.int16], buyer_nonce: bytes) -> b
 
 
 def nullifier(model_digest: bytes, input_commitment: bytes, buyer_nonce: bytes) -> bytes:
-    """Returns what is remembered of an inference that was paid."""
+    """Returns the hash that identifies an inference, used to prevent double payment."""
     assert len(model_digest) == len(input_commitment) == len(buyer_nonce) == 32
     return _hash(_NULLIFIER_DOMAIN, model_digest, input_commitment, buyer_nonce)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeterStatement:
-    """What a node says of a slice: whose it was, with which nonce, and what the meter counted."""
+    """A node's attestation of the process, nonce and meter readings for a slice."""
 
     process_id: bytes
     slice_id: int
-    """Of the auction's win that paid for the run."""
+    """ID of the auctioned slice that paid for the run."""
     epoch: int
-    """The ledger's, a checkpoint number; never wall-clock time."""
+    """Ledger epoch. This is a checkpoint number, never wall-clock time."""
     nonce: bytes
     """32 random bytes that the node issued before the run."""
     fuel: int
     energy_lo_uj: int
     energy_hi_uj: int
-    """The metered energy is between the two: the model's interval."""
+    """Upper bound of the energy model's uncertainty interval for the run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claim:
-    """A statement of an inference; every field is signed."""
+    """A statement that a process performed an inference. The signature covers every field."""
 
     version: int
     cluster_id: bytes
@@ -109,7 +109,7 @@ class Claim:
     meter: bytes
     """A `MeterStatement` in canonical CBOR."""
     meter_signature: bytes
-    """The node's, over `meter`."""
+    """The node's signature over `meter`."""
     buyer_nonce: bytes
     model_digest: bytes
     semantics: str
@@ -130,11 +130,11 @@ class Claim:
 
     @property
     def nullifier(self) -> bytes:
-        """What is remembered when it is paid."""
+        """The hash recorded on payment so that the inference cannot be paid twice."""
         return nullifier(self.model_digest, self.input_commitment, self.buyer_nonce)
 
     def statement(self) -> MeterStatement:
-        """Returns the node's statement, parsed; `SignedClaim.check` has checked who signed it."""
+        """Parses the meter statement. Its signature is verified by `SignedClaim.check`."""
         return _decode(MeterStatement, self.meter)
 
     def encode(self) -> bytes:
@@ -158,7 +158,7 @@ class SignedClaim:
         """Signs a claim with the process's key.
 
         Raises:
-            ProofError: MX1711 when the claim names another key.
+            ProofError: MX1711 if the key does not match the claim's `process_key`.
         """
         if key.public_key().public_bytes_raw() != claim.process_key:
             raise ProofError("the claim names another process's key", code="MX1711")
@@ -166,23 +166,24 @@ class SignedClaim:
         return cls(claim=data, signature=key.sign(_CLAIM_DOMAIN + data))
 
     def encode(self) -> bytes:
-        """Returns the canonical bytes, for the wire."""
+        """Returns the canonical wire encoding."""
         return encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> SignedClaim:
-        """Parses bytes from anyone.
+        """Parses a signed claim from untrusted bytes.
 
         Raises:
-            ProofError: MX1711 when they are malformed or not canonical.
+            ProofError: MX1711 if the encoding is malformed or not canonical.
         """
         return _decode(SignedClaim, data)
 
     def check(self) -> Claim:
-        """Checks form and both signatures; says nothing about what the claim is about.
+        """Verifies the encoding and both signatures, but not the inference itself.
 
         Raises:
-            ProofError: MX1711.
+            ProofError: MX1711 if the claim is malformed or a signature is invalid; MX1712 if the
+                meter statement belongs to a different process.
         """
         claim = _decode(Claim, self.claim)
         if claim.version != VERSION or claim.semantics != SEMANTICS:
@@ -211,30 +212,30 @@ def sign_meter(statement: MeterStatement, node_key: Ed25519PrivateKey) -> tuple[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """What a buyer, or the ledger on its behalf, holds before a claim arrives."""
+    """The terms a claim must match, held by the buyer or by the ledger on its behalf."""
 
     cluster_id: bytes
     node_key: bytes
     process_id: bytes
     nonce: bytes
-    """The one that the node issued for this order."""
+    """Nonce issued by the node for this order."""
     buyer_nonce: bytes
     model_digest: bytes
     input_commitment: bytes
     batch: int
     tier: Tier
     price_ppm: int
-    """The most that is paid."""
+    """Maximum price the buyer will pay."""
     payee: bytes
     expires_epoch: int
-    """The escrow returns to the buyer after it."""
+    """Last valid epoch, after which the escrow is refunded to the buyer."""
 
 
 class Payments:
-    """Decides which claims are paid: those that fit an order, in time, once.
+    """Approves claims that match their order, have not expired and are not yet paid.
 
     Args:
-        count_max: nullifiers that are kept.
+        count_max: Maximum number of nullifiers to store.
     """
 
     def __init__(self, *, count_max: int = NULLIFIERS_MAX) -> None:
@@ -243,7 +244,7 @@ class Payments:
         self._count_max = count_max
 
     def __len__(self) -> int:
-        """Inferences that were paid."""
+        """Returns the number of paid inferences on record."""
         return len(self._paid)
 
     def accept(
@@ -254,18 +255,19 @@ class Payments:
         epoch: int,
         verify: Callable[[Claim], None] | None = None,
     ) -> Claim:
-        """Accepts a claim for payment and remembers it, or refuses it and remembers nothing.
+        """Accepts a claim for payment and records its nullifier. Rejection changes no state.
 
         Args:
-            signed: from anyone.
-            order: what the payer itself holds.
-            epoch: the ledger's, now.
-            verify: checks the proof against the claim and raises when it does not hold; must be
-                given for a tier with a proof.
+            signed: Untrusted claim.
+            order: The payer's own copy of the order.
+            epoch: Current ledger epoch.
+            verify: Verifies the claim's proof and raises if it is invalid. Required for tiers that
+                have a proof.
 
         Raises:
-            ProofError: MX1711 malformed or badly signed, MX1712 about something else than the
-                order, MX1713 expired, MX1714 paid already, MX1706 when its proof does not hold.
+            ProofError: MX1711 if the claim is malformed or badly signed, MX1712 if it does not
+                match the order, MX1713 if expired, MX1714 if already paid, or MX1706 if its proof
+                is invalid.
         """
         claim = signed.check()
         check_order(claim, order)
@@ -292,15 +294,15 @@ class Payments:
         return claim
 
     def forget(self, nullifier: bytes) -> None:
-        """Makes room: the payer has no order any more that a claim of this nullifier would fit."""
+        """Removes a nullifier. Call this only when no outstanding order could match it."""
         self._paid.discard(nullifier)
 
 
 def check_order(claim: Claim, order: Order) -> None:
-    """Checks that a claim is about what was ordered, and asks for no more.
+    """Checks that a claim matches the order and does not exceed its price.
 
     Raises:
-        ProofError: MX1712.
+        ProofError: MX1712 on any mismatch.
     """
     statement = claim.statement()
     wanted: Mapping[str, tuple[object, object]] = {
@@ -341,13 +343,13 @@ _SIZES: Final[Mapping[str, int]] = {
     "output_commitment": 32,
     "payee": 32,
 }
-"""Every byte string whose length is fixed."""
+"""Required length of each fixed-size bytes field."""
 
 _TYPES: Final[Mapping[str, type]] = {"int": int, "bytes": bytes, "str": str}
 
 
 def encode(record: MeterStatement | Claim | SignedClaim) -> bytes:
-    """Returns a record in canonical CBOR: a map of its field names."""
+    """Encodes a record as a canonical CBOR map keyed by field name."""
     values = {item.name: getattr(record, item.name) for item in fields(record)}
     _check_fields(type(record), values)
     data = optional("cbor2").dumps(values, canonical=True)
@@ -356,7 +358,7 @@ def encode(record: MeterStatement | Claim | SignedClaim) -> bytes:
 
 
 def _decode(kind: type[Record], data: bytes) -> Record:
-    """Parses canonical CBOR into a record; every other encoding of it is refused."""
+    """Parses a CBOR record, rejecting non-canonical encodings."""
     cbor2 = optional("cbor2")
     if len(data) > CLAIM_BYTES_MAX:
         raise ProofError(
@@ -364,7 +366,7 @@ def _decode(kind: type[Record], data: bytes) -> Record:
         )
     try:
         values: object = cbor2.loads(data)
-    # The decoder's exceptions vary with what is wrong; none may pass as a bug of ours.
+    # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
         raise ProofError(f"claim is not CBOR: {error}", code="MX1711") from error
     if not isinstance(values, dict):
@@ -380,7 +382,7 @@ def _decode(kind: type[Record], data: bytes) -> Record:
 def _check_fields(kind: type[object], values: Mapping[str, object]) -> None:
     declared = {item.name: str(item.type) for item in fields(cast("type[Claim]", kind))}
     if values.keys() != declared.keys():
-        # Keys may be anything that CBOR has, so none is put into words.
+        # Unknown keys can be arbitrary CBOR values, so omit them from the message.
         missing = sorted(declared.keys() - values.keys())
         what = f"misses {', '.join(missing)}" if missing else "has unknown fields"
         raise ProofError(f"claim {what}", code="MX1711")

@@ -1,4 +1,4 @@
-"""Packages of the extra `proofs`, imported when they are first needed."""
+"""Lazily imports the optional dependencies in the `proofs` extra."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Any
 from maxwell.errors import ProofError
 
 
-def optional(name: str) -> Any:  # noqa: ANN401 – a module, whose names are the callers' matter
-    """Imports a module of a package that only proofs need.
+def optional(name: str) -> Any:  # noqa: ANN401 - dynamically imported module
+    """Imports a module from the `proofs` extra.
 
     Raises:
-        ProofError: MX1710 when it is not installed.
+        ProofError: MX1710 if the package is not installed.
     """
     try:
         return import_module(name)

@@ -1,9 +1,9 @@
-"""A network between ONNX and a proof model: linear steps, each with the functions that follow it.
+"""Intermediate representation between an ONNX graph and a proof model.
 
-An ONNX graph says "convolve, rectify, round to this grid" in three to eight nodes; a proof model
-says it in one operation with one table. `flow` holds the form in between, in real numbers: a step
-is one linear part with a chain of elementwise functions. `operators` makes steps of nodes,
-`calibrate` gives a grid to what has none, `lower` makes operations of steps.
+ONNX uses three to eight nodes for a convolution, ReLU and quantisation; a proof model uses one
+operation and one lookup table. A `Flow` is the real-valued form in between: a list of steps, each a
+linear operation followed by elementwise functions. `operators` converts nodes to steps, `calibrate`
+assigns missing quantisation grids and `lower` converts steps to proof operations.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Weights:
-    """A constant as integers with scales, or as real numbers that still have none."""
+    """A constant tensor, stored as scaled integers or as unquantised floats."""
 
     values: NDArray[np.generic]
-    """Integers (int64, without zero point) when `scale` is given, real numbers (float64) if not."""
+    """Elements as int64 with the zero point subtracted if `scale` is set, otherwise float64."""
     scale: NDArray[np.float64] | None = None
-    """One value, or one per index of `axis`."""
+    """A single scale, or one per index along `axis`."""
     axis: int = 0
 
     def real(self) -> NDArray[np.float64]:
-        """Returns the real numbers."""
+        """Returns the dequantised values."""
         values = self.values.astype(np.float64)
         if self.scale is None:
             return values
@@ -44,7 +44,6 @@ class Weights:
         return values * self.scale.reshape(shape)
 
     def transposed(self) -> Weights:
-        """Returns a matrix with its axes exchanged."""
         assert self.values.ndim == 2
         return Weights(self.values.T, self.scale, 1 - self.axis)
 
@@ -59,14 +58,14 @@ class Weights:
 
 @dataclass(frozen=True, slots=True)
 class DensePart:
-    """A product with a matrix `[K, N]`."""
+    """Multiplication by a `[K, N]` matrix."""
 
     row_axes: int
 
 
 @dataclass(frozen=True, slots=True)
 class ConvPart:
-    """A convolution with `[O, C, KH, KW]`."""
+    """Convolution with a `[O, C, KH, KW]` kernel."""
 
     strides: Pair
     pads: Quad
@@ -74,7 +73,7 @@ class ConvPart:
 
 @dataclass(frozen=True, slots=True)
 class PoolPart:
-    """A mean over windows."""
+    """Average pooling."""
 
     kernel: Pair
     strides: Pair
@@ -88,7 +87,7 @@ class AddPart:
 
 @dataclass(frozen=True, slots=True)
 class SamePart:
-    """Nothing linear: functions alone."""
+    """The identity, for steps that only apply elementwise functions."""
 
 
 Part: TypeAlias = DensePart | ConvPart | PoolPart | AddPart | SamePart
@@ -96,66 +95,66 @@ Part: TypeAlias = DensePart | ConvPart | PoolPart | AddPart | SamePart
 
 @dataclass(slots=True)
 class Step:
-    """One operation to be: a linear part, then functions. Tensor `i + 1` of step `i`."""
+    """A linear operation followed by elementwise functions. Step `i` outputs tensor `i + 1`."""
 
     part: Part
     where: str
-    """The ONNX node it came from, for messages."""
+    """Label of the source ONNX node, for error messages."""
     reads: tuple[int, ...]
-    """Numbers of the tensors that it reads; 0 is the input."""
+    """Indices of the input tensors; 0 is the model input."""
     shape: Shape
-    """Of its output, without the batch."""
+    """Output shape, without the batch axis."""
     weights: Weights | None = None
     bias: Weights | None = None
     fns: list[Fn] = field(default_factory=list[Fn])
     fine_step: float | None = None
-    """Where to round before a curve, when the chain begins with one; set by calibration."""
+    """Quantisation scale applied before a leading smooth activation; set by calibration."""
 
     @property
     def grid(self) -> Grid | None:
-        """The grid of the output, once it has one."""
+        """The output's quantisation grid, or None if it is not yet assigned."""
         last = self.fns[-1] if self.fns else None
         return last.grid if isinstance(last, Snap) else None
 
 
 @dataclass(frozen=True, slots=True)
 class Ref:
-    """What an ONNX name stands for: a tensor, seen in some shape."""
+    """The tensor that an ONNX name refers to, possibly reshaped."""
 
     tensor: int
     shape: Shape
-    """As ONNX sees it, without the batch."""
+    """Shape in the ONNX graph, without the batch axis."""
     sole: bool = True
-    """Whether this is the only way to the tensor, so that what follows may be merged into it."""
+    """Whether this is the tensor's only use, so later functions can be fused into its step."""
     stored: bool = False
-    """Whether the name is of stored integers, between QuantizeLinear and DequantizeLinear."""
+    """Whether the value is quantised, i.e. between QuantizeLinear and DequantizeLinear."""
 
 
 @dataclass(slots=True)
 class Flow:
-    """A whole network."""
+    """A network in intermediate form, as a sequence of steps."""
 
     name: str
     input_shape: Shape
     file_batch: int | None
-    """The batch that the ONNX file fixes, if it does."""
+    """Batch size fixed by the ONNX file, or None if it is dynamic."""
     input_grid: Grid | None = None
     steps: list[Step] = field(default_factory=list[Step])
     output_shape: Shape = ()
-    """As ONNX sees it, without the batch."""
+    """Output shape in the ONNX graph, without the batch axis."""
 
     def shape_of(self, tensor: int) -> Shape:
-        """Returns a tensor's own shape."""
+        """Returns a tensor's underlying shape, ignoring reshapes."""
         return self.input_shape if tensor == 0 else self.steps[tensor - 1].shape
 
     def grid_of(self, tensor: int) -> Grid:
-        """Returns a tensor's grid; calibration has given one to each."""
+        """Returns a tensor's quantisation grid. Every tensor has one after calibration."""
         grid = self.known_grid(tensor)
         assert grid is not None, f"BUG: tensor {tensor} has no grid"
         return grid
 
     def known_grid(self, tensor: int) -> Grid | None:
-        """Returns a tensor's grid, if the file gave it one."""
+        """Returns a tensor's quantisation grid, or None if it is not yet assigned."""
         return self.input_grid if tensor == 0 else self.steps[tensor - 1].grid
 
     def add(self, step: Step) -> Ref:
@@ -165,5 +164,5 @@ class Flow:
 
 
 def refuse(where: str, what: str, hint: str | None = None, code: str = "MX1702") -> ProofError:
-    """Makes the error for a node that cannot be proved."""
+    """Builds the error for an unsupported or invalid ONNX node."""
     return ProofError(f"{where}: {what}", code=code, hint=hint)

@@ -1,10 +1,9 @@
-"""What a hiding registration has besides a plain one: a seed, a count, and a lineage.
+"""State of a hiding weight commitment: its secret seed, opening counter and lineage.
 
-The digest of a model is that of its first header. When the openings of a commitment are spent, the
-same weights are committed to again with new randomness. The new header has another root, and there
-is a proof (a link) that both roots are of the same weights. Headers and links from the first to the
-current one are the lineage. It goes with every proof, so that a verifier who trusts the first
-digest needs nothing else. See docs/decisions/0014-hiding.md.
+A model's digest is the hash of its first header. When a commitment runs out of openings, the
+weights are committed again with fresh randomness. A link proof shows that the old and new roots
+commit to the same weights. The chain of headers and links is called the lineage. Every proof
+includes it, so a verifier needs only the original digest. See docs/decisions/0014-hiding.md.
 """
 
 from __future__ import annotations
@@ -32,18 +31,19 @@ if TYPE_CHECKING:
 
 SEED_BYTES: Final = 32
 FOLDER: Final = "hiding"
-"""In the folder of a model: one folder for each commitment, `0`, `1`, …"""
+"""Subdirectory of a stored model that holds one directory per commitment: `0`, `1`, …"""
 
 LINEAGE_MAX: Final = 1_024
-"""Commitments before the current one that a verifier follows."""
+"""Maximum number of previous commitments that a verifier accepts."""
 
 LINEAGE_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Of their headers and links, which go with every proof: half of the largest proof file. The other
-half is for the current header (below 2 MiB), input and output (2^24 padded cells of 2 bytes each,
-64 MiB) and the proof (the largest of the documented cases is below 2 MiB)."""
+"""Size limit for an encoded lineage: half the proof file limit. The other half covers the current
+header (under 2 MiB), the input and output (2^24 padded 2-byte elements each, 64 MiB in total) and
+the proof (under 2 MiB in all documented cases).
+"""
 
 Lineage = tuple[tuple[bytes, bytes], ...]
-"""For each commitment before the current one: its header, and the link to the next."""
+"""The header of each previous commitment, paired with its link proof to the next."""
 
 
 @dataclass(frozen=True)
@@ -51,9 +51,9 @@ class Hidden:
     """The current commitment of a model that hides its weights.
 
     Attributes:
-        seed: 32 secret bytes that all its randomness comes from.
-        openings: how often it may be opened.
-        lineage: the commitments before it.
+        seed: 32 secret bytes from which all the commitment's randomness is derived.
+        openings: Counter that limits how often the commitment is opened.
+        lineage: Previous commitments.
     """
 
     seed: bytes = field(repr=False)
@@ -62,23 +62,23 @@ class Hidden:
 
     @classmethod
     def new(cls, total: int = TOTAL_DEFAULT, *, lineage: Lineage = ()) -> Hidden:
-        """Draws a new commitment, counted in memory.
+        """Creates a commitment with a random seed and an in-memory opening counter.
 
         Raises:
-            ProofError: MX1700 when `total` is out of range.
+            ProofError: MX1700 if `total` is out of range.
         """
         if not TOTAL_MIN <= total <= TOTAL_MAX:
             raise ProofError(f"{total} openings; {TOTAL_MIN} to {TOTAL_MAX} are allowed")
         return cls(secrets.token_bytes(SEED_BYTES), MemoryOpenings(total), lineage)
 
     def save(self, model_folder: Path, header: bytes) -> Hidden:
-        """Puts it beside those before it, readable by this user only, whole or not at all.
+        """Atomically saves the commitment next to earlier ones, with owner-only permissions.
 
         Returns:
-            The same, counted in its file from now on.
+            A copy whose opening counter is backed by a file.
 
         Raises:
-            FileExistsError: another process was first.
+            FileExistsError: Another process saved the next commitment first.
         """
         folder = model_folder / FOLDER
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -101,10 +101,10 @@ class Hidden:
 
     @classmethod
     def load(cls, model_folder: Path) -> tuple[Hidden, bytes]:
-        """Returns the newest commitment of a model, and its header.
+        """Loads a model's latest commitment and its header.
 
         Raises:
-            ProofError: MX1715 when something is missing.
+            ProofError: MX1715 if a file is missing or unreadable.
         """
         folder = model_folder / FOLDER
         lineage: list[tuple[bytes, bytes]] = []
@@ -136,7 +136,7 @@ def _write_private(path: Path, data: bytes) -> None:
 
 
 def _sync(folder: Path) -> None:
-    """Brings a folder's names to the disk."""
+    """Flushes directory entries to disk."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -145,7 +145,7 @@ def _sync(folder: Path) -> None:
 
 
 def encode_lineage(lineage: Lineage) -> bytes:
-    """Returns a lineage in canonical CBOR; nothing for none."""
+    """Encodes a lineage as canonical CBOR, or as empty bytes if it has no entries."""
     if not lineage:
         return b""
     data = optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
@@ -154,10 +154,10 @@ def encode_lineage(lineage: Lineage) -> bytes:
 
 
 def decode_lineage(data: bytes) -> Lineage:
-    """Parses a lineage that may come from anyone.
+    """Parses a lineage from untrusted bytes.
 
     Raises:
-        ProofError: MX1706 when it is malformed.
+        ProofError: MX1706 if it is malformed.
     """
     if not data:
         return ()
@@ -168,7 +168,7 @@ def decode_lineage(data: bytes) -> Lineage:
     malformed = ProofError("the lineage of the proof's model is malformed", code="MX1706")
     try:
         decoded: object = optional("cbor2").loads(data)
-    # The decoder's exceptions vary with what is wrong; none may pass as a bug of ours.
+    # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
         raise malformed from error
     if not isinstance(decoded, list) or not 1 <= len(cast("list[object]", decoded)) <= LINEAGE_MAX:
@@ -186,27 +186,24 @@ def decode_lineage(data: bytes) -> Lineage:
 
 
 def has_room(lineage: Lineage, header: bytes) -> bool:
-    """Returns whether verifiers will follow a lineage with one commitment more.
+    """Returns whether the lineage stays within verifier limits after adding `header`.
 
-    Asked before anything is spent: a link is about as long as the one before it, since shapes and
-    openings are the same, and at most twice as long (paths of a tree may share nothing).
-
-    Args:
-        lineage: of the current commitment.
-        header: its own.
+    This runs before any opening is spent, so it estimates the size of the new link. Shapes and
+    opening counts are unchanged, so a link is about as large as the previous one, and at most twice
+    as large if its Merkle paths share no nodes.
     """
     if len(lineage) >= LINEAGE_MAX - 1:
         return False
-    # The first always fits: 2^26 weights have a link of a few MiB.
+    # The first link always fits: even for 2^26 weights it is only a few MiB.
     last = len(lineage[-1][1]) if lineage else 0
     return len(encode_lineage(lineage)) + len(header) + 2 * last + 64 <= LINEAGE_BYTES_MAX
 
 
 def check_lineage(lineage: Lineage, header: bytes) -> None:
-    """Checks that every commitment is to the weights of the one before, up to `header`.
+    """Verifies that every commitment up to `header` has the same weights as its predecessor.
 
     Raises:
-        ProofError: MX1706 when a link does not hold.
+        ProofError: MX1706 if a link proof is invalid.
     """
     headers = [*(entry[0] for entry in lineage), header]
     for (old, link), new in zip(lineage, headers[1:], strict=True):
@@ -214,5 +211,5 @@ def check_lineage(lineage: Lineage, header: bytes) -> None:
 
 
 def first_header(lineage: Lineage, header: bytes) -> bytes:
-    """Returns the header whose digest names the model."""
+    """Returns the original header, whose digest identifies the model."""
     return lineage[0][0] if lineage else header

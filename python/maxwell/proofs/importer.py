@@ -1,7 +1,7 @@
-"""From an ONNX file to a model that can be proved, with all that is needed to use it.
+"""Imports an ONNX file as a provable model.
 
-`load_onnx` reads, builds, calibrates, lowers and checks, in that order, and keeps what the proof
-model itself does not know: names, scales, and how the ONNX file sees input and output.
+`load_onnx` parses, builds, calibrates, lowers and validates the model. It also retains metadata
+that the proof model omits: names, scales and the ONNX input and output layout.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ FROM_FILE: Final = "the file's own scales"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Network:
-    """A proof model with its scales and names.
+    """A proof model with its quantisation scales and names.
 
     Attributes:
-        name: the file's name without its ending.
-        proof_model: what is proved, in integers.
-        operations: what each operation came from, such as `node 'conv1' (Conv)`.
-        input_grid: the integers that a real input is rounded to.
-        output_grid: what an output integer is worth.
-        output_shape: of one output as the ONNX file sees it, without the batch.
-        source_sha256: of the ONNX file, in hexadecimal.
-        calibration: where the scales of activations come from, for people.
-        inexact_steps: per operation, how many steps of its output are not at the very sum where
-            ONNX's integer operator has them. 0 is bit-exact for every input; None was not compared;
-            empty when the model comes from the store.
+        name: File name without the extension.
+        proof_model: The integer model that proofs cover.
+        operations: Source node of each operation, such as `node 'conv1' (Conv)`.
+        input_grid: Quantisation parameters of the input.
+        output_grid: Quantisation parameters of the output.
+        output_shape: ONNX output shape, without the batch axis.
+        source_sha256: Hexadecimal SHA-256 of the ONNX file.
+        calibration: Human-readable description of how activation scales were chosen.
+        inexact_steps: For each operation, the number of rounding thresholds that differ from ONNX's
+            integer operator. 0 means bit-exact for every input and None means not compared. Empty
+            for a model loaded from the store.
     """
 
     name: str
@@ -67,18 +67,18 @@ class Network:
     inexact_steps: tuple[int | None, ...] = ()
 
     def to_ints(self, x: NDArray[np.generic]) -> NDArray[np.int16]:
-        """Returns an input in the integers that are proved.
+        """Quantises an input to the integers used by the proof model.
 
         Args:
-            x: one input or a batch of them, in the shape of the ONNX file or any other that keeps
-                the order of its cells. Real numbers are rounded to the input's grid and saturate;
-                integers are taken as ONNX's stored values and may not be out of range.
+            x: One input or a batch, in the ONNX shape or any shape with the same element order.
+                Floats are rounded to the input grid and saturated. Integers are treated as ONNX
+                quantised values and must be in range.
 
         Returns:
-            `(batch, *input_shape)`.
+            An array of shape `(batch, *input_shape)`.
 
         Raises:
-            ProofError: MX1705 when it does not fit.
+            ProofError: MX1705 if the shape, type or values are invalid.
         """
         own = self.proof_model.input_shape
         cells = prod(own)
@@ -110,11 +110,11 @@ class Network:
         return (stored.astype(np.int64) - self.input_grid.zero).astype(np.int16)
 
     def to_real(self, y: NDArray[np.integer]) -> NDArray[np.float32]:
-        """Returns the real values of output integers, `(batch, *output_shape)`."""
+        """Dequantises an output to floats of shape `(batch, *output_shape)`."""
         return self.output_grid.to_real(y.reshape(len(y), *self.output_shape))
 
     def run(self, x: NDArray[np.generic]) -> NDArray[np.float32]:
-        """Runs the reference semantics on real inputs; exactly what a proof would show."""
+        """Runs the reference implementation. Its output is identical to that of a proof."""
         return self.to_real(semantics.run(self.proof_model, self.to_ints(x)))
 
     def bounds(self) -> list[Bound]:
@@ -129,19 +129,18 @@ def load_onnx(
     options: Options | None = None,
     multiplier_bits: int | None = None,
 ) -> Network:
-    """Reads an ONNX file and makes a model of it that can be proved.
+    """Imports an ONNX file as a provable model.
 
     Args:
-        path: the file.
-        calibration: `(count, …)` real inputs like those to come, for the tensors that the file
-            leaves in real numbers. Without it standard-normal numbers stand in, which
-            `Network.calibration` says.
-        options: how real numbers become integers.
-        multiplier_bits: least precision of a multiplier; more is slower to prove. Left out, a file
-            that brings all its scales is rounded as ONNX does, and one that does not has 13.
+        path: Path of the ONNX file.
+        calibration: Representative inputs of shape `(count, …)`, used to quantise floating-point
+            tensors. Defaults to standard-normal samples, as reported by `Network.calibration`.
+        options: Quantisation options.
+        multiplier_bits: Minimum multiplier precision. More bits make proving slower. By default, a
+            fully quantised file matches ONNX rounding and any other file uses 13 bits.
 
     Raises:
-        ProofError: MX1701 to MX1705, MX1709, MX1710, see `maxwell explain`.
+        ProofError: MX1701 to MX1705, MX1709 or MX1710; see `maxwell explain`.
     """
     data = read_bytes(Path(path))
     return from_graph(
@@ -161,7 +160,7 @@ def from_graph(
     options: Options | None = None,
     multiplier_bits: int | None = None,
 ) -> Network:
-    """Makes a model of a graph that was read; the rest as `load_onnx`."""
+    """Like `load_onnx`, but takes an already parsed graph."""
     chosen = Options() if options is None else options
     flow = build(graph)
     origin = FROM_FILE

@@ -1,8 +1,8 @@
-"""The secret that opens the commitment to a hidden input, and its file.
+"""The secret that opens a hidden input's commitment, and its file format.
 
-A proof that hides its input shows a salted commitment in the input's place. Whoever holds the input
-and this secret can show later that the commitment is to that input, and to no other; without the
-secret nobody can test even a right guess. It belongs to one proof and is never used for another.
+A hidden-input proof contains a salted commitment instead of the input. With the input and this
+secret, a user can later show that the commitment is to exactly that input. Without the secret, even
+a correct guess cannot be confirmed. Each secret is used for only one proof.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ FORMAT: Final = "maxwell-input-opening/1"
 COMMITMENT_BYTES: Final = 32
 SEED_BYTES: Final = 32
 FILE_BYTES_MAX: Final = 1_024
-"""A file is about 170 bytes; nothing longer is parsed."""
+"""Maximum file size accepted by the parser. A typical file is about 170 bytes."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class InputOpening:
-    """What a commitment to an input was made with.
+    """The secret needed to check an input against a hidden-input proof.
 
     Attributes:
-        commitment: the 32 bytes that the proof shows.
-        batch: inputs in it.
-        seed: 32 secret bytes.
+        commitment: The 32-byte input commitment in the proof.
+        batch: Number of committed inputs.
+        seed: The 32 secret bytes used to create the commitment.
     """
 
     commitment: bytes
@@ -37,10 +37,10 @@ class InputOpening:
     seed: bytes = field(repr=False)
 
     def save(self, path: str | Path) -> None:
-        """Writes it to a file that only this user can read, as `maxwell.files` does.
+        """Writes the opening to a file with owner-only permissions, using `maxwell.files`.
 
         Raises:
-            ProofError: MX1700 when the file cannot be written.
+            ProofError: MX1700 if the file cannot be written.
         """
         try:
             write_file(Path(path), self.encode(), secret=True)
@@ -53,10 +53,10 @@ class InputOpening:
 
     @classmethod
     def load(cls, path: str | Path) -> InputOpening:
-        """Reads a file that may come from anyone.
+        """Reads an opening from an untrusted file.
 
         Raises:
-            ProofError: MX1706 when it is no opening.
+            ProofError: MX1706 if the file is unreadable or malformed.
         """
         try:
             data = read_file(Path(path), FILE_BYTES_MAX)
@@ -76,7 +76,7 @@ class InputOpening:
         return opening
 
     def encode(self) -> bytes:
-        """Returns its canonical bytes; they are as secret as the seed."""
+        """Returns the canonical encoding, which contains the seed and must be kept secret."""
         values = {item.name: getattr(self, item.name) for item in fields(self)}
         data = optional("cbor2").dumps(values | {"format": FORMAT}, canonical=True)
         assert isinstance(data, bytes)
@@ -84,14 +84,14 @@ class InputOpening:
 
 
 def _decode(data: bytes) -> InputOpening | None:
-    """Parses canonical CBOR; None for anything else."""
+    """Parses an opening from canonical CBOR; returns None if it is invalid."""
     if len(data) > FILE_BYTES_MAX:
         return None
     try:
         decoded: object = optional("cbor2").loads(data)
     except ProofError:
         raise
-    # The decoder's exceptions vary with what is wrong; none may pass as a bug of ours.
+    # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception:
         return None
     if not isinstance(decoded, dict):
@@ -106,5 +106,5 @@ def _decode(data: bytes) -> InputOpening | None:
             opening = InputOpening(commitment=commitment, batch=batch, seed=seed)
         case _:
             return None
-    # Fields that are not known, another format and another encoding all end here.
+    # Re-encoding detects unknown fields, a wrong format tag and non-canonical encodings.
     return opening if batch > 0 and opening.encode() == data else None

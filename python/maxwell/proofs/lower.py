@@ -1,7 +1,8 @@
-"""From a calibrated flow to a proof model: integers for weights, multipliers and tables.
+"""Lowers a calibrated `Flow` to a proof model with integer weights and lookup tables.
 
-Every real ratio becomes a multiplier and a shift, every chain of functions a table over all q that
-the static bound allows. Tables that only clamp to one range are shared by all operations.
+Each scale ratio becomes a multiplier and a shift. Each chain of elementwise functions becomes a
+table covering every requantised value q within the static bound. Operations that only clamp to the
+same range share one table.
 """
 
 from __future__ import annotations
@@ -66,27 +67,28 @@ if TYPE_CHECKING:
 UNSET: Final = Requant((1,), 8, 0)
 
 FINE_BITS: Final = 24
-"""Precision of single precision, for what has no steps to match."""
+"""Multiplier precision (that of float32) when there are no ONNX rounding thresholds to match."""
 
 POOL_TABLE_MAX: Final = 8_192
-"""A table of this length costs a few ms to prove, once a model."""
+"""Table length limit for exact pooling and addition. Proving one costs a few ms per model."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lowered:
-    """A proof model, and what is known of each operation."""
+    """A proof model with per-operation metadata."""
 
     model: ProofModel
     operations: tuple[str, ...]
-    """The ONNX node that each came from."""
+    """Source ONNX node of each operation."""
     inexact_steps: tuple[int | None, ...]
-    """How many steps of its output are not at the sum where ONNX's integer operator has them: 0 is
-    bit-exact, None was not compared (scales of our own, or a sum of two unrelated scales)."""
+    """Per-operation count of rounding thresholds that differ from ONNX's integer operator. 0 means
+    bit-exact. None means not compared (calibrated scales, or an addition of unrelated scales).
+    """
 
 
 @dataclass(slots=True)
 class _Tables:
-    """The tables so far; clamps to one range share one that grows."""
+    """Builds lookup tables. Clamps to the same range share a table that grows as needed."""
 
     q: list[Pair] = field(default_factory=list["Pair"])
     values: list[NDArray[np.int16] | None] = field(default_factory=list["NDArray[np.int16] | None"])
@@ -94,7 +96,7 @@ class _Tables:
     spans: list[Pair] = field(default_factory=list["Pair"])
 
     def take(self, fns: Sequence[Fn], step: float, reach: Pair, where: str) -> int:
-        """Returns the number of a table for a chain of functions over all q in `reach`."""
+        """Returns the index of a table that evaluates `fns` for every q in `reach`."""
         last = fns[-1]
         assert isinstance(last, Snap)
         lo, hi = last.grid.range
@@ -108,7 +110,7 @@ class _Tables:
             )
         q = np.arange(reach[0], reach[1] + 1, dtype=np.int64)
         values = table_values(fns, step, q)
-        # Where the chain flattens: far outside, every clamp and every curve has its limit.
+        # Evaluate extreme inputs to find the values at which the chain saturates.
         ends = table_values(fns, step, np.asarray([-(1 << 20), 1 << 20], np.int64))
         low, high = max(lo, int(ends[0])), min(hi, int(ends[1]))
         if low <= high and np.array_equal(values, np.clip(q, low, high)):
@@ -122,7 +124,7 @@ class _Tables:
         return len(self.q) - 1
 
     def _clamp(self, span: Pair, reach: Pair, where: str) -> int:
-        """Returns the shared table that clamps to `span`, made to cover `reach`."""
+        """Returns the shared table that clamps to `span`, extending it to cover `reach`."""
         number = self.clamps.setdefault(span, len(self.q))
         if number == len(self.q):
             self.q.append(span)
@@ -136,7 +138,7 @@ class _Tables:
         return number
 
     def finished(self) -> tuple[Table, ...]:
-        """Returns the tables as the model holds them."""
+        """Returns the final tables for the proof model."""
         tables: list[Table] = []
         for index, (lo, hi) in enumerate(self.q):
             values = self.values[index]
@@ -149,14 +151,14 @@ class _Tables:
 def lower(
     flow: Flow, options: Options, *, multiplier_bits: int | None = MULTIPLIER_BITS
 ) -> Lowered:
-    """Returns the proof model of a flow.
+    """Converts a calibrated flow to a proof model.
 
-    Without `multiplier_bits` products round as ONNX's quantised operators do, wherever a multiplier
-    exists that does (`rounding.fit`).
+    If `multiplier_bits` is None, multipliers are chosen to match the rounding of ONNX's quantised
+    operators wherever possible (`rounding.fit`).
 
     Raises:
-        ProofError: MX1702 for weights whose scales run along another axis than their outputs,
-            MX1704 when no multiplier fits or a table would be too long; with the node's name.
+        ProofError: MX1702 if weight scales are not along the output axis; MX1704 if no multiplier
+            fits or a table would be too long. The message names the node.
     """
     assert flow.input_grid is not None
     tables = _Tables()
@@ -191,7 +193,7 @@ def _lower_step(
     options: Options,
     bits: int | None,
 ) -> tuple[Op, NDArray[np.int16] | None, int | None]:
-    """Returns an operation, its weights, and what `Lowered.inexact_steps` says of it."""
+    """Returns a step's operation, weights and `Lowered.inexact_steps` entry."""
     grid = flow.grid_of(step.reads[0])
     if isinstance(step.part, SamePart):
         op: Op = Lookup(step.reads[0], Requant((256,), 8, 0))
@@ -214,7 +216,7 @@ def _lower_step(
     op, block, ratios = _linear_op(step, grid.scale, options)
     bounds = accumulator_bounds(op, ranges, block)
     unit = _widened(unit, [r * b for r, b in zip(ratios, bounds, strict=True)], free=free)
-    with np.errstate(all="ignore"):  # `multipliers` refuses what is not a number
+    with np.errstate(all="ignore"):  # `multipliers` rejects non-finite ratios.
         scaled = [float(np.float32(ratio) / np.float32(unit)) for ratio in ratios]
     chosen, shift, broken = _requantisation(step.fns, scaled, bounds, bits)
     if len(set(chosen)) == 1:
@@ -227,7 +229,7 @@ def _lower_step(
 def _requantisation(
     fns: Sequence[Fn], ratios: Sequence[float], bounds: Sequence[int], bits: int | None
 ) -> tuple[tuple[int, ...], int, int | None]:
-    """Returns multipliers and shift: as ONNX rounds to the first grid, or with so many bits."""
+    """Chooses multipliers and a shift with `bits` of precision, or to match ONNX rounding."""
     first = next((fn.grid for fn in fns if isinstance(fn, Snap)), None)
     if bits is not None or first is None or own_step(fns) is None:
         return *multipliers(ratios, bounds, bits=bits or FINE_BITS), None
@@ -236,12 +238,11 @@ def _requantisation(
 
 
 def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPool, float] | None:
-    """Returns a pool whose table does the division, where its domain is small, and the unit of q.
+    """Lowers pooling to a plain sum, leaving division to the table, if the table is small.
 
-    q is then the sum itself. Means of a few integers are often halfway between two, so that the
-    direction in which ties are rounded shows. The table divides in single precision and rounds half
-    to even: what onnxruntime does, but for the rounding of each summand, which no function of the
-    sum can follow.
+    Returns the operation and the scale of its sum. Averages of a few integers are often exact ties,
+    so the tie-breaking rule matters. The table divides in float32 and rounds half to even. This
+    matches onnxruntime except for its rounding of each term, which cannot be derived from the sum.
     """
     part = step.part
     if not isinstance(part, PoolPart):
@@ -254,9 +255,10 @@ def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPo
 
 
 def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, float] | None:
-    """Returns a sum whose table does all rounding, where its domain is small, and the unit of q.
+    """Lowers an addition exactly, leaving rounding to the table, if the table is small.
 
-    That is where one scale is a small multiple of the other, and sums often are ties.
+    Returns the operation and the scale of its sum. This applies when one input scale is a small
+    multiple of the other, which makes ties common.
     """
     if not isinstance(step.part, AddPart) or own_step(step.fns) is None:
         return None
@@ -271,7 +273,7 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
 
 
 def _widened(unit: float, reach_real: Sequence[float], *, free: bool) -> float:
-    """Returns the step before a curve, widened where a table could not cover all it can reach."""
+    """Coarsens an adjustable scale if needed for one table to cover the reachable range."""
     least = max(reach_real) / (VALUE_MAX - 1)
     return max(unit, least) if free else unit
 
@@ -289,7 +291,7 @@ def _linear_op(
     axis = 1 if isinstance(part, DensePart) else 0
     ints, scales = _weights(step.weights, axis, options, step.where)
     channels = ints.shape[axis]
-    # Single precision, factor by factor: the ratio that onnxruntime computes.
+    # Convert each factor to float32 to get the same ratio as onnxruntime.
     with np.errstate(all="ignore"):
         sums = [float(np.float32(scale) * np.float32(s)) for s in scales]
     ratios = sums * channels if len(sums) == 1 else sums
@@ -303,7 +305,7 @@ def _linear_op(
 def _weights(
     weights: Weights, axis: int, options: Options, where: str
 ) -> tuple[NDArray[np.int16], NDArray[np.float64]]:
-    """Returns weights as integers with their scales, rounded here where they have none."""
+    """Returns integer weights and their scales, quantising floating-point weights."""
     if weights.scale is not None:
         if weights.scale.size > 1 and weights.axis != axis:
             raise refuse(where, "scales of weights along an axis that is summed over")
@@ -328,7 +330,7 @@ def _weights(
 def _bias(
     step: Step, sums: Sequence[float], scale: float, scales: NDArray[np.float64]
 ) -> tuple[int, ...]:
-    """Returns the bias in units of the sums; exact when the file quantised it so already."""
+    """Returns the bias in accumulator units; exact if the file already uses that scale."""
     bias = step.bias
     if bias is None:
         return (0,) * len(sums)
@@ -353,7 +355,7 @@ def _lower_add(
     *,
     free: bool,
 ) -> Add:
-    """Returns a sum of two tensors, each with its own multiplier."""
+    """Lowers an addition of two tensors, with a separate multiplier for each."""
     a, b = step.reads
     scales = flow.grid_of(a).scale, flow.grid_of(b).scale
     reach = [s * max(map(abs, ranges[t])) for s, t in zip(scales, step.reads, strict=True)]

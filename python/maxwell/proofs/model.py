@@ -1,8 +1,7 @@
-"""A proof model: the records that docs/reference/proof-model.md describes, and their bytes.
+"""Data types and serialisation for the model format in docs/reference/proof-model.md.
 
-The page fixes what a model computes; `semantics` computes it, `bounds` refuses what could wrap, and
-the native prover reads the JSON form made here. Weights are kept beside the records in one array,
-as they travel: values of int16, blocks back to back in the order of the operations.
+`semantics` evaluates a model, `bounds` checks it for overflow and the native prover reads its JSON
+form. Weights are serialised separately, as int16 blocks concatenated in operation order.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ TABLE_LEN_MAX: Final = 65_536
 TABLE_VALUES_MAX: Final = 1 << 18
 WEIGHTS_MAX: Final = 1 << 26
 CELLS_MAX: Final = 1 << 24
-"""Cells of one padded tensor with its batch."""
+"""Maximum elements in one padded tensor, including the batch axis."""
 BATCH_MAX: Final = 4_096
 KERNEL_MAX: Final = 64
 STRIDE_MAX: Final = 64
@@ -48,7 +47,7 @@ Quad: TypeAlias = tuple[int, int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """What a requantised value becomes: `values[q - q_lo]`."""
+    """A lookup table that maps a requantised value q to `values[q - q_lo]`."""
 
     q_lo: int
     values: tuple[int, ...]
@@ -60,24 +59,27 @@ class Table:
 
     @property
     def span(self) -> Pair:
-        """Smallest and largest value of the whole table: the range of what it makes."""
+        """The minimum and maximum output values of the table."""
         return min(self.values), max(self.values)
 
 
 @dataclass(frozen=True, slots=True)
 class Requant:
-    """How an accumulator becomes a value: `table[(acc · m + 2^(s-1)) >> s]`."""
+    """Parameters that requantise an accumulator: `table[(acc · m + 2^(s-1)) >> s]`."""
 
     multipliers: tuple[int, ...]
-    """One, or one per output channel of `Dense` and `Conv2d`."""
+    """A single multiplier, or one per output channel for `Dense` and `Conv2d`."""
     shift: int
     table: int
-    """Number of the table."""
+    """Index of the lookup table."""
 
 
 @dataclass(frozen=True, slots=True)
 class Dense:
-    """`Σ_k x[row, k] · w[k, n] + bias[n]`; the first `row_axes` axes of the input are rows."""
+    """A dense layer: `Σ_k x[row, k] · w[k, n] + bias[n]`.
+
+    The first `row_axes` axes of the input index the rows.
+    """
 
     input: int
     row_axes: int
@@ -88,21 +90,21 @@ class Dense:
 
 @dataclass(frozen=True, slots=True)
 class Conv2d:
-    """Cross-correlation of `[C, H, W]` with `[O, C, KH, KW]`; zeroes outside."""
+    """Zero-padded cross-correlation of a `[C, H, W]` input with a `[O, C, KH, KW]` kernel."""
 
     input: int
     o: int
     kernel: Pair
     strides: Pair
     pads: Quad
-    """Top, left, bottom, right."""
+    """Padding as (top, left, bottom, right)."""
     bias: tuple[int, ...]
     requant: Requant
 
 
 @dataclass(frozen=True, slots=True)
 class Add:
-    """`m_a · a + m_b · b`, cell by cell."""
+    """Elementwise scaled addition: `m_a · a + m_b · b`."""
 
     input: int
     other: int
@@ -112,7 +114,7 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class AvgPool:
-    """The sum over a window of `[C, H, W]`; zeroes outside; the divisor is in the multiplier."""
+    """Zero-padded average pooling of `[C, H, W]`. The divisor is folded into the multiplier."""
 
     input: int
     kernel: Pair
@@ -123,7 +125,7 @@ class AvgPool:
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """A table, cell by cell: the operation `table` of the page."""
+    """Elementwise table lookup, called `table` in the model format."""
 
     input: int
     requant: Requant
@@ -142,24 +144,24 @@ NAMES: Final[Mapping[type[Op], str]] = {
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ProofModel:
-    """A model whose execution can be proved.
+    """An integer model whose execution can be proved.
 
-    The constructor takes what it is given; `bounds.check` says whether it is allowed.
+    The constructor does not validate its arguments; use `bounds.check`.
     """
 
     input_shape: Shape
     input_range: Pair
-    """Smallest and largest value of an input cell."""
+    """Minimum and maximum value of an input element."""
     tables: tuple[Table, ...]
     ops: tuple[Op, ...]
     weights: tuple[NDArray[np.int16] | None, ...]
-    """One entry an operation: `[K, N]`, `[O, C, KH, KW]`, or None."""
+    """Weights of each operation: `[K, N]`, `[O, C, KH, KW]` or None."""
 
     def shapes(self) -> tuple[Shape, ...]:
-        """Returns the shape of every tensor, the input's first, without the batch.
+        """Returns every tensor's shape without the batch axis, starting with the input.
 
         Raises:
-            ProofError: MX1703 when an operation does not fit the tensor it reads.
+            ProofError: MX1703 if an operation is incompatible with its input tensor.
         """
         shapes = [self.input_shape]
         for index, (op, weights) in enumerate(zip(self.ops, self.weights, strict=True)):
@@ -184,7 +186,7 @@ class ProofModel:
         return self.shapes()[-1]
 
     def macs(self) -> int:
-        """Multiplications of weights with activations in one inference."""
+        """Returns the number of multiply-accumulate operations per inference."""
         return sum(op_macs(self, index) for index in range(len(self.ops)))
 
     def weight_bytes(self) -> bytes:
@@ -193,7 +195,7 @@ class ProofModel:
         return b"".join(blocks)
 
     def to_json(self) -> str:
-        """Returns the JSON form, weights apart (`weight_bytes`)."""
+        """Serialises the model to JSON, excluding the weights (see `weight_bytes`)."""
         offset = 0
         ops: list[dict[str, object]] = []
         for op, weights in zip(self.ops, self.weights, strict=True):
@@ -212,10 +214,10 @@ class ProofModel:
 
     @classmethod
     def from_json(cls, text: str, weight_bytes: bytes) -> ProofModel:
-        """Reads the JSON form; unknown and missing keys are errors.
+        """Parses a model from JSON. Unknown and missing keys are errors.
 
         Raises:
-            ProofError: MX1703 when it is malformed or the weights have another size.
+            ProofError: MX1703 if the JSON is malformed or the weights have the wrong size.
         """
         try:
             return _from_json(cls, text, weight_bytes)
@@ -225,7 +227,7 @@ class ProofModel:
             ) from error
 
     def architecture(self) -> bytes:
-        """Returns the canonical bytes: all but weights and biases."""
+        """Returns the canonical binary encoding of the model, excluding weights and biases."""
         lo, hi = self.input_range
         parts = [b"MQM1", _dims(self.input_shape), struct.pack("<hh", lo, hi)]
         parts.append(struct.pack("<I", len(self.tables)))
@@ -248,7 +250,7 @@ def reads(op: Op) -> tuple[int, ...]:
 
 
 def op_macs(model: ProofModel, index: int) -> int:
-    """Returns the multiplications of one operation: outputs times length of the sum."""
+    """Returns an operation's multiplication count: outputs times dot-product length."""
     op, weights = model.ops[index], model.weights[index]
     if weights is None:
         return 0
@@ -282,10 +284,10 @@ def _output_shape(op: Op, shapes: list[Shape], weights: NDArray[np.int16] | None
 
 
 def windows(shape: Shape, kernel: Pair, strides: Pair, pads: Quad) -> Pair:
-    """Returns how many windows fit down and across.
+    """Returns the output height and width of a sliding-window operation.
 
     Raises:
-        ValueError: the kernel does not fit, or a pad is not smaller than the kernel.
+        ValueError: The kernel does not fit, or a pad is not smaller than the kernel.
     """
     (_, height, width), (kh, kw), (sh, sw) = shape, kernel, strides
     top, left, bottom, right = pads

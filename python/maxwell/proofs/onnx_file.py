@@ -1,9 +1,8 @@
-"""Reading an ONNX file into plain records, whatever the file claims.
+"""Parses and validates untrusted ONNX files.
 
-A file may come from anyone, so nothing in it is believed before it is checked: sizes are compared
-with the bytes that are there before anything is allocated, data outside the file is refused, names
-must be made before they are used (which excludes cycles). This is the one module that imports
-`onnx`; the rest of the package sees numpy arrays and the records below.
+Declared sizes are checked against the actual data before allocation, external data is rejected, and
+tensors must be defined before use, which rules out cycles. Only this module imports `onnx`; the
+rest of the package uses numpy arrays and the dataclasses defined here.
 """
 
 from __future__ import annotations
@@ -25,16 +24,16 @@ if TYPE_CHECKING:
     from onnx import AttributeProto, GraphProto, ModelProto, NodeProto, TensorProto, ValueInfoProto
 
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Protocol buffers end at 2 GiB; 256 MiB hold 64 M weights of a float model."""
+"""File size limit, enough for 64 M float32 weights. Protobuf's own limit is 2 GiB."""
 
 NODES_MAX: Final = 4_096
 DIMS_MAX: Final = 8
 CELLS_MAX: Final = 1 << 26
-"""Cells of one tensor: 64 Mi, half a gigabyte in the widest type the importer computes in."""
+"""Maximum elements per tensor: 64 Mi, or 512 MiB in the importer's widest dtype."""
 
 OPSET_MIN: Final = 7
 OPSET_MAX: Final = 26
-"""Versions whose changes to the operators below have been read."""
+"""Latest opset whose changes to the supported operators have been checked."""
 
 _FLOAT, _UINT8, _INT8, _UINT16, _INT16, _INT32, _INT64, _DOUBLE = 1, 2, 3, 4, 5, 6, 7, 11
 _DTYPES: Final = {
@@ -47,11 +46,11 @@ _DTYPES: Final = {
     _INT64: np.dtype("<i8"),
     _DOUBLE: np.dtype("<f8"),
 }
-"""The element types that a quantised or float network is made of."""
+"""NumPy dtype for each supported ONNX element type."""
 
 
 def element_type(number: int) -> np.dtype[np.generic] | None:
-    """Returns the type of ONNX's number for it, if it is one that we read."""
+    """Returns the dtype for an ONNX element type code, or None if it is unsupported."""
     return _DTYPES.get(number)
 
 
@@ -61,14 +60,14 @@ class Node:
 
     op: str
     name: str
-    """The node's own name, or its first output's when it has none."""
+    """The node's name, falling back to the name of its first output."""
     inputs: tuple[str, ...]
     outputs: tuple[str, ...]
     attributes: Mapping[str, object] = field(default_factory=dict[str, object])
 
     @property
     def where(self) -> str:
-        """Names the node in an error: `node 'conv1' (Conv)`."""
+        """The node's label in error messages, such as `node 'conv1' (Conv)`."""
         return f"node {self.name!r} ({self.op})"
 
 
@@ -78,13 +77,13 @@ class Port:
 
     name: str
     shape: tuple[int | None, ...]
-    """None where the file leaves the size open."""
+    """Dimension sizes, with None for dynamic dimensions."""
     dtype: np.dtype[np.generic]
 
 
 @dataclass(frozen=True, slots=True)
 class OnnxGraph:
-    """A checked graph with one input and one output that are not constants."""
+    """A validated ONNX graph with one non-constant input and one output."""
 
     name: str
     opset: int
@@ -95,21 +94,20 @@ class OnnxGraph:
 
 
 def read_onnx(path: Path) -> OnnxGraph:
-    """Reads and checks a file.
+    """Reads and validates an ONNX file.
 
     Raises:
-        ProofError: MX1701 when it cannot be read or is not ONNX, MX1702 for an operator of a domain
-            that is not ONNX's own, MX1703 for a malformed graph or a size beyond a limit, MX1709
-            when it asks for data outside the file.
+        ProofError: MX1701 if the file is unreadable or not ONNX, MX1702 for an operator from a
+            custom domain, MX1703 for a malformed or oversized graph, or MX1709 for external data.
     """
     return parse_onnx(read_bytes(path), name=path.stem)
 
 
 def read_bytes(path: Path) -> bytes:
-    """Returns a file's bytes, if it is a file of a size that we read.
+    """Reads a regular file of at most `FILE_BYTES_MAX` bytes.
 
     Raises:
-        ProofError: MX1701.
+        ProofError: MX1701 if it is unreadable, too large or not a regular file.
     """
     try:
         size = path.stat().st_size
@@ -131,11 +129,11 @@ def read_bytes(path: Path) -> bytes:
 
 
 def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
-    """Parses the bytes of a file; the rest as `read_onnx`."""
+    """Like `read_onnx`, but takes the file's contents."""
     model: ModelProto = optional("onnx").ModelProto()
     try:
         model.ParseFromString(data)
-    # The parser's exceptions differ between its implementations; none may pass as our bug.
+    # Exception types vary between protobuf implementations; report all as invalid input.
     except Exception as error:
         raise ProofError(
             f"{name}: not an ONNX file, or one that was cut short: {error}",
@@ -149,7 +147,7 @@ def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
 
 
 def _opset(model: ModelProto, name: str) -> int:
-    """Returns the version of ONNX's own operators."""
+    """Returns the opset version of the default ONNX domain."""
     versions = [entry.version for entry in model.opset_import if entry.domain in ("", "ai.onnx")]
     if len(versions) != 1 or not OPSET_MIN <= versions[0] <= OPSET_MAX:
         raise ProofError(
@@ -161,7 +159,7 @@ def _opset(model: ModelProto, name: str) -> int:
 
 
 def _refuse_extras(model: ModelProto, name: str) -> None:
-    """Refuses what a plain graph does not have."""
+    """Rejects local functions, sparse initializers and graphs with too many nodes."""
     if model.functions:
         raise ProofError(
             f"{name}: the file defines functions of its own: {model.functions[0].name!r}",
@@ -200,7 +198,7 @@ def _graph(graph: GraphProto, opset: int, name: str) -> OnnxGraph:
 def _check_order(
     nodes: Iterable[Node], constants: Mapping[str, object], source: str, sink: str, name: str
 ) -> None:
-    """Checks that every tensor is made once and before it is used, so that there is no cycle."""
+    """Checks that every tensor is defined once and before use, which rules out cycles."""
     made = {source, *constants}
     if source in constants:
         raise ProofError(f"{name}: the input {source!r} is a constant too", code="MX1703")
@@ -239,7 +237,7 @@ def _node(proto: NodeProto, index: int) -> Node:
 
 
 def _attribute(proto: AttributeProto, node: Node) -> object:
-    """Returns an attribute's value; graphs and lists of tensors are refused."""
+    """Returns an attribute's value. Rejects subgraphs and tensor lists."""
     kind = proto.type
     if kind == proto.FLOAT:
         return float(proto.f)
@@ -288,7 +286,7 @@ def _port(info: ValueInfoProto) -> Port:
 
 
 def _check_shape(shape: tuple[int, ...], what: str) -> int:
-    """Returns the number of cells, or refuses a shape that is absurd."""
+    """Returns a shape's element count, rejecting invalid or oversized shapes."""
     cells = prod(shape)
     if len(shape) > DIMS_MAX or any(size < 0 for size in shape) or cells > CELLS_MAX:
         raise ProofError(
@@ -303,7 +301,7 @@ def _shown(shape: tuple[int, ...]) -> str:
 
 
 def _tensor(proto: TensorProto, what: str) -> NDArray[np.generic]:
-    """Returns a tensor's cells after comparing its shape with the bytes that are there."""
+    """Decodes a tensor after checking its declared shape against the data size."""
     label = f"{what} {proto.name!r}" if proto.name else what
     if proto.data_location == proto.EXTERNAL or proto.external_data:
         where = next((e.value for e in proto.external_data if e.key == "location"), "elsewhere")
@@ -330,7 +328,7 @@ def _tensor(proto: TensorProto, what: str) -> NDArray[np.generic]:
         values = _typed_values(proto)
         if len(values) != cells:
             raise _wrong_size(label, shape, f"{len(values):,} cells")
-        # Cell by cell, without a list of Python numbers, which takes 32 bytes a cell.
+        # Avoid an intermediate Python list, which would take 32 bytes per element.
         flat = np.fromiter(values, np.float64 if dtype.kind == "f" else np.int64, cells)
         if dtype.kind != "f" and cells:
             limits = np.iinfo(dtype.name)

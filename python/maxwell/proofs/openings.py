@@ -1,11 +1,12 @@
-"""How often a hiding commitment may still be opened, counted where it lasts.
+"""Counters that limit how often a hiding weight commitment is opened.
 
-Every proof shows some places of the weights' code words. Their random coefficients keep that from
-telling anything for a fixed number of openings (`total`), and not for one more. So an opening is
-counted before it is made: a process that dies in between has lost an opening, not a secret. Copies
-of one commitment must count together: never restore these files from a backup, never give a seed to
-a second machine. The ledger will keep the count for those who prove on several machines; it needs
-only be an `Openings`.
+Each proof reveals some positions of the weights' codewords. Random masking protects the weights for
+only `total` openings. An opening is therefore recorded before it happens, so a crash wastes an
+opening instead of leaking information.
+
+All copies of a commitment must share one counter. Never restore these files from a backup or copy a
+seed to another machine. Proving on several machines requires a shared `Openings` implementation,
+such as one backed by the ledger.
 """
 
 from __future__ import annotations
@@ -22,55 +23,55 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 TOTAL_DEFAULT: Final = 16
-"""Openings of a commitment unless asked otherwise: 14 proofs, a refresh, and one more try at it."""
+"""Default openings per commitment: 14 proofs, one refresh and one retry of the refresh."""
 
 TOTAL_MIN: Final = 3
-"""One to be linked by, one to prove with, one to be refreshed with."""
+"""Minimum openings: one to link to the previous commitment, one to prove and one to refresh."""
 
 TOTAL_MAX: Final = 256
-"""The native prover's limit."""
+"""Maximum openings supported by the native prover."""
 
 
 class Openings(Protocol):
-    """The count of one commitment."""
+    """Counts the openings of one hiding commitment."""
 
     @property
     def total(self) -> int:
-        """Openings that the commitment was made for."""
+        """The total number of openings allowed."""
         ...
 
     def used(self) -> int:
-        """Openings that were counted so far."""
+        """Returns the number of openings recorded so far."""
         ...
 
     def spend(self, *, reserve: int) -> None:
-        """Counts one opening, durably, before it is made.
+        """Durably records one opening. Call this before opening the commitment.
 
         Args:
-            reserve: openings that must be left afterwards.
+            reserve: Number of openings that must remain afterwards.
 
         Raises:
-            ProofError: MX1716 when that is impossible; nothing is counted then.
+            ProofError: MX1716 if too few openings remain. The count is unchanged.
         """
         ...
 
 
 def kept_for_refreshes(total: int) -> int:
-    """Returns how many openings proofs leave alone.
+    """Returns the number of openings reserved for refreshing the commitment.
 
-    A refresh spends one before anything is saved. A full disk or a kill in between costs that one,
-    and must not cost the model; a commitment of three openings has no room for it.
+    A refresh spends an opening before saving anything. A second one is reserved so that a full disk
+    or a crash does not leave the model unusable. With only three openings there is no spare.
     """
     return 1 if total == TOTAL_MIN else 2
 
 
 def proofs_left(openings: Openings) -> int:
-    """Returns how many more proofs can be made; the last openings are kept for refreshes."""
+    """Returns the number of proofs remaining, excluding openings reserved for refreshes."""
     return max(0, openings.total - openings.used() - kept_for_refreshes(openings.total))
 
 
 def opened_before(openings: Openings) -> int:
-    """Returns how many openings the native prover is told of: all, when the count is lost."""
+    """Returns the used count for the native prover. An unreadable counter counts as exhausted."""
     try:
         return min(openings.total, openings.used())
     except ProofError:
@@ -78,10 +79,10 @@ def opened_before(openings: Openings) -> int:
 
 
 class MemoryOpenings:
-    """The count of a commitment that lives and dies with this process.
+    """An in-memory opening counter for a commitment used only by this process.
 
     Args:
-        total: openings that the commitment was made for.
+        total: Total number of openings allowed.
     """
 
     def __init__(self, total: int) -> None:
@@ -89,25 +90,22 @@ class MemoryOpenings:
         self._used = 0
 
     def used(self) -> int:
-        """See `Openings`."""
         return self._used
 
     def spend(self, *, reserve: int) -> None:
-        """See `Openings`."""
         _check(self._used, self.total, reserve)
         self._used += 1
 
 
 class FileOpenings:
-    """The count as a file with one byte an opening, shared by all processes of this machine.
+    """A file-backed opening counter shared by all processes on the machine.
 
-    A byte is appended under a lock and brought to the disk before the opening is made. A byte
-    cannot be torn. A file that is missing counts as spent, since a count from anew could reveal
-    the weights.
+    Before each opening, one byte is appended under a lock and fsynced. A one-byte write cannot be
+    torn. A missing file counts as exhausted, because restarting the count could leak the weights.
 
     Args:
-        path: the file.
-        total: openings that the commitment was made for.
+        path: Path of the counter file.
+        total: Total number of openings allowed.
     """
 
     def __init__(self, path: Path, total: int) -> None:
@@ -116,7 +114,7 @@ class FileOpenings:
 
     @classmethod
     def create(cls, path: Path, total: int, *, used: int = 0) -> FileOpenings:
-        """Makes the file of a new commitment, for this user only."""
+        """Creates the counter file for a new commitment, with owner-only permissions."""
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             os.write(descriptor, b"." * used)
@@ -126,12 +124,11 @@ class FileOpenings:
         return cls(path, total)
 
     def used(self) -> int:
-        """See `Openings`."""
         with self._opened(os.O_RDONLY) as descriptor:
             return os.fstat(descriptor).st_size
 
     def spend(self, *, reserve: int) -> None:
-        """See `Openings`; MX1715 when the file is missing or cannot be written."""
+        """Durably records one opening; raises MX1715 if the file is missing or not writable."""
         with self._opened(os.O_WRONLY | os.O_APPEND) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             _check(os.fstat(descriptor).st_size, self.total, reserve)

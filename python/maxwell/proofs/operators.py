@@ -1,7 +1,7 @@
-"""ONNX operators, one function each: what a node means as a step of a flow.
+"""Handlers that convert each supported ONNX operator to `Flow` steps.
 
-A node that is not here, or uses an option that the proof model does not have, is refused by name.
-Attributes that ONNX makes optional get the defaults of its operator documentation.
+Unsupported operators and options raise an error that names the node. Optional attributes use the
+defaults from the ONNX operator documentation.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ FLOAT_MAX: Final = 3.4028234663852886e38
 
 
 def build(graph: OnnxGraph) -> Flow:
-    """Returns the flow of a graph.
+    """Converts an ONNX graph to a `Flow`.
 
     Raises:
-        ProofError: MX1702 for an operator or an option that cannot be proved, MX1703 for shapes
-            that do not fit, each with the node's name.
+        ProofError: MX1702 for an unsupported operator or option; MX1703 for incompatible shapes.
+            The message names the node.
     """
     return Builder(graph, HANDLERS).build()
 
@@ -106,7 +106,7 @@ def _add(b: Builder, node: Node) -> None:
 
 
 def _add_constant(b: Builder, node: Node, ref: Ref, constant: Weights) -> None:
-    """Adds a constant to a product that has no bias yet: `MatMul`, then `Add`."""
+    """Folds an added constant into the bias of the preceding dense or convolution step."""
     step = b.flow.steps[ref.tensor - 1] if ref.tensor else None
     if step is None or not ref.sole or step.fns or not isinstance(step.part, DensePart | ConvPart):
         raise refuse(
@@ -132,7 +132,7 @@ def _clip(b: Builder, node: Node) -> None:
     else:
         lo, hi = float_of(node, "min", -inf), float_of(node, "max", inf)
     lo, hi = -inf if lo is None else lo, inf if hi is None else hi
-    # The upper end counts last: where the lower one is larger, every value becomes the upper one.
+    # ONNX applies the maximum last, so every value becomes `hi` if `lo > hi`.
     lo = min(lo, hi)
     if lo > FLOAT_MAX or hi < -FLOAT_MAX:
         raise refuse(node.where, f"clips to {lo} … {hi}: nothing finite is left", code="MX1703")
@@ -140,7 +140,7 @@ def _clip(b: Builder, node: Node) -> None:
 
 
 def _clamp(b: Builder, node: Node, lo: float, hi: float) -> None:
-    """Clamps real numbers, or stored integers, whose bounds count in steps of their grid."""
+    """Clamps a tensor. If it is quantised, the bounds are in quantised units."""
     ref = b.ref(node, 0, stored=None)
     if not ref.stored:
         b.then(node, ref, Clamp(lo, hi))
@@ -248,4 +248,4 @@ HANDLERS: Final[dict[str, Handler]] = {
     "Sigmoid": _curve,
     "Tanh": _curve,
 }
-"""Every operator that can be proved, besides Constant, which `onnx_file` reads."""
+"""Handler for each supported operator. Constant nodes are handled by `onnx_file`."""

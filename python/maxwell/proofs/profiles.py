@@ -1,7 +1,7 @@
-"""Security profiles: what a header says of its proofs, one byte that the digest is over.
+"""Security profiles, stored as one byte of the model header and covered by its digest.
 
-The error is provable, of the whole proof and of all its commitments together; the budget is in
-docs/design/proofs.md. The native prover refuses profiles that it does not know.
+The soundness error is a proven bound for the whole proof, including all its commitments; see
+docs/design/proofs.md for the breakdown. The native prover rejects unknown profiles.
 """
 
 from __future__ import annotations
@@ -11,23 +11,23 @@ from typing import Final, NamedTuple
 from maxwell.errors import ProofError
 
 PROFILE_AT: Final = 4
-"""Where a header has its profile, after `MQH1`."""
+"""Offset of the profile byte in a header, after the `MQH1` magic."""
 
 SECURITIES: Final = (100, 128)
-"""Bits that a model can be registered for: a false statement is accepted once in 2^bits at most."""
+"""Supported security levels. A false statement is accepted with probability at most 2^-bits."""
 
 SECURITY_DEFAULT: Final = 100
 
 
 class Profile(NamedTuple):
-    """What proofs under a header are worth, and whether they hide."""
+    """The security level of a model's proofs and whether they hide its weights."""
 
     hiding: bool
     security: int
-    """In bits."""
+    """Security level in bits."""
 
     def __str__(self) -> str:
-        """Such as `hiding, 128 bits`."""
+        """Returns a description such as `hiding, 128 bits`."""
         return f"{'hiding' if self.hiding else 'plain'}, {self.security} bits"
 
 
@@ -40,10 +40,10 @@ _PROFILES: Final = {
 
 
 def profile_of(header: bytes) -> Profile:
-    """Returns the profile of a header that may come from anyone.
+    """Reads the security profile from an untrusted header.
 
     Raises:
-        ProofError: MX1706 when it has none that is known.
+        ProofError: MX1706 if the profile is missing or unknown.
     """
     profile = _PROFILES.get(next(iter(header[PROFILE_AT : PROFILE_AT + 1]), 0))
     if profile is None:
@@ -52,17 +52,13 @@ def profile_of(header: bytes) -> Profile:
 
 
 def hides(header: bytes) -> bool:
-    """Says whether proofs under a header hide the weights; one that is unknown counts as hiding."""
+    """Returns whether a header's profile hides the weights. Unknown profiles count as hiding."""
     profile = _PROFILES.get(next(iter(header[PROFILE_AT : PROFILE_AT + 1]), 0))
     return profile is None or profile.hiding
 
 
 def check_security(security: int) -> None:
-    """Refuses bits that are not offered.
-
-    Raises:
-        ProofError: MX1703.
-    """
+    """Raises `ProofError` (MX1703) if the security level is unsupported."""
     if security not in SECURITIES:
         offered = " or ".join(map(str, SECURITIES))
         raise ProofError(

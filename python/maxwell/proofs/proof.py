@@ -1,8 +1,8 @@
-"""Proofs as files and objects: made from a model and an input, checked against a digest.
+"""Public API for registering models and creating, saving and verifying proofs.
 
-A proof file carries everything that it is about, the model's header included, so that it can be
-checked on a machine that never saw the model: the header must hash to the digest that the
-verifier asks for. Whoever verifies chooses that digest; a file's own word for it is worth nothing.
+A proof file is self-contained and includes the model header, so verification does not need the
+model. The header must hash to the digest that the verifier expects. That digest must come from a
+trusted source, never from the proof file itself.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ if TYPE_CHECKING:
 
 
 class Model:
-    """A network that is registered: its weights are committed to, so that it has a digest.
+    """A network with a commitment to its weights, identified by a digest.
 
     Args:
-        network: what to register.
-        hiding: whether proofs shall tell nothing about weights and activations (tier T4). Such a
-            model has a secret and a limited number of proofs; `save` keeps both.
-        openings: how often hidden weights may be opened; two are kept for refreshes.
-        security: 100 or 128 bits: a false statement is proved once in 2^security at most. The
-            digest is another for each.
+        network: Network to register.
+        hiding: Whether proofs hide weights and activations (tier T4). A hiding model has a secret
+            seed and a limited number of proofs; `save` persists the seed and the count.
+        openings: Openings allowed per hiding commitment. Two are reserved for refreshes.
+        security: 100 or 128 bits. A false statement is accepted with probability at most
+            2^-security. Each level produces a different digest.
 
     Raises:
-        ProofError: MX1703 for another security.
+        ProofError: MX1703 if the security level is unsupported.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Model:
         self.security = security
         self._hidden = hidden
         self._store: ModelStore | None = None
-        # Count and commitment change together.
+        # Keeps the opening counter and the commitment consistent.
         self._lock = threading.RLock()
         self._registered = (
             backend.register(network.proof_model, security=security)
@@ -112,10 +112,10 @@ class Model:
 
     @classmethod
     def stored(cls, digest: str, store: ModelStore | None = None) -> Model:
-        """Returns a model of the local store, with its secret and its count if it hides.
+        """Loads a stored model, including the seed and opening counter of a hiding model.
 
         Raises:
-            ProofError: MX1707 when it is not there, MX1715 when it does not fit its digest.
+            ProofError: MX1707 if the model is not found; MX1715 if it does not match its digest.
         """
         where = ModelStore() if store is None else store
         model = cls.__new__(cls)
@@ -133,43 +133,43 @@ class Model:
 
     @property
     def hiding(self) -> bool:
-        """Whether proofs tell nothing about the weights."""
+        """Whether this model's proofs hide its weights."""
         return self._hidden is not None
 
     @property
     def openings(self) -> int:
-        """How often a commitment to hidden weights may be opened; 0 when nothing is hidden."""
+        """The number of openings allowed per commitment, or 0 for a non-hiding model."""
         return 0 if self._hidden is None else self._hidden.openings.total
 
     @property
     def proofs_left(self) -> int | None:
-        """How many proofs can be made before a refresh; None when nothing is hidden."""
+        """The number of proofs left before a refresh is needed, or None for a non-hiding model."""
         return None if self._hidden is None else proofs_left(self._hidden.openings)
 
     @property
     def digest(self) -> str:
-        """D_M in hexadecimal: what a proof is checked against. Survives a refresh."""
+        """The hexadecimal digest (D_M) that proofs are verified against. Unchanged by a refresh."""
         lineage = () if self._hidden is None else self._hidden.lineage
         return backend.digest(first_header(lineage, self.header)).hex()
 
     @property
     def header(self) -> bytes:
-        """What a verifier needs of the model's current commitment."""
+        """The public header of the current commitment, which verifiers need."""
         return self._registered.header
 
     @property
     def headers(self) -> tuple[bytes, ...]:
-        """Those of all its commitments, the current one first."""
+        """The headers of all the model's commitments, newest first."""
         lineage = () if self._hidden is None else self._hidden.lineage
         return (self.header, *(header for header, _ in reversed(lineage)))
 
     def save(self, store: ModelStore | None = None) -> Path:
-        """Puts the model into the local store; a hiding one with its secret, for this user only.
+        """Saves the model to the store. A hiding model and its seed get owner-only permissions.
 
         Raises:
-            ProofError: MX1715 when the folder cannot be written, and when a hiding model is in
-                another store already, or was refreshed before it was saved: its openings are
-                counted in one place, from its first commitment on.
+            ProofError: MX1715 if the directory is not writable, or if a hiding model is already in
+                another store or was refreshed before being saved. Its openings must be counted in
+                one place, starting from the first commitment.
         """
         where = ModelStore() if store is None else store
         with self._lock:
@@ -199,19 +199,19 @@ class Model:
             return folder
 
     def refresh(self, *, keep_last: bool = False) -> None:
-        """Commits to the weights again, with new randomness, under the same digest.
+        """Commits to the weights again with fresh randomness, keeping the same digest.
 
-        Spends an opening of the old commitment and one of the new, for the proof that both are of
-        the same weights. A refresh that fails has spent the former.
+        Proving that both commitments hold the same weights uses one opening of each. A failed
+        refresh still uses the old commitment's opening.
 
         Args:
-            keep_last: whether to refuse rather than spend the last opening; for whoever refreshes
-                unasked, so that a disk that stays full does not cost the model.
+            keep_last: Fail instead of using the last opening. Set this for automatic refreshes, so
+                that repeated failures on a full disk cannot make the model unusable.
 
         Raises:
-            ProofError: MX1700 when nothing is hidden, MX1716 when the old commitment has no opening
-                left or was refreshed too often, MX1715 when the store cannot be written or another
-                process refreshed.
+            ProofError: MX1700 for a non-hiding model; MX1716 if no openings are left or the refresh
+                limit is reached; MX1715 if the store is not writable or another process refreshed
+                the model first.
         """
         with self._lock:
             self._refresh(keep_last=keep_last)
@@ -251,10 +251,10 @@ class Model:
         self._hidden, self._registered = new, registered
 
     def run_ints(self, x: NDArray[np.int16]) -> NDArray[np.int16]:
-        """Runs the model natively, without a proof: integers in and out, batch first.
+        """Runs the model natively on quantised input (batch axis first), without a proof.
 
         Raises:
-            ProofError: MX1705 for an input that does not fit.
+            ProofError: MX1705 if the input is invalid.
         """
         return backend.run(self._registered, x, self.network.proof_model.output_shape)
 
@@ -264,21 +264,21 @@ class Model:
         """Runs the model on an input and proves the result.
 
         Args:
-            x: one input or a batch, see `Network.to_ints`.
-            context: what the proof shall be bound to, such as `Claim.digest()`.
-            hide_input: whether the proof shall have a commitment in the input's place; its
-                `opening` is then the secret that shows whose input that is.
+            x: One input or a batch; see `Network.to_ints`.
+            context: Bytes to bind the proof to, such as `Claim.digest()`.
+            hide_input: Replace the input in the proof with a commitment. The proof's `opening` is
+                then the secret needed to check an input against it.
 
         Raises:
-            ProofError: MX1705 for an input that does not fit, MX1716 when hidden weights have no
-                opening left for it, MX1717 when the model cannot hide its input.
+            ProofError: MX1705 if the input is invalid, MX1716 if a hiding model has no proofs left,
+                or MX1717 if the model cannot hide its input.
         """
         return self.prove_ints(self.network.to_ints(x), context=context, hide_input=hide_input)
 
     def prove_ints(
         self, ints: NDArray[np.int16], *, context: bytes = b"", hide_input: bool = False
     ) -> Proof:
-        """The same of the model's own integers, `(batch, *input_shape)`."""
+        """Like `prove`, but takes quantised input of shape `(batch, *input_shape)`."""
         model = self.network.proof_model
         lineage: Lineage = ()
         if hide_input:
@@ -288,7 +288,7 @@ class Model:
         semantics.check_input(model, ints)
         with self._lock:
             if self._hidden is not None:
-                # Before anything is shown: a proof that fails afterwards has cost an opening.
+                # Record the opening before revealing anything, even though proving may still fail.
                 openings = self._hidden.openings
                 openings.spend(reserve=kept_for_refreshes(openings.total))
                 lineage = self._hidden.lineage
@@ -320,10 +320,10 @@ class Model:
         )
 
     def check_hides_input(self) -> None:
-        """Checks that proofs of this model can hide their input.
+        """Checks that this model supports hidden-input proofs.
 
         Raises:
-            ProofError: MX1717.
+            ProofError: MX1717 if the model is non-hiding or its input range excludes zero.
         """
         if not self.hiding:
             raise ProofError(
@@ -357,20 +357,20 @@ class Model:
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class Proof:
-    """An inference with its proof.
+    """An inference and its proof.
 
     Attributes:
-        header: of the model, see `Model.header`.
-        input: integers as little-endian int16, batch first.
-        output: likewise.
-        batch: inferences that are proved at once.
-        context: what the proof is bound to.
-        proof: the proof itself.
-        lineage: earlier headers of a model that was refreshed, with the proofs that its weights
-            stayed the same (`maxwell.proofs.hidden`).
-        input_commitment: what stands for a hidden input, 32 bytes; empty for one that is shown.
-        opening: the secret behind it, where the proof was made; not part of the file.
-        network: scales and names, where they are known; not part of the file.
+        header: Model header; see `Model.header`.
+        input: Quantised input as little-endian int16, batch axis first.
+        output: Quantised output, in the same encoding.
+        batch: Number of inferences proved.
+        context: Bytes that the proof is bound to.
+        proof: Encoded proof.
+        lineage: Earlier headers of a refreshed model, with proofs that its weights are unchanged
+            (`maxwell.proofs.hidden`).
+        input_commitment: 32-byte commitment to a hidden input; empty if the input is public.
+        opening: Secret for `input_commitment`, known only to the prover. Not saved in the file.
+        network: The model's scales and names, if available. Not saved in the file.
     """
 
     header: bytes
@@ -385,10 +385,7 @@ class Proof:
     network: Network | None = field(default=None, repr=False)
 
     def __getstate__(self) -> dict[str, object]:
-        """What is pickled and copied: a hiding proof without the network, which has the weights.
-
-        And without the secret of its input.
-        """
+        """Omits the weights and input opening when a hiding proof is pickled or copied."""
         state: dict[str, object] = dict(self.__dict__)
         if self.hiding:
             state["network"] = state["opening"] = None
@@ -396,33 +393,33 @@ class Proof:
 
     @cached_property
     def digest(self) -> str:
-        """Digest of the model that the proof is about, computed from its first header.
+        """The model digest, computed from the first header in the proof's lineage.
 
-        Only `verify` says whether the proof's own header is of the same weights.
+        Only `verify` establishes that the current header commits to the same weights.
         """
         return backend.digest(first_header(decode_lineage(self.lineage), self.header)).hex()
 
     @property
     def hiding(self) -> bool:
-        """Whether it hides the weights: the header says so, to which the digest holds it."""
+        """Whether the proof hides the weights. Read from the header, which the digest covers."""
         return hides(self.header)
 
     @property
     def security(self) -> int:
-        """Bits: a false statement is accepted once in 2^security at most; likewise."""
+        """The header's security level in bits. The soundness error is at most 2^-security."""
         return profile_of(self.header).security
 
     @property
     def hides_input(self) -> bool:
-        """Whether a commitment stands for the input."""
+        """Whether the proof contains a commitment instead of the input."""
         return bool(self.input_commitment)
 
     @property
     def input_ints(self) -> NDArray[np.int16]:
-        """The input, `(batch, cells)`.
+        """The quantised input, of shape `(batch, elements)`.
 
         Raises:
-            ProofError: MX1717 when the proof hides it.
+            ProofError: MX1717 if the input is hidden.
         """
         if self.hides_input:
             raise ProofError(
@@ -434,15 +431,15 @@ class Proof:
 
     @property
     def output_ints(self) -> NDArray[np.int16]:
-        """The output, `(batch, cells)`."""
+        """The quantised output, of shape `(batch, elements)`."""
         return np.frombuffer(self.output, "<i2").reshape(self.batch, -1)
 
     @property
     def result(self) -> NDArray[np.float32]:
-        """The output in real numbers, as the ONNX model would give it; needs the network.
+        """The dequantised output, in the ONNX model's shape. Requires `network`.
 
         Raises:
-            ProofError: MX1707 when the scales are not known here.
+            ProofError: MX1707 if the model's scales are unavailable.
         """
         if self.network is None:
             raise ProofError(
@@ -453,14 +450,14 @@ class Proof:
         return self.network.to_real(self.output_ints)
 
     def verify(self, model: str | Model, *, context: bytes = b"") -> None:
-        """Checks the proof; returns if it holds.
+        """Verifies the proof, raising an exception if it is invalid.
 
         Args:
-            model: the digest that you expect, in hexadecimal, or the model.
-            context: what the proof must be bound to.
+            model: The expected model or its hexadecimal digest.
+            context: Bytes that the proof must be bound to.
 
         Raises:
-            ProofError: MX1706 when it does not hold, or is about another model or context.
+            ProofError: MX1706 if the proof is invalid or is for a different model or context.
         """
         expected = model.digest if isinstance(model, Model) else model.lower()
         if expected != self.digest:
@@ -491,15 +488,15 @@ class Proof:
         )
 
     def check_input(self, x: NDArray[np.generic], opening: InputOpening | None = None) -> None:
-        """Checks that the proof is about an input; it says nothing about the proof itself.
+        """Checks that `x` is the proof's input. Does not verify the proof itself.
 
         Args:
-            x: the input: real numbers where the network is known, else the model's integers.
-            opening: of a hidden input, the secret that it was committed to with.
+            x: The input, as floats if `network` is available and otherwise as quantised integers.
+            opening: The commitment's secret. Required if the input is hidden.
 
         Raises:
-            ProofError: MX1706 when it is another input, or the opening another proof's; MX1717 when
-                the input is hidden and no opening is given; MX1705 when it is no input.
+            ProofError: MX1706 if the input or opening does not match, MX1717 if a required opening
+                is missing, or MX1705 if `x` is invalid.
         """
         self._check_ints(self._to_ints(x), opening)
 
@@ -542,22 +539,22 @@ class Proof:
         x: NDArray[np.generic] | None = None,
         opening: InputOpening | None = None,
     ) -> None:
-        """Checks that this proof is the one that a claim promises: pass it to `Payments.accept`.
+        """Verifies this proof against a claim. Use it as the `Payments.accept` callback.
 
-        The claim's digest as context is not enough: it says which claim the proof was made for, and
-        not that the proof is about the input and output that the claim commits to. A claim commits
-        to its input with the buyer's salt, a proof that hides its input with its maker's: that both
-        are of one input is seen by who has the input and the opening, and by nobody else.
+        Binding a proof to the claim's digest does not show that both have the same input and
+        output, so this also compares the commitments. A claim salts its input with the buyer nonce,
+        whereas a hidden-input proof uses the prover's seed. Matching those two requires the input
+        and the opening.
 
         Args:
-            claim: what is claimed.
-            x: the input, of a proof that hides it.
-            opening: likewise.
+            claim: Claim to verify.
+            x: The input. Required if the proof hides it.
+            opening: The input commitment's secret. Required if the proof hides its input.
 
         Raises:
-            ProofError: MX1712 when model, input, output, batch or tier differ, MX1706 when the
-                proof does not hold or was made for another claim, MX1717 when its input is hidden
-                and not given with its opening.
+            ProofError: MX1712 if the model, input, output, batch or tier differs; MX1706 if the
+                proof is invalid or bound to another claim; MX1717 if a required input or opening is
+                missing.
         """
         tier = Tier.ZERO_KNOWLEDGE if self.hiding else Tier.SUCCINCT
         nonce = claim.buyer_nonce
@@ -598,14 +595,14 @@ class Proof:
 
     @classmethod
     def load(cls, path: str | Path, store: ModelStore | None = None) -> Proof:
-        """Reads a proof from a file that may come from anyone.
+        """Reads a proof from an untrusted file.
 
         Args:
-            path: the file.
-            store: where scales and names are looked up; the local store when None.
+            path: Path of the proof file.
+            store: Store in which to look up scales and names. Defaults to the local store.
 
         Raises:
-            ProofError: MX1706 when it is malformed.
+            ProofError: MX1706 if the file is malformed.
         """
         values = proof_file.read(Path(path))
         proof = cls(**(cast("dict[str, Any]", {"input": b""} | values)))
@@ -644,15 +641,15 @@ def prove(
     """Runs a model on an input and proves the result.
 
     Args:
-        model: an ONNX file, or a model that is imported or registered already.
-        x: one input or a batch, in real numbers or the model's integers.
-        context: what the proof shall be bound to.
-        zk: whether to hide weights and activations; a registered model has decided that already.
-        security: 100 or 128 bits; likewise.
-        hide_input: whether to hide the input as well; only a model that hides its weights can.
+        model: An ONNX file path, an imported `Network` or a registered `Model`.
+        x: One input or a batch, as floats or quantised integers.
+        context: Bytes to bind the proof to.
+        zk: Whether to hide weights and activations. Ignored for a registered `Model`.
+        security: 100 or 128 bits. Ignored for a registered `Model`.
+        hide_input: Whether to also hide the input. Requires a hiding model.
 
     Returns:
-        The proof, whose `result` is the output and whose `verify` checks it.
+        The proof. Read the output from `result` and check it with `verify`.
     """
     if isinstance(model, str | Path):
         model = load_onnx(model)

@@ -1,7 +1,7 @@
-"""Proof files: one canonical CBOR map, of anyone's making, read without trust.
+"""Encodes proof files and parses untrusted ones. A file is one canonical CBOR map.
 
-`maxwell-proof/1` carries its input, `maxwell-proof/2` the commitment to one that is hidden. A file
-has one encoding: what is not canonical, or has a field too many, is refused.
+`maxwell-proof/1` contains the input; `maxwell-proof/2` contains a commitment to a hidden input.
+Non-canonical encodings and unknown fields are rejected, so each proof has exactly one encoding.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "maxwell-proof/1"
 HIDDEN_INPUT_FORMAT: Final = "maxwell-proof/2"
-"""Of a file that has a commitment where the other has the input."""
+"""Format tag for proofs that contain an input commitment instead of the input."""
 
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Header, lineage, input, output and proof; the largest of the documented cases is below 2 MiB."""
+"""Size limit for a whole proof file. The largest documented one is under 2 MiB."""
 
 _COMMON: Final = {
     "header": bytes,
@@ -40,12 +40,7 @@ _KINDS: Final[Mapping[str, Mapping[str, type]]] = {
 
 
 def encode(values: Mapping[str, object]) -> bytes:
-    """Returns the bytes of a proof with these fields.
-
-    Args:
-        values: all fields of `Proof` that a file may have; those that are empty and may be left
-            out are.
-    """
+    """Encodes the serialisable fields of a `Proof`, omitting empty optional fields."""
     file_format = HIDDEN_INPUT_FORMAT if values["input_commitment"] else FORMAT
     kept = {name: values[name] for name in _KINDS[file_format]}
     if not kept["lineage"]:
@@ -54,17 +49,17 @@ def encode(values: Mapping[str, object]) -> bytes:
 
 
 def read(path: Path) -> dict[str, object]:
-    """Reads a file; types, sizes and the encoding are checked, and nothing of what it says.
+    """Reads a proof file and validates its types, sizes and encoding, but not the proof.
 
     Raises:
-        ProofError: MX1706 when it is malformed.
+        ProofError: MX1706 if the file is malformed.
     """
     data = _read_bytes(path)
     try:
         decoded: object = optional("cbor2").loads(data)
     except ProofError:
         raise
-    # The decoder's exceptions vary with what is wrong; none may pass as a bug of ours.
+    # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
         raise malformed(path, "not CBOR, or cut short") from error
     if not isinstance(decoded, dict):
@@ -116,7 +111,7 @@ def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
 
 
 def malformed(path: Path, why: str) -> ProofError:
-    """Returns the error of a file that is no proof."""
+    """Builds the error for a malformed proof file."""
     return ProofError(
         f"{path} is no proof: {why}", code="MX1706", hint="it may be damaged or made to mislead"
     )

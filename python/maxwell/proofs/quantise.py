@@ -1,8 +1,8 @@
-"""Scales, zero points and the elementwise functions that tables are made of.
+"""Quantisation parameters and the elementwise functions used to build lookup tables.
 
-Real numbers meet integers here and nowhere else: a real value is `scale · n` for the integer `n` of
-a proof model, and ONNX's stored value is `n + zero`. Rounding to a grid is ONNX's (half to even, in
-single precision), so that a table equals the ONNX function at every point of its domain.
+A proof model integer `n` represents the real value `scale · n`, which ONNX stores as `n + zero`.
+Rounding follows ONNX (half to even, in float32), so a table matches the ONNX function over its
+whole domain.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 Floats: TypeAlias = "NDArray[np.float64]"
 
 MULTIPLIER_BITS: Final = 13
-"""A multiplier of 2^13 is within 2^-14 of its real ratio: 0.008 of a unit at q = 127."""
+"""Default multiplier precision. The relative error is at most 2^-14, or 0.008 at q = 127."""
 
 
 GRID_MIN: Final = 2.0**-60
 GRID_MAX: Final = 2.0**60
-"""Products of two scales then stay within single precision; smaller values count as zero."""
+"""Scale limits that keep a product of two scales within float32. Smaller values count as zero."""
 
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """The integers that a real tensor is rounded to."""
+    """Quantisation parameters of a tensor: scale, zero point and integer range."""
 
     scale: float
     """Real value of one unit; a positive single-precision number."""
@@ -42,14 +42,14 @@ class Grid:
     """ONNX's zero point: the stored value of 0.0."""
     lo: int
     hi: int
-    """Smallest and largest stored value."""
+    """Largest stored value; `lo` is the smallest."""
 
     @classmethod
     def symmetric(cls, absmax: float, bits: int = 8) -> Grid:
-        """Returns the grid without zero point that reaches ±`absmax` with `bits` bits.
+        """Returns a symmetric grid that covers ±`absmax` with `bits` bits.
 
         Raises:
-            ProofError: MX1704 for magnitudes that no scale in `GRID_MAX` covers.
+            ProofError: MX1704 if the scale would exceed `GRID_MAX`.
         """
         top = 2 ** (bits - 1) - 1
         if not absmax / top <= GRID_MAX:
@@ -58,41 +58,41 @@ class Grid:
                 code="MX1704",
                 hint="weights or inputs of this size are a mistake in the model",
             )
-        # All zeroes: any scale will do, and one unit is as good as any.
+        # Any scale works for an all-zero tensor, so use 1.
         scale = float(np.float32(absmax / top)) if absmax > 0 else 1.0
         return cls(max(scale, GRID_MIN), 0, -top, top)
 
     @property
     def dtype(self) -> np.dtype[np.generic]:
-        """The type that has just the stored values from `lo` to `hi`."""
+        """The integer dtype whose range is exactly `lo` to `hi`."""
         sizes = {0xFF: 1, 0xFFFF: 2}
         return np.dtype(f"{'i' if self.lo < 0 else 'u'}{sizes[self.hi - self.lo]}")
 
     @property
     def range(self) -> tuple[int, int]:
-        """Smallest and largest integer after taking the zero point off."""
+        """The minimum and maximum integer after subtracting the zero point."""
         return self.lo - self.zero, self.hi - self.zero
 
     def to_ints(self, real: NDArray[np.floating]) -> NDArray[np.int16]:
-        """Rounds real values as ONNX's QuantizeLinear does; saturates.
+        """Rounds and saturates like ONNX's QuantizeLinear.
 
         Returns:
-            Integers without zero point, within `range`.
+            Integers within `range`, with the zero point subtracted.
         """
         steps = np.rint(real.astype(np.float32) / np.float32(self.scale)).astype(np.float64)
         return np.clip(steps, *self.range).astype(np.int16)
 
     def to_real(self, ints: NDArray[np.integer]) -> NDArray[np.float32]:
-        """Returns the real values of integers without zero point."""
+        """Dequantises integers whose zero point is already subtracted."""
         return ints.astype(np.float32) * np.float32(self.scale)
 
 
 def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, where: str) -> Grid:
-    """Returns the grid of a quantised ONNX tensor.
+    """Returns the quantisation grid of an ONNX activation.
 
     Raises:
-        ProofError: MX1702 for a type or a per-channel scale that an activation cannot have, MX1703
-            for a scale that is not positive, MX1704 when the values do not fit int16.
+        ProofError: MX1702 for an unsupported dtype or a per-channel scale, MX1703 for a
+            non-positive scale, or MX1704 if the values do not fit in int16.
     """
     if scale.size != 1:
         raise ProofError(
@@ -127,7 +127,7 @@ class Snap:
 
 @dataclass(frozen=True, slots=True)
 class Clamp:
-    """Clip; Relu is `Clamp(0, inf)`."""
+    """Clamps values to a range, like ONNX Clip. Relu is `Clamp(0, inf)`."""
 
     lo: float
     hi: float
@@ -135,7 +135,7 @@ class Clamp:
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """A named smooth function."""
+    """A smooth activation function, identified by its name in `CURVES`."""
 
     name: str
 
@@ -151,7 +151,7 @@ def sigmoid(x: Floats) -> Floats:
 
 
 def gelu(x: Floats) -> Floats:
-    """X · Φ(x), with the exact normal distribution function (ONNX opset 20, approximate none)."""
+    """Computes exact GELU, x · Φ(x) (ONNX opset 20, `approximate="none"`)."""
     normal = np.asarray(_erf(x / math.sqrt(2.0)), np.float64)
     return 0.5 * x * (1.0 + normal)
 
@@ -181,10 +181,10 @@ def apply_all(fns: Sequence[Fn], real: Floats) -> Floats:
 
 
 def table_values(fns: Sequence[Fn], step: float, q: NDArray[np.int64]) -> NDArray[np.int16]:
-    """Returns what a chain of functions makes of `q · step`; the last one must be a `Snap`.
+    """Evaluates a function chain at `q · step`. The last function must be a `Snap`.
 
-    A chain that begins with a `Snap` to a grid of this very step, or with clamps before one, sees
-    real values that lie on the grid, so that its rounding changes nothing.
+    If the chain starts with a `Snap` whose scale equals `step`, optionally after clamps, its inputs
+    already lie on the grid and that rounding has no effect.
     """
     last = fns[-1]
     assert isinstance(last, Snap), "BUG: a chain without a grid at its end"
@@ -193,9 +193,9 @@ def table_values(fns: Sequence[Fn], step: float, q: NDArray[np.int64]) -> NDArra
 
 
 def own_step(fns: Sequence[Fn]) -> float | None:
-    """Returns the step at which a chain may round first, or None when a curve comes before.
+    """Returns the scale of the chain's first `Snap`, or None if a `Curve` precedes it.
 
-    Clamping commutes with rounding to a grid, so that clamps before the first `Snap` do not matter.
+    Clamping commutes with rounding to a grid, so leading clamps are ignored.
     """
     for fn in fns:
         if isinstance(fn, Snap):
@@ -208,21 +208,21 @@ def own_step(fns: Sequence[Fn]) -> float | None:
 def multipliers(
     ratios: Sequence[float], bounds: Sequence[int], *, bits: int = MULTIPLIER_BITS
 ) -> tuple[tuple[int, ...], int]:
-    """Chooses multipliers and a shift near the real ratios.
+    """Approximates real ratios with fixed-point multipliers and a shared shift.
 
-    The shift is the smallest with which every multiplier of a live channel has `bits` bits, since
-    every 8 bits of it cost one more look-up; never so large that a product could reach 2^62.
+    Every 8 bits of shift cost one more lookup, so this picks the smallest shift that gives each
+    live channel's multiplier `bits` bits. Products always stay below 2^62.
 
     Args:
-        ratios: real multiplier of each channel, positive.
-        bounds: largest |acc| of each channel; 0 marks a dead one.
-        bits: precision that is asked for.
+        ratios: Positive real multiplier of each channel.
+        bounds: Largest |acc| of each channel; 0 marks a dead (always zero) channel.
+        bits: Requested precision.
 
     Returns:
-        Multipliers, one per ratio, and the shift.
+        One multiplier per ratio, and the shift.
 
     Raises:
-        ProofError: MX1704 when no shift gives every live channel a multiplier of at least 2.
+        ProofError: MX1704 if no shift gives every live channel a multiplier of at least 2.
     """
     assert len(ratios) == len(bounds)
     if not all(b == 0 or (r > 0 and math.isfinite(r)) for r, b in zip(ratios, bounds, strict=True)):

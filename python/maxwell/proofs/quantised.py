@@ -1,7 +1,7 @@
-"""ONNX's quantised operators: QuantizeLinear, DequantizeLinear, QLinearMatMul, QLinearConv.
+"""Handlers for ONNX QuantizeLinear, DequantizeLinear, QLinearMatMul and QLinearConv.
 
-Zero points disappear here: a tensor of the flow holds stored values less their zero point, so that
-padding with zeroes is ONNX's padding with the zero point, and no bias needs a correction.
+Zero points are subtracted on import. Padding with zeros then matches ONNX's padding with the zero
+point, and biases need no correction.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def _grid(b: Builder, node: Node, scale_index: int) -> Grid:
-    """Returns the grid that two inputs, scale and zero point, describe."""
+    """Builds a quantisation grid from a node's scale and zero-point inputs."""
     scale, zero = b.raw(node, scale_index), _zero(b, node, scale_index + 1)
     if scale is None or scale.dtype.kind != "f":
         raise refuse(node.where, "has no scale", code="MX1703")
@@ -36,10 +36,9 @@ def _grid(b: Builder, node: Node, scale_index: int) -> Grid:
 
 
 def _zero(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
-    """Returns the zero point of a QuantizeLinear, whose type is the output's.
+    """Returns a QuantizeLinear node's zero point, whose dtype determines the output type.
 
-    Where it is left out it is 0, of the type `output_dtype`; without that too, or when that is 0,
-    of uint8.
+    An omitted zero point is 0 of type `output_dtype`, or uint8 if that attribute is absent or 0.
     """
     zero, asked = b.raw(node, index), int_of(node, "output_dtype", 0)
     dtype = element_type(asked) if asked else None
@@ -55,7 +54,7 @@ def _zero(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
 
 
 def quantize(b: Builder, node: Node) -> None:
-    """Rounds an activation to a grid, or a constant here and now."""
+    """Converts a QuantizeLinear node, folding it if its input is a constant."""
     if int_of(node, "block_size", 0):
         raise refuse(node.where, "block quantisation", "per tensor, or per channel of weights")
     if node.inputs and node.inputs[0] in b.constants:
@@ -65,14 +64,14 @@ def quantize(b: Builder, node: Node) -> None:
 
 
 def _rounded(b: Builder, node: Node) -> NDArray[np.generic]:
-    """Returns a constant as QuantizeLinear stores it, in single precision and half to even."""
+    """Quantises a constant like QuantizeLinear: in float32, rounding half to even."""
     constant, scale, zero = b.constant(node, 0), b.raw(node, 1), _zero(b, node, 2)
     if constant is None or scale is None or scale.dtype.kind != "f" or not _positive(scale):
         raise refuse(node.where, "has no scale, or one that is not positive", code="MX1703")
     values, axis = constant.real().astype(np.float32), int_of(node, "axis", 1)
     scales, zeros = (_along(node, values, what, axis) for what in (scale, zero))
     limits = np.iinfo(zero.dtype.name)
-    with np.errstate(over="ignore"):  # saturates
+    with np.errstate(over="ignore"):  # Overflowed values are clipped below.
         steps = np.rint(values / scales.astype(np.float32)).astype(np.float64)
     stored = np.clip(steps + zeros.astype(np.float64), int(limits.min), int(limits.max))
     return stored.astype(zero.dtype)
@@ -85,7 +84,7 @@ def _positive(scale: NDArray[np.generic]) -> bool:
 def _along(
     node: Node, values: NDArray[np.generic], what: NDArray[np.generic], axis: int
 ) -> NDArray[np.generic]:
-    """Returns a scale or zero point, one or one for each index of an axis, to be broadcast."""
+    """Reshapes a per-tensor or per-axis scale or zero point for broadcasting."""
     axis += values.ndim if axis < 0 else 0
     if what.size == 1:
         return what.reshape(())
@@ -95,7 +94,7 @@ def _along(
 
 
 def dequantize(b: Builder, node: Node) -> None:
-    """Names a constant, or a rounded activation, as the real tensor it stands for."""
+    """Converts a DequantizeLinear node applied to a constant or a quantised activation."""
     if int_of(node, "block_size", 0):
         raise refuse(node.where, "block quantisation", "per tensor, or per channel of weights")
     if node.inputs and node.inputs[0] in b.constants:
@@ -105,7 +104,7 @@ def dequantize(b: Builder, node: Node) -> None:
 
 
 def _same_grid(b: Builder, node: Node, ref: Ref, grid: Grid) -> None:
-    """Refuses an input that was rounded to another grid than the one it is read with."""
+    """Rejects an input that is read with different parameters than it was quantised with."""
     if b.flow.known_grid(ref.tensor) != grid:
         raise refuse(
             node.where,
@@ -115,7 +114,7 @@ def _same_grid(b: Builder, node: Node, ref: Ref, grid: Grid) -> None:
 
 
 def _stored(b: Builder, node: Node, index: int, axis: int) -> Weights:
-    """Returns a quantised constant, with its zero point taken off and its scales kept."""
+    """Returns a quantised constant and its scales, with the zero point subtracted."""
     values, scale, zero = b.raw(node, index), b.raw(node, index + 1), b.raw(node, index + 2)
     if values is None or scale is None or values.dtype.kind not in "iu":
         raise refuse(node.where, f"its input {index} must be quantised", code="MX1703")
@@ -129,13 +128,13 @@ def _stored(b: Builder, node: Node, index: int, axis: int) -> Weights:
 
 
 def _quantised_input(b: Builder, node: Node) -> Ref:
-    """Returns the stored integers that a node reads first, with the grid that it names for them."""
+    """Returns a node's first, quantised input after checking its scale and zero point."""
     ref = b.ref(node, 0, stored=True)
     scale, zero = b.raw(node, 1), b.raw(node, 2)
     if scale is None or scale.dtype.kind != "f":
         raise refuse(node.where, "has no scale", code="MX1703")
     if zero is None:
-        # It is 0, of the type of what is read.
+        # An omitted zero point is 0, with the input's dtype.
         known = b.flow.known_grid(ref.tensor)
         dtype = b.graph.input.dtype if known is None else known.dtype
         zero = np.zeros(1, dtype)
@@ -149,7 +148,7 @@ def _quantised_input(b: Builder, node: Node) -> Ref:
 
 
 def qlinear_matmul(b: Builder, node: Node) -> None:
-    """Multiplies and rounds to the grid of the output."""
+    """Converts a QLinearMatMul node to a dense step followed by quantisation."""
     if len(node.inputs) != 8:
         raise refuse(node.where, f"{len(node.inputs)} inputs, expected 8", code="MX1703")
     if node.inputs[3] in b.refs:
@@ -160,7 +159,7 @@ def qlinear_matmul(b: Builder, node: Node) -> None:
 
 
 def qlinear_conv(b: Builder, node: Node) -> None:
-    """Convolves and rounds to the grid of the output."""
+    """Converts a QLinearConv node to a convolution step followed by quantisation."""
     if len(node.inputs) not in (8, 9):
         raise refuse(node.where, f"{len(node.inputs)} inputs, expected 8 or 9", code="MX1703")
     ref = _quantised_input(b, node)

@@ -1,16 +1,15 @@
-"""Multipliers that round as ONNX's quantised operators do, for every sum that can occur.
+"""Finds fixed-point multipliers that match ONNX rounding for all reachable accumulators.
 
-QLinearConv and QLinearMatMul round `float32(acc) · ratio` half to even, in single precision; a
-proof model rounds `acc · m / 2^s` half up, exactly. Both are step functions of acc, and equal when
-they step at the same sums: for each output value k the smallest sum T_k that reaches it has to be
-the same, which bounds m from both sides,
+QLinearConv and QLinearMatMul round `float32(acc) · ratio` half to even in float32. A proof model
+rounds the exact value `acc · m / 2^s` half up. Both are step functions of acc, so they agree if
+their thresholds agree. The threshold T_k, the smallest accumulator that rounds to k, bounds m on
+both sides:
 
     T_k · m + 2^(s-1) ≥ k · 2^s   and   (T_k − 1) · m + 2^(s-1) < k · 2^s.
 
-`fit` intersects these intervals. Where they have no common point no multiplier is exact: that takes
-two sums whose products lie on a tie, or so near one that single precision puts them there, and that
-round in opposite directions. The multiplier then is the one that breaks the fewest of them; each
-broken one moves one step by one sum. Our own method.
+`fit` intersects these intervals. The intersection is empty only if two products are ties in float32
+and round in opposite directions. No multiplier is then exact, and `fit` picks the one that violates
+the fewest intervals. Each violation moves one threshold by 1. This method is specific to Maxwell.
 """
 
 from __future__ import annotations
@@ -30,34 +29,34 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 EXACT_BITS: Final = 16
-"""Where nothing has to be matched, what a multiplier of a file's own scales has at least."""
+"""Minimum multiplier precision for models that supply their own scales."""
 
 STEPS_MAX: Final = 1 << 12
-"""Output values that are matched one by one; int16 outputs have more, and get the nearest."""
+"""Maximum thresholds to match individually. Wider (int16) outputs use the nearest multiplier."""
 
 _NEAR: Final = 8
-"""Single precision moves a step by at most this many sums, and one in 2^22 of them."""
+"""Maximum threshold shift from float32 rounding, on top of a relative error of 2^-22."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fit:
-    """Multipliers with one shift."""
+    """Per-channel multipliers and their shared shift."""
 
     multipliers: tuple[int, ...]
     shift: int
     broken: int
-    """Steps, over all channels, that are not where ONNX has them; 0 is bit-exact."""
+    """Number of rounding thresholds, over all channels, that differ from ONNX; 0 is bit-exact."""
 
 
 def onnx_rounds(acc: NDArray[np.int64], ratio: np.float32) -> NDArray[np.float32]:
-    """Returns what ONNX's quantised operators make of sums, before zero point and saturation."""
+    """Scales and rounds accumulators like ONNX, before the zero point and saturation."""
     return np.rint(acc.astype(np.float32) * ratio)
 
 
 def steps(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.int64]:
-    """Returns T_k for each k from `span[0] + 1` to `span[1]`: the smallest acc that rounds to k.
+    """Returns T_k, the smallest acc that rounds to k, for k from `span[0] + 1` to `span[1]`.
 
-    Beyond ±`bound`, where no sum lies, values are only near.
+    Thresholds outside the reachable range ±`bound` are approximate.
     """
     k = np.arange(span[0] + 1, span[1] + 1, dtype=np.float64)
     with np.errstate(all="ignore"):
@@ -75,7 +74,7 @@ def steps(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.in
 def _intervals(
     ratio: np.float32, span: tuple[int, int], bound: int, shift: int
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Returns the least and the largest multiplier for each step."""
+    """Returns the minimum and maximum multiplier that reproduces each threshold."""
     at = steps(ratio, span, bound)
     k = np.arange(span[0] + 1, span[1] + 1, dtype=np.int64)
     # (2k − 1) · 2^(s-1): below 2^53 for k within 2^12 and s up to 40.
@@ -87,7 +86,7 @@ def _intervals(
     before = np.minimum(at - 1, bound)
     below = (k > 0) & (before > 0)
     most[below] = -(-target[below] // before[below]) - 1
-    under = np.minimum(1 - at, bound)  # |acc| just under the step, for k ≤ 0
+    under = np.minimum(1 - at, bound)  # |acc| just below the threshold, for k ≤ 0
     above = (k <= 0) & (under > 0) & (1 - at <= bound)
     least[above] = np.maximum(1, -target[above] // under[above] + 1)
     below = (k <= 0) & (at < 0) & (-at <= bound)
@@ -96,13 +95,13 @@ def _intervals(
 
 
 def _best(ratio: np.float32, span: tuple[int, int], bound: int, shift: int) -> tuple[int, int]:
-    """Returns the multiplier of one channel and how many steps it breaks."""
+    """Returns a channel's best multiplier and its number of mismatched thresholds."""
     least, most = _intervals(ratio, span, bound, shift)
     nearest = max(1, round(float(ratio) * 2.0**shift))
     low, high = int(least.max(initial=1)), int(most.min(initial=MULTIPLIER_MAX))
     if low <= high:
         return min(max(nearest, low), high), 0
-    # The point in most intervals is an end of one; of several the one nearest to the real ratio.
+    # Maximum overlap occurs at an interval endpoint. Break ties by distance to the real ratio.
     ends = np.unique(np.concatenate([least, most, [nearest]]))
     ends = ends[(ends >= 1) & (ends <= MULTIPLIER_MAX)]
     inside = np.searchsorted(np.sort(least), ends, side="right")
@@ -113,18 +112,18 @@ def _best(ratio: np.float32, span: tuple[int, int], bound: int, shift: int) -> t
 
 
 def fit(ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int]) -> Fit:
-    """Chooses multipliers and a shift that round as ONNX does.
+    """Chooses multipliers and a shift that match ONNX rounding.
 
     Args:
-        ratios: real multiplier of each channel, positive, a single-precision number.
-        bounds: largest |acc| of each channel; 0 marks a dead one.
-        span: the smallest and largest output, without zero point; beyond it both saturate.
+        ratios: Positive float32 multiplier of each channel.
+        bounds: Largest |acc| of each channel; 0 marks a dead (always zero) channel.
+        span: Output range with the zero point subtracted. Values outside it saturate.
 
     Returns:
-        The smallest shift with which no step is broken, else the one with which the fewest are.
+        The exact fit with the smallest shift, or otherwise the fit with the fewest mismatches.
 
     Raises:
-        ProofError: MX1704 as `quantise.multipliers`.
+        ProofError: MX1704, as for `quantise.multipliers`.
     """
     nearest, shift = multipliers(ratios, bounds, bits=EXACT_BITS)
     if span[1] - span[0] > STEPS_MAX:
@@ -145,7 +144,7 @@ def fit(ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int]) -
 def _with_shift(
     ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int], shift: int
 ) -> Fit | None:
-    """Returns the best multipliers for one shift; None when one of them does not fit."""
+    """Returns the best multipliers for a shift, or None if any is out of range."""
     chosen: list[int] = []
     broken = 0
     for ratio, bound in zip(ratios, bounds, strict=True):

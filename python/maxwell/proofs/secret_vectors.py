@@ -1,12 +1,12 @@
-"""Tier T1: checking products against secret random vectors, without multiplying matrices again.
+"""Tier T1 verification: checks matrix products against secret random vectors.
 
-Freivalds (1977): to check A = X·W, compare A·r with X·(W·r) for a random r. The auditor prepares
-W·r once, so that a check costs one pass over X and A instead of a product (as Slalom does, Tramèr
-and Boneh 2019). Whoever computes the sums must not know r, and learns nothing of it but "accepted";
-after a refusal it has learnt something, and the secret is spent.
+Freivalds' algorithm (1977) checks A = X·W by comparing A·r with X·(W·r) for a random r. The auditor
+precomputes W·r, so a check takes one pass over X and A instead of a matrix multiplication (as in
+Slalom, Tramèr and Boneh 2019). The audited process must not know r. A failed check leaks
+information about r, so the secret must then be replaced.
 
-The comparison is native, modulo p = 2^64 − 2^32 + 1, without the GIL; a wrong row passes with
-probability at most 2^-63.9. Here is what surrounds it: shapes, windows, requantisation.
+The comparison runs natively without the GIL, modulo p = 2^64 − 2^32 + 1. An incorrect row passes
+with probability at most 2^-63.9. This module handles shapes, windows and requantisation.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ if TYPE_CHECKING:
 
 
 class SecretVectors:
-    """An auditor's secret for one model; keep it away from whoever computes.
+    """An auditor's secret vectors for one model. Never reveal them to the audited process.
 
     Args:
-        model: the model; it is checked.
-        entropy: returns random bytes; the operating system's unless a test
-            replays. 32 for each product.
+        model: Model to audit.
+        entropy: Source of random bytes, 32 per matrix product. Override it only for reproducible
+            tests.
 
     Raises:
-        ProofError: what `bounds.check` refuses.
+        ProofError: The model fails `bounds.check`.
     """
 
     def __init__(
@@ -62,19 +62,19 @@ class SecretVectors:
             self._secrets.append(backend.secret_vector(matrix, op.bias, entropy(32)))
 
     def audit(self, x: NDArray[np.integer], sums: Sequence[NDArray[np.int64]]) -> NDArray[np.int16]:
-        """Checks an inference and returns its output; never multiplies by weights.
+        """Verifies an inference and returns its output, without multiplying by the weights.
 
         Args:
-            x: `(batch, *input_shape)`, the model's integers.
-            sums: what the process computed: the accumulators of each `dense` and `conv2d`, bias
-                included, in their order and of their output's shape.
+            x: Quantised input of shape `(batch, *input_shape)`.
+            sums: The process's accumulators for each `dense` and `conv2d` operation, in order. They
+                include the bias and have the operation's output shape.
 
         Returns:
-            `(batch, *output_shape)`: the output that these sums lead to.
+            The output derived from the accumulators, of shape `(batch, *output_shape)`.
 
         Raises:
-            ProofError: MX1705 for an input that does not fit, MX1706 for wrong sums, and whenever
-                the secret is spent.
+            ProofError: MX1705 if the input is invalid; MX1706 if the accumulators are wrong or an
+                earlier failure invalidated the secret.
         """
         if self._spent:
             raise ProofError(
@@ -106,7 +106,7 @@ class SecretVectors:
         tensors: Sequence[NDArray[np.int16]],
         acc: NDArray[np.int64],
     ) -> None:
-        """Refuses sums that are not the products, and spends the secret with it."""
+        """Checks one operation's accumulators and invalidates the secret if they are wrong."""
         x = tensors[op.input]
         shape = (len(x), *self._model.shapes()[index + 1])
         if acc.dtype != np.int64 or acc.shape != shape:
@@ -115,7 +115,7 @@ class SecretVectors:
         if isinstance(op, Conv2d):
             rows, columns = semantics.patches(x, op), np.moveaxis(acc, 1, -1)
         bounds = self._bounds[index]
-        # -2^63 has no absolute value in int64: both ends are compared.
+        # Compare against both bounds, because abs(-2^63) overflows int64.
         in_range = bool(((columns <= bounds) & (columns >= -bounds)).all())
         if not in_range or not secret.holds(backend.to_bytes(rows), _to_bytes(columns)):
             self._spent = True
@@ -131,7 +131,7 @@ def _to_bytes(sums: NDArray[np.int64]) -> bytes:
 
 
 def sums_of(model: ProofModel, x: NDArray[np.integer]) -> list[NDArray[np.int64]]:
-    """Returns what an honest process hands over: the accumulators of `dense` and `conv2d`."""
+    """Computes the `dense` and `conv2d` accumulators that an honest process would submit."""
     tensors = semantics.trace(model, x)
     return [
         semantics.accumulate(op, tensors[: index + 1], weights, double=False)

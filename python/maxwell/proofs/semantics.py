@@ -1,9 +1,8 @@
-"""The reference: what a proof model computes, in numpy, to the last bit.
+"""Bit-exact numpy reference implementation of proof models.
 
-It follows docs/reference/proof-model.md line by line and shares no code with the native
-prover, which is tested against it. Sums are exact: where an accumulator stays below 2^53 the
-products run in double precision, which is then exact and fast, and in int64 otherwise;
-`bounds.check` has shown that neither wraps.
+It follows docs/reference/proof-model.md directly and shares no code with the native prover, which
+is tested against it. Products use float64, which is fast and exact, when accumulators stay below
+2^53, and int64 otherwise. `bounds.check` guarantees that neither overflows.
 """
 
 from __future__ import annotations
@@ -29,23 +28,23 @@ Cell = TypeVar("Cell", bound=np.integer)
 
 
 def run(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
-    """Runs a model.
+    """Validates and runs a model.
 
     Args:
-        model: a model; it is checked.
-        x: `(batch, *input_shape)`, integers within the input's range.
+        model: Model to run.
+        x: Integers within the model's input range, of shape `(batch, *input_shape)`.
 
     Returns:
-        `(batch, *output_shape)`.
+        The output, of shape `(batch, *output_shape)`.
 
     Raises:
-        ProofError: MX1704 for a model that could wrap, MX1705 for an input that does not fit.
+        ProofError: MX1704 if the model could overflow; MX1705 if the input is invalid.
     """
     return trace(model, x)[-1]
 
 
 def trace(model: ProofModel, x: NDArray[np.integer]) -> list[NDArray[np.int16]]:
-    """Returns every tensor, the input first; the rest as `run`."""
+    """Like `run`, but returns every tensor, starting with the input."""
     check(model, batch=len(x) if x.ndim else 1)
     tensors = [check_input(model, x)]
     ranges = model.ranges()
@@ -59,10 +58,10 @@ def trace(model: ProofModel, x: NDArray[np.integer]) -> list[NDArray[np.int16]]:
 
 
 def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
-    """Returns an input as int16.
+    """Validates an input and converts it to int16.
 
     Raises:
-        ProofError: MX1705 for another shape, a batch beyond the limit or a value out of range.
+        ProofError: MX1705 for a wrong shape, an oversized batch or an out-of-range value.
     """
     if x.dtype.kind not in "iu":
         raise ProofError(f"input of {x.dtype}: integers are proved", code="MX1705")
@@ -87,20 +86,17 @@ def _shown(shape: Sequence[int]) -> str:
 
 
 def channel_axis(op: Op) -> int:
-    """Returns the axis of the output channels, with the batch first."""
+    """Returns the output channel axis, counting the batch as axis 0."""
     return 1 if isinstance(op, Conv2d) else -1
 
 
 def requantise(
     acc: NDArray[np.int64], requant: Requant, table: Table, axis: int = -1
 ) -> NDArray[np.int16]:
-    """Returns `table[(acc · m + 2^(s-1)) >> s]`; rounds half up, also below zero.
+    """Returns `table[(acc · m + 2^(s-1)) >> s]`, rounding ties towards positive infinity.
 
-    Args:
-        acc: exact accumulators with the batch first.
-        requant: multipliers, one or one per channel, and shift.
-        table: what q becomes.
-        axis: where the channels are, when there are several multipliers.
+    `acc` holds exact accumulators with the batch axis first. `axis` is the channel axis, used when
+    multipliers are per channel.
     """
     multipliers = np.asarray(requant.multipliers, np.int64)
     if multipliers.size > 1:
@@ -144,7 +140,7 @@ def accumulate(
 def _product(
     x: NDArray[np.int16], weights: NDArray[np.int16], *, double: bool
 ) -> NDArray[np.int64]:
-    """Multiplies matrices exactly; `double` says that every sum stays below 2^53."""
+    """Multiplies matrices exactly. Set `double` only if every sum stays below 2^53."""
     if double:
         return (x.astype(np.float64) @ weights.astype(np.float64)).astype(np.int64)
     return x.astype(np.int64) @ weights.astype(np.int64)

@@ -1,9 +1,9 @@
-"""The local store of models: one folder a model, named by its digest.
+"""Local model store, with one directory per model named by its digest.
 
-`model.json` and `weights.bin` are the proof model, `header.bin` is what a verifier holds,
-`about.json` has the names and scales. The folder of a model whose weights are hidden is for its
-owner alone; its secrets are in `hiding`. Files are written whole or not at all. Loading compares
-the model with its header, so that a damaged folder is an error and not another model.
+`model.json` and `weights.bin` hold the proof model, `header.bin` the public header and `about.json`
+the names and scales. A hiding model's directory is owner-only, with its secrets in `hiding`. Writes
+are atomic. Loading checks the model against its header, so corruption raises an error instead of
+yielding a different model.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 
 DATA_VARIABLE: Final = "MAXWELL_DATA_DIR"
 PREFIX_MIN: Final = 8
-"""Hexadecimal digits of a digest that a person may shorten it to, as long as it is unique."""
+"""Minimum number of hexadecimal digits in an abbreviated digest, which must also be unique."""
 
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 FORMAT: Final = "maxwell-stored-model/1"
 
 
 class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What the store knows of a model besides the model itself."""
+    """Metadata of a stored model."""
 
     format: str
     name: str
@@ -54,10 +54,11 @@ class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class ModelStore:
-    """Models by digest.
+    """An on-disk store of models, keyed by digest.
 
     Args:
-        folder: where they are; `$MAXWELL_DATA_DIR/models` or the user's data folder when None.
+        folder: Store directory. Defaults to `models` under `$MAXWELL_DATA_DIR` or the user's data
+            directory.
     """
 
     def __init__(
@@ -77,17 +78,17 @@ class ModelStore:
         hiding: bool,
         hidden: Hidden | None = None,
     ) -> Path:
-        """Writes a model; one that is there already stays as it is.
+        """Saves a model, unless its digest is already in the store.
 
         Args:
-            network: the model.
-            header: of its (current) commitment.
-            digest: its name.
-            hiding: whether its proofs hide the weights.
-            hidden: its secret and count, if they are to be kept.
+            network: Model to save.
+            header: Header of the current commitment.
+            digest: Model digest, used as the directory name.
+            hiding: Whether the model's proofs hide its weights.
+            hidden: Secret seed and opening counter to persist, if any.
 
         Raises:
-            ProofError: MX1715 when the folder cannot be written.
+            ProofError: MX1715 if the directory cannot be written.
         """
         assert _DIGEST.fullmatch(digest)
         target = self.folder / digest
@@ -123,7 +124,7 @@ class ModelStore:
                     hidden.save(whole, header)
                 whole.rename(target)
         except OSError as error:
-            if target.is_dir():  # another process was first
+            if target.is_dir():  # Another process saved it first.
                 return target
             raise ProofError(
                 f"cannot write {target}: {error.strerror or error}",
@@ -139,10 +140,10 @@ class ModelStore:
         return sorted(p.name for p in self.folder.iterdir() if _DIGEST.fullmatch(p.name))
 
     def find(self, word: str) -> str:
-        """Returns the digest that a word means: a digest, its unique beginning, or a name.
+        """Resolves a digest, unique digest prefix or model name to a full digest.
 
         Raises:
-            ProofError: MX1707 when none or several fit.
+            ProofError: MX1707 unless exactly one model matches.
         """
         known = self.digests()
         word = _composed(word.strip())
@@ -152,7 +153,7 @@ class ModelStore:
         fits = [d for d in known if len(lowered) >= PREFIX_MIN and d.startswith(lowered)]
         if not fits:
             names = {d: self.about(d).name for d in known}
-            # Who writes a whole digest pins a model; names are whatever their file says.
+            # A full digest pins a model, so never match it against untrusted model names.
             if not _DIGEST.fullmatch(lowered):
                 fits = [digest for digest, name in names.items() if _composed(name) == word]
             if not fits:
@@ -174,12 +175,12 @@ class ModelStore:
     def find_source(
         self, source_sha256: str, *, hiding: bool = False, security: int = 0
     ) -> str | None:
-        """Returns the newest model that was made of a file with this hash, or None.
+        """Returns the digest of the newest model imported from a given file, or None.
 
         Args:
-            source_sha256: the hash.
-            hiding: only those whose weights are hidden.
-            security: only those of at least so many bits.
+            source_sha256: SHA-256 of the ONNX file.
+            hiding: Match only models that hide their weights.
+            security: Minimum security level in bits.
         """
         abouts = {digest: self.about(digest) for digest in self.digests()}
         found = [
@@ -192,10 +193,10 @@ class ModelStore:
         return max(found)[1] if found else None
 
     def security(self, digest: str) -> int:
-        """Returns the bits of a model's proofs; what is stored under 128 is never proved at 100.
+        """Returns a stored model's security level in bits, which all its proofs use.
 
         Raises:
-            ProofError: MX1715 when the header is damaged.
+            ProofError: MX1715 if the header is corrupt.
         """
         try:
             return profile_of(self.header(digest)).security
@@ -203,10 +204,10 @@ class ModelStore:
             raise self._damaged(digest, error.message) from error
 
     def about(self, digest: str) -> About:
-        """Returns what is known of a model.
+        """Returns a model's metadata.
 
         Raises:
-            ProofError: MX1707 when it is not here, MX1715 when the file is damaged.
+            ProofError: MX1707 if the model is not found; MX1715 if the file is corrupt.
         """
         try:
             about = msgspec.json.decode(self._read(digest, "about.json"), type=About)
@@ -217,11 +218,11 @@ class ModelStore:
         return about
 
     def header(self, digest: str) -> bytes:
-        """Returns what a verifier holds."""
+        """Returns a model's public header, which verifiers need."""
         return self._read(digest, "header.bin")
 
     def openings(self, digest: str) -> FileOpenings | None:
-        """Returns the count of a model whose weights are hidden and whose secret is here."""
+        """Returns a hiding model's opening counter, or None if no secret is stored for it."""
         from maxwell.proofs.hidden import FOLDER, Hidden
 
         if not (self.folder / digest / FOLDER).is_dir():
@@ -231,10 +232,10 @@ class ModelStore:
         return hidden.openings
 
     def load(self, digest: str) -> Network:
-        """Returns a model.
+        """Loads a model by digest.
 
         Raises:
-            ProofError: MX1707 when it is not here, MX1715 when it does not fit its header.
+            ProofError: MX1707 if the model is not found; MX1715 if it does not match its header.
         """
         about = self.about(digest)
         try:
@@ -273,5 +274,5 @@ class ModelStore:
 
 
 def _composed(name: str) -> str:
-    """Returns a name as most keyboards write it; some file systems take letters apart."""
+    """Normalises a name to NFC, since some file systems store decomposed Unicode."""
     return unicodedata.normalize("NFC", name)

@@ -1,4 +1,4 @@
-"""How an inference is believed: four tiers, the cheapest that fits."""
+"""The four verification tiers for inferences. Use the cheapest that fits the trust model."""
 
 from __future__ import annotations
 
@@ -6,38 +6,41 @@ from enum import Enum
 
 
 class Tier(Enum):
-    """Who is convinced, by what, at what cost, and of what not.
+    """The method used to verify an inference.
 
-    No tier says that the input was worth anything, that the answer was used, or which cycles
-    computed it. Costs are those of the design's measurements on two cores; the tier that a claim
-    names is signed with it.
+    No tier shows that the input was valuable, that the output was used or which CPU cycles computed
+    it. The costs given were measured on two cores. A claim's signature covers its tier.
     """
 
     HOST = "T0"
-    """The node ran the model itself, on behalf of the process. Costs nothing more than the run.
-    Convinces whoever trusts the node, and nobody else: there is nothing to check."""
+    """The node runs the model for the process, at no extra cost. There is nothing to verify, so the
+    buyer must trust the node.
+    """
 
     SECRET_VECTOR = "T1"  # noqa: S105 – not a password
-    """The process ran it; the node, or an auditor, checks each product against secret random
-    vectors it prepared (Freivalds), in microseconds. Wrong sums pass with probability 2^-64 a row.
-    Convinces only the holder of the secret, who also sees every activation in the clear; the secret
-    must be changed after a refusal, since a refusal tells something about it."""
+    """The process runs the model, and the node or an auditor checks each matrix product against
+    secret random vectors (Freivalds) in microseconds. An incorrect row passes with probability
+    2^-64. Only the secret's holder can verify, and it sees every activation. A failed check leaks
+    information about the secret, which must then be replaced.
+    """
 
     SUCCINCT = "T3"
-    """A proof that anyone checks without running the model. Computing it costs tens to thousands of
-    times the inference, least for large layers. Weights, input and output are not hidden by it:
-    treat all three as public."""
+    """A proof that anyone can verify without running the model. Proving costs tens to thousands of
+    times as much as inference, with the lowest overhead on large layers. Treat the weights, input
+    and output as public.
+    """
 
     ZERO_KNOWLEDGE = "T4"
-    """As T3, and the proof tells nothing about weights and activations beyond the outputs, while
-    its re-use budget lasts. Output, the input unless it is hidden too, architecture, shapes,
-    tables, multipliers, shifts, and how long proving took, are not hidden; whoever sees
-    enough outputs can still learn about weights from them."""
+    """Like T3, but within the opening budget the proof reveals nothing about weights or activations
+    beyond the outputs. The output, architecture, shapes, tables, multipliers, shifts and proving
+    time are public, as is the input unless it is also hidden. Enough outputs can still reveal
+    information about the weights.
+    """
 
     @property
     def has_proof(self) -> bool:
-        """Whether a proof goes with a claim of this tier."""
+        """Whether claims at this tier require a proof."""
         return self in {Tier.SUCCINCT, Tier.ZERO_KNOWLEDGE}
 
 
-# T2 (commit, then spot checks against a stake) needs escrowed stakes and comes with the ledger.
+# T2 (commitments with spot checks backed by a stake) awaits escrowed stakes in the ledger.
