@@ -1,4 +1,4 @@
-"""Fleets whose processes think: the digits network, its buyer, and guests for it."""
+"""Helpers that build inference test fleets: the digits model, a sponsor and guests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CNN: Final = MLP.with_name("digits_cnn.onnx")
 IMAGES: Final = REPOSITORY / "examples/models/digits_test.npz"
 MACS: Final = 4_928
 PAYS: Final = 20_000_000
-"""Credits for a million multiplications."""
+"""Reward in credits per million multiplications."""
 CELLS: Final = 64
 
 IMPORTS: Final = """
@@ -40,20 +40,20 @@ IMPORTS: Final = """
     (if (i32.lt_s (local.get $n) (i32.const 0))
       (then (call $exit (i32.sub (i32.const 0) (local.get $n))))))
 """
-"""`$check` exits with the errno of a call that failed."""
+"""WAT preamble for test guests. `$check` exits with the errno of a failed call."""
 
 TAKE: Final = "(call $check (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"
-"""Takes an order to 4096; its number is the first word, its input begins at 4096 + 96."""
+"""WAT that reads an order into address 4096: its number first, its input at offset 96."""
 RUN: Final = (
     "(call $infer (i32.const 0) (i32.const 6) (i32.load (i32.const 4100))"
     " (i32.load (i32.const 4096)) (i32.const 4192) (i32.load (i32.const 4108))"
     " (i32.const 65536) (i32.const 400000))"
 )
-"""Runs `digits` on the order's input, in the order's tier; the answer is at 65536."""
+"""WAT that runs `digits` with the order's input and tier, writing the response at 65536."""
 
 
 def guest(code: str, data: str = "", locals_: str = "(local $n i32)") -> bytes:
-    """Assembles a guest; the name `digits` is at 0, `other` at 16."""
+    """Assembles a guest with the strings `digits` at address 0 and `other` at address 16."""
     return wasm(
         f'(module {IMPORTS} (data (i32.const 0) "digits") (data (i32.const 16) "other") {data}'
         f' (func (export "_start") {locals_} {code}))'
@@ -62,12 +62,12 @@ def guest(code: str, data: str = "", locals_: str = "(local $n i32)") -> bytes:
 
 @cache
 def network() -> Network:
-    """The model, as the node imports it."""
+    """Returns the digits model, imported with the same options as the node uses."""
     return load_onnx(MLP)
 
 
 def inputs(count: int, *, at: int = 0) -> NDArray[np.int16]:
-    """The buyer's inputs in the model's integers, `(count, 64)`."""
+    """Returns quantised test images of shape `(count, 64)`."""
     with np.load(IMAGES) as arrays:
         images = arrays["images"]
     return network().to_ints(images[at : at + count])
@@ -87,10 +87,9 @@ def think(
     on_view: Callable[[NodeView], None] | None = None,
     **node: Any,
 ) -> Run:
-    """Runs processes that may work for the reward `digits`; the run's folder is audited.
+    """Runs a fleet with the `digits` inference reward and audits its output directory.
 
-    Another model, `other`, is there if it is asked for; `model` is what `digits` is instead of the
-    plain network.
+    `other` adds a second model named `other`. `model` overrides the definition of `digits`.
     """
     np.save(folder / "x.npy", inputs(rows))
     keys: dict[str, Any] = {"duration": "10 s", **node}
@@ -122,6 +121,6 @@ def think(
 
 
 def thinker(name: str, module: str = "samples:thinker.wasm", **keys: object) -> dict[str, object]:
-    """Writes the table of a process that works for the reward."""
+    """Returns the fleet-file table for a process that serves the `digits` reward."""
     given = {"args": ["digits"], "rewards": ["digits"], "funds": "4 J", "memory_max": "2 MiB"}
     return process(name, module, **{**given, **keys})

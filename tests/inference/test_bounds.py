@@ -1,4 +1,4 @@
-"""Goal: nothing that a guest or a model sends is more than the node and its pipes bear."""
+"""Tests that guest and model data cannot exceed the node's parser and IPC limits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from maxwell.proofs.tiers import Tier
     "key", [1 << 15_000, (1, 2), 1.5, None], ids=["huge", "pair", "real", "none"]
 )
 def test_a_claim_with_an_absurd_key_is_malformed(key: object) -> None:
-    """Python refuses to print such a number, with an error that nobody caught."""
+    """Regression test: formatting a huge integer key raised an uncaught exception."""
     data = optional("cbor2").dumps({key: 1})
     with pytest.raises(ProofError) as refused:
         SignedClaim.decode(data)

@@ -1,6 +1,6 @@
-"""Goal: a prover that is slow, stopped or of no use costs nobody money or time that is not theirs.
+"""Tests billing and shutdown when the prover stalls or a delivery is rejected.
 
-Method: real runs with the real prover, which is stopped by a signal where a job must not end.
+The tests run real fleets and pause the prover with SIGSTOP to keep a job from finishing.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ pytestmark = pytest.mark.native
 
 
 def worker_of(pid: int) -> int | None:
-    """The prover of a running program, or None while there is none."""
+    """Returns the PID of a node's prover, or None if it has not started."""
     try:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
         for child in children:
@@ -51,7 +51,7 @@ def worker_of(pid: int) -> int | None:
 
 
 class Quiet:
-    """Whether a process has used no CPU time for a third of a second: it waits for something."""
+    """A predicate that is true once a process has used no CPU for a third of a second."""
 
     def __init__(self, pid: int) -> None:
         self.stat = Path(f"/proc/{pid}/stat")
@@ -100,7 +100,7 @@ memory_max = "2 MiB"
 def test_a_signal_ends_a_deterministic_run_whose_prover_does_not_answer(
     tmp_path: Path, number: signal.Signals
 ) -> None:
-    """The job is cancelled, its process pays by the shapes, and receipts are signed."""
+    """The job is cancelled, its process pays the estimated cost, and receipts are signed."""
     (tmp_path / "fleet.toml").write_text(FLEET)
     with started("run", "fleet.toml", "--out", "out", cwd=tmp_path) as child:
         await_true("its prover", lambda: worker_of(child.pid), while_runs=child)
@@ -111,7 +111,7 @@ def test_a_signal_ends_a_deterministic_run_whose_prover_does_not_answer(
         await_true("its start", lambda: events_so_far(out), while_runs=child)
         await_true("its wait for the prover", Quiet(child.pid), while_runs=child)
         child.send_signal(number)
-        # A hang guard: a prover that does not answer is given up after two minutes.
+        # Guard against hangs. An unresponsive prover times out only after two minutes.
         assert child.wait(timeout=HANG_S) == 130
     assert not is_running(worker)
     report = report_of(out)
@@ -120,7 +120,7 @@ def test_a_signal_ends_a_deterministic_run_whose_prover_does_not_answer(
 
 
 class Holder:
-    """Stops the prover before it gets a job of one kind, and lets it go on a while later."""
+    """Pauses the prover before the first job of a given kind and resumes it after a delay."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, kind: str, hold_ns: int) -> None:
         self.kind, self.hold_ns = kind, hold_ns
@@ -176,13 +176,13 @@ def test_what_was_delivered_in_time_is_paid_however_long_it_is_checked(
 
 
 def right_sums() -> bytes:
-    """The sums of the first four inputs."""
+    """Returns the correct accumulators for the first four inputs."""
     parts = sums_of(network().proof_model, inputs(4))
     return b"".join(part.astype("<i8").tobytes() for part in parts)
 
 
 def sums_guest(sums: bytes) -> bytes:
-    """Delivers, at tier T1, sums that it brings along."""
+    """Builds a guest that delivers precomputed accumulators at tier T1."""
     text = "".join(f"\\{byte:02x}" for byte in sums)
     return guest(
         f"{TAKE} (drop (call $deliver (i32.load (i32.const 4096)) (i32.const 131072)"
@@ -200,7 +200,7 @@ def audit_ns(tmp_path: Path, sums: bytes, name: str) -> list[int]:
 
 
 def test_right_sums_pay_for_no_new_secret_and_wrong_ones_do(tmp_path: Path) -> None:
-    """In deterministic mode, by the shapes; malformed sums reach no prover and cost a fee."""
+    """Deterministic mode bills estimates. Malformed sums incur a fee but no prover time."""
     sums, shapes = right_sums(), Shapes.of(network().proof_model)
     right = shapes.check_ns(Tier.SECRET_VECTOR, 4, is_refused=False)
     wrong = shapes.check_ns(Tier.SECRET_VECTOR, 4)
@@ -230,7 +230,7 @@ def test_deliveries_of_orders_that_one_does_not_have_cost_and_are_told_in_few_wo
     events = result.events("refused_claim")
     assert [event.integer("count") for event in events] == [1, 1, 2, 4, 8, 16, 32, 37]
     charged = sum(event.integer("charged_credits") for event in events)
-    # At cost price, what 0.1 ms of the node's CPU time draws; the price may be above.
+    # Each rejection costs at least the energy of 0.1 ms of node CPU time.
     model = result.report.record.model
     assert charged >= 101 * model.cpu_energy_uj(100_000) > 0
     assert record.premium_credits >= charged, "it goes to the commons"

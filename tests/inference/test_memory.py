@@ -1,6 +1,7 @@
-"""Goal: no model and no order takes the node down by the memory that proving them takes.
+"""Tests that the memory needed for proving cannot crash the node.
 
-Method: the estimate beside measured peaks of a process of its own; a real prover under a limit."""
+Estimates are compared with a subprocess's measured peak, and a real prover runs under a limit.
+"""
 
 from __future__ import annotations
 
@@ -169,7 +170,7 @@ def prover(folder: Path, digest: str, bytes_max: int) -> Generator[Prover]:
 
 
 def test_a_job_beyond_the_limit_fails_and_the_next_one_does_not(tmp_path: Path) -> None:
-    """Whatever an estimate misses: the process has a limit, and whoever asks hears of it."""
+    """The process memory limit catches underestimates, and the caller receives an error."""
     store = ModelStore(tmp_path)
     model = Model(network())
     model.save(store)
@@ -182,7 +183,7 @@ def test_a_job_beyond_the_limit_fails_and_the_next_one_does_not(tmp_path: Path) 
 
     def finished(served: Prover, number: int, rows: int) -> Done:
         served.ask((number, 0), job(rows), lane="a")
-        # A hang guard.
+        # Guard against hangs.
         end = time.monotonic() + HANG_S
         done = served.finish((number, 0), give_up=lambda: time.monotonic() > end)
         assert done is not None

@@ -1,6 +1,6 @@
-"""Goal: an order is paid once, for what was ordered, from its model's shapes, whatever guests try.
+"""Tests that each order is paid once, at its shape-derived price, for a matching claim.
 
-Method: real claims of a real desk against the book, by hand and by a state machine.
+Example-based tests and a state machine submit real signed claims to `OrderBook`.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def model() -> RunModel:
 
 
 class Market:
-    """A book with one reward, and the desk that makes claims for it."""
+    """An order book with one reward, plus a ledger and a claim signer."""
 
     def __init__(
         self, folder: Path, *, rows: int = 8, escrow: int = 10**9, rounds: int = 1
@@ -187,7 +187,7 @@ def test_another_processs_claim_earns_nothing(market: Market) -> None:
     with pytest.raises(ProofError) as caught:
         market.pay(2, market.claim(1, mine))
     assert caught.value.code == "MX1712"
-    # Nor does a claim of one's own about the order of somebody else.
+    # A process's own claim for another process's order is also rejected.
     with pytest.raises(ProofError) as caught:
         market.pay(2, market.claim(2, mine))
     assert caught.value.code == "MX1712"
@@ -211,7 +211,7 @@ def test_what_is_being_checked_does_not_expire(market: Market) -> None:
     market.book.expire(11)
     assert market.book.held(1) is issued
     assert no_order_for_its_place(market, 2, issued)
-    # Handed in at the last moment, paid when it was found right.
+    # A claim submitted in the last valid epoch is paid once verification finishes.
     assert market.pay(1, market.claim(1, issued), epoch=10) == PRICE
     late = market.take(1, epoch=11)
     late.is_checked = True
@@ -227,7 +227,7 @@ def no_order_for_its_place(market: Market, pid: int, issued: Issued) -> bool:
 
 
 def test_no_other_reward_is_paid_out_of_what_orders_promise(tmp_path: Path) -> None:
-    """A sponsor with one escrow for inferences and for other results."""
+    """The sponsor's escrow funds both inference orders and other rewards."""
     market = Market(tmp_path, escrow=2 * PRICE + 7)
     market.join(1)
     market.join(2)
@@ -238,7 +238,7 @@ def test_no_other_reward_is_paid_out_of_what_orders_promise(tmp_path: Path) -> N
     market.ledger.check({})
     assert market.pay(1, market.claim(1, first)) == PRICE
     assert market.ledger.reward(2, "school", 1) == 0
-    # What comes back undelivered is free again.
+    # Returning an undelivered order releases its reserved funds.
     assert market.book.held(2) is second
     market.book.give_back(2)
     assert market.ledger.reward(2, "school", 10**9) == PRICE
@@ -307,7 +307,7 @@ def test_a_search_is_bounded_and_goes_on_where_it_ended(tmp_path: Path) -> None:
     market = Market(tmp_path, rounds=50)
     for pid in (1, 2):
         market.join(pid)
-    # Delivering now and then, a process uses up more orders than one search looks at.
+    # Occasional deliveries let the process exhaust more orders than one scan covers.
     taken: Counter[int] = Counter()
     paid: set[int] = set()
     waits = most = 0
@@ -360,7 +360,7 @@ def test_a_proof_that_was_not_verified_pays_nothing(tmp_path: Path) -> None:
 
 
 class Orders(RuleBasedStateMachine):
-    """Three processes that take, deliver honestly or not, expire and die in any order."""
+    """Interleaves orders, valid and invalid deliveries, expiry and exits for three processes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -446,7 +446,7 @@ def test_costs_grow_with_the_batch_and_with_the_tier() -> None:
     for tier in Tier:
         costs = [shapes.infer_ns(tier, batch) for batch in (1, 2, 64)]
         assert costs == sorted(set(costs))
-    # What a cell takes in advance, fixed and by item, covers what a batch costs.
+    # The cell's reservation (fixed plus per item) covers the cost of the batch.
     for batch in (1, 7, 64):
         fixed, one = shapes.infer_ns(Tier.SUCCINCT, 0), shapes.infer_ns(Tier.SUCCINCT, 1)
         assert fixed + batch * (one - fixed + 1) >= shapes.infer_ns(Tier.SUCCINCT, batch)
@@ -460,7 +460,7 @@ def test_costs_count_every_cell_and_every_weight() -> None:
     assert wide.run_ns(2) > shapes.run_ns(2)
     for tier in Tier:
         assert wide.check_ns(tier, 2) > shapes.check_ns(tier, 2)
-    # A refusal makes another secret, from all weights, whatever the batch.
+    # Regenerating the secret after a failed audit scales with weights, not batch size.
     more = [
         deep.check_ns(Tier.SECRET_VECTOR, n) - shapes.check_ns(Tier.SECRET_VECTOR, n)
         for n in (1, 64)
@@ -521,7 +521,7 @@ def test_a_model_of_another_digest_is_refused(tmp_path: Path) -> None:
 def test_a_digest_without_a_file_pins_the_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A model of the user's store that is called by another's digest is not that other."""
+    """A stored model whose name equals the pinned digest must not be loaded."""
     monkeypatch.setenv("MAXWELL_DATA_DIR", os.fspath(tmp_path / "data"))
     pinned = "a" * 64
     Model(replace(network(), name=pinned)).save()
@@ -531,7 +531,7 @@ def test_a_digest_without_a_file_pins_the_model(
     assert caught.value.code == "MX1707"
     found = Model(network())
     found.save()
-    # Whatever the store's search returns: it is the digest that counts.
+    # The digest is checked even if the store lookup returns a different model.
 
     def find(*_: object) -> str:
         return found.digest

@@ -1,7 +1,4 @@
-"""Goal: hidden weights that are committed to anew beside a run are proved and checked on.
-
-Method: the prover's own worker, on a store that somebody else refreshes, or whose disk is full.
-"""
+"""Tests the prover worker when a hiding model is refreshed externally or the disk is full."""
 
 from __future__ import annotations
 
@@ -42,7 +39,7 @@ def test_a_refresh_beside_a_run_is_followed(tmp_path: Path, digest: str) -> None
     proofs.append(prove(served))
     assert len({made.header for made in proofs}) == 2
     assert served.model.header == Model.stored(digest, store).header
-    # The same for a prover that was started since.
+    # A worker started after the refresh must accept the same proofs.
     for prover in (served, _Served(store, digest)):
         for made in proofs:
             verify(prover, made)

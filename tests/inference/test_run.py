@@ -1,7 +1,7 @@
-"""Goal: a sponsor pays for inferences that verify, once each, and nobody thinks for nothing.
+"""End-to-end tests that all inferences are billed and verified ones are paid exactly once.
 
-Method: guests in real runs, with the real prover; every run's sums are checked and its folder is
-audited by `support.fleets.run`.
+Guests run against the real prover. `support.fleets.run` checks each run's totals and audits its
+output directory.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def test_an_honest_thinker_is_paid_from_the_models_shapes(tmp_path: Path, tier: 
     assert (record.inferences, record.macs) == (8, 8 * MACS)
     assert spent(record) == 4_000_000 + record.earned_credits
     assert record.inference_uj > 0
-    # Checking costs at every tier, a proof much more.
+    # Verification has a cost at every tier, but proving costs far more.
     assert (record.proof_uj > 5 * record.inference_uj) or tier == "T0"
     assert record.energy_uj > record.inference_uj + record.proof_uj
     events = result.events("inference_paid")
@@ -83,7 +83,7 @@ def test_an_honest_thinker_is_paid_from_the_models_shapes(tmp_path: Path, tier: 
 def test_hidden_weights_are_counted_in_the_users_store_and_refreshed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One proof more than the commitment allows: new randomness, the digest stays, all are paid."""
+    """Running out of openings triggers a refresh. The digest is kept and all claims are paid."""
     monkeypatch.setenv("MAXWELL_DATA_DIR", os.fspath(tmp_path / "data"))
     model = Model(network(), hiding=True, openings=5)
     model.save()
@@ -101,7 +101,7 @@ def test_hidden_weights_are_counted_in_the_users_store_and_refreshed(
     record = result["t"]
     assert (record.outcome, record.claims_paid, record.claims_refused) == ("finished", 4, 0)
     assert record.proof_uj > record.inference_uj
-    # The old commitment gave three proofs and the link, the new one the link and a proof.
+    # The old commitment covered three proofs and the link; the new one, the link and one proof.
     assert Model.stored(model.digest).proofs_left == 1
 
 
@@ -153,7 +153,7 @@ def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
 
 
 def sums_data(*, wrong: int = 0) -> str:
-    """Data at 131072: the sums of the first order's two inputs; one is off by `wrong`."""
+    """Returns a data segment at 131072 with the first order's sums, one offset by `wrong`."""
     sums = sums_of(network().proof_model, inputs(2))
     flat = np.concatenate([part.reshape(-1) for part in sums]).astype("<i8")
     flat[-1] += wrong
@@ -173,7 +173,7 @@ def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> Non
         " (drop (call $write (i32.const 1) (i32.const 100) (i32.const 1) (i32.const 108)))"
         f" (call $check {give})"
     )
-    # A refusal spends the secret, and the node prepares another: the next honest one is paid.
+    # A failed audit replaces the secret, so the next honest delivery is still paid.
     result = think(
         [
             thinker("liar", write(tmp_path, "liar", guest(tell, sums_data(wrong=1)))),
@@ -234,11 +234,11 @@ HOSTILE = {
     "deliver-too-much": (call("deliver", 0, 4096, -1, 8192, 64), EMSGSIZE),
     "deliver-beyond-memory": (call("deliver", 0, 655_300, 4096, 8192, 64), EFAULT),
 }
-"""Each call, and the errno that its guest exits with."""
+"""Invalid host calls and the errno expected for each."""
 
 
 def test_what_guests_get_wrong_is_an_errno_and_never_a_trap(tmp_path: Path) -> None:
-    # Bytes at 32 are numbers that the model's input cannot hold.
+    # The value at address 32 is outside the model's input range.
     data = f'(data (i32.const 32) "{chr(92)}ff{chr(92)}7f")'
     fleet = [
         thinker(name, write(tmp_path, name, guest(f"(call $check {code})", data)))
@@ -294,7 +294,7 @@ def test_who_dies_while_the_host_works_pays_for_that_work(tmp_path: Path) -> Non
 
 
 class Killer:
-    """Kills something when the first claim was paid."""
+    """Kills a cell or the prover once the first claim is paid."""
 
     def __init__(self, target: str) -> None:
         self.target = target
@@ -389,7 +389,7 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     done = maxwell("audit", "out", cwd=tmp_path)
     assert done.code == 0, done.out
     done = maxwell("why", "thinker", "--run", "out", cwd=tmp_path)
-    # What the events alone say is what the report says.
+    # Totals reconstructed from the event log match the report.
     seen = unfinished_process(tmp_path / "out/events.jsonl", "thinker")
     assert (seen.claims_paid, seen.results) == (21, 21)
     assert seen.proof_uj > 5 * seen.inference_uj > 0
@@ -410,7 +410,7 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
 
 @pytest.mark.alone
 def test_whoever_leaves_a_job_behind_pays_what_its_shapes_say(tmp_path: Path) -> None:
-    """A prover that stands still: the node waits for nobody."""
+    """The node enforces the deadline without waiting for the paused prover."""
     stopped: list[int] = []
 
     def stop(view: NodeView) -> None:

@@ -1,1 +1,1 @@
-"""Inferences that the host runs, proves and checks for guests, and what they cost."""
+"""Runs, proves, verifies and prices model inferences on behalf of guests."""

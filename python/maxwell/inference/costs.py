@@ -1,9 +1,9 @@
-"""What a model's work costs, from its shapes alone.
+"""Estimates the CPU cost of inference jobs from a model's tensor shapes.
 
-Before anything runs, `RESERVE_FACTOR` times these figures leave the guest's purse; what was metered
-is charged, and the rest comes back. In deterministic mode, where no clock may be read, they are
-what is charged. They were measured on one core of an AMD EPYC (Zen 4) with the digits models
-and rounded up; `report.json` has what a run really took.
+Before a job runs, `RESERVE_FACTOR` times its estimate is reserved from the guest's purse. The
+metered cost is then charged and the remainder refunded. Deterministic mode cannot read a clock, so
+it charges the estimate. The constants were measured with the digits models on one AMD EPYC (Zen 4)
+core and rounded up; `report.json` records the actual cost of a run.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from maxwell.proofs.model import ProofModel
 
 RESERVE_FACTOR: Final = 4
-"""Of what shapes say, set apart before a run: caches are cold, and machines differ."""
+"""Multiple of the estimate reserved before a job, to allow for cold caches and slower CPUs."""
 FUEL_PER_MAC: Final = 8
-"""A multiplication with its addition counts like one plain instruction of a guest."""
+"""Fuel per multiply-accumulate, equal to that of one ordinary guest instruction."""
 
 _RUN_FIXED_NS: Final = 200_000
 _RUN_NS_PER_KMAC: Final = 2_000
@@ -29,34 +29,33 @@ _PROVE_FIXED_NS: Final = 10_000_000
 _PROVE_NS_PER_CELL: Final = 1_500
 _PROVE_NS_PER_MAC: Final = 8
 _CHECK_FIXED_NS: Final = 1_000_000
-"""Two signatures, a canonical encoding, two commitments of small tensors."""
+"""Time for two signatures, one canonical encoding and two small tensor commitments."""
 _COMMIT_NS_PER_CELL: Final = 10
-"""Ranges and SHA-256 of an input's and an output's cells."""
+"""Time to range-check and hash (SHA-256) one input or output element."""
 _VERIFY_FIXED_NS: Final = 1_500_000
 _VERIFY_NS_PER_CELL: Final = 100
 _AUDIT_NS_PER_CELL: Final = 200
 _SECRET_FIXED_NS: Final = 2_000_000
 _SECRET_NS_PER_WEIGHT: Final = 20
-"""A refusal spends the secret, and the same job makes another from all weights."""
+"""Time per weight to regenerate the secret vectors, paid by the job that failed its audit."""
 REFUSAL_NS: Final = 100_000
-"""CPU time of the node to read a delivery that it refuses by itself, and to tell of it."""
+"""CPU time for the node to parse, reject and report a delivery without using the prover."""
 
 
 class Shapes(msgspec.Struct, frozen=True, kw_only=True):
-    """The sizes of a model that its costs follow from, of one inference."""
+    """Per-inference model dimensions used to estimate costs."""
 
     macs: int
     weights: int
     input_cells: int
     output_cells: int
     activations: int
-    """Cells of all tensors, input included."""
+    """Total elements in all tensors, including the input."""
     sums: int
-    """Cells of all sums of products: what a process hands over at tier T1."""
+    """Total accumulator elements that a process submits at tier T1."""
 
     @classmethod
     def of(cls, model: ProofModel) -> Shapes:
-        """Returns the sizes of a model."""
         shapes = model.shapes()
         weighted = zip(shapes[1:], model.weights, strict=True)
         return cls(
@@ -69,23 +68,21 @@ class Shapes(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def run_ns(self, batch: int) -> int:
-        """CPU time of a run."""
+        """Estimates the CPU time to run a batch."""
         fixed_ns = _RUN_FIXED_NS + self._commit_ns(batch)
         return fixed_ns + _RUN_NS_PER_KMAC * self.macs * batch // 1_000
 
     def prove_ns(self, batch: int) -> int:
-        """CPU time of a proof."""
+        """Estimates the CPU time to prove a batch."""
         each = _PROVE_NS_PER_CELL * self.activations + _PROVE_NS_PER_MAC * self.macs
-        # Weights are opened whatever the batch.
+        # Opening the weight commitment costs the same for any batch size.
         return _PROVE_FIXED_NS + _PROVE_NS_PER_MAC * self.macs + each * batch
 
     def check_ns(self, tier: Tier, batch: int, *, is_refused: bool = True) -> int:
-        """CPU time of checking a claim with what its tier needs.
+        """Estimates the CPU time to verify a claim at the given tier.
 
-        Args:
-            tier: of the claim.
-            batch: inputs.
-            is_refused: whether sums of tier T1 are, or may be, refused: that spends the secret.
+        Set `is_refused` if a T1 audit failed or may fail. It adds the cost of regenerating the
+        secret vectors.
         """
         fixed_ns = _CHECK_FIXED_NS + self._commit_ns(batch)
         if tier is Tier.SECRET_VECTOR:
@@ -101,5 +98,5 @@ class Shapes(msgspec.Struct, frozen=True, kw_only=True):
         return _COMMIT_NS_PER_CELL * (self.input_cells + self.output_cells) * batch
 
     def infer_ns(self, tier: Tier, batch: int) -> int:
-        """CPU time of a run with its proof, if its tier has one."""
+        """Estimates the CPU time to run a batch and, if the tier requires it, prove it."""
         return self.run_ns(batch) + (self.prove_ns(batch) if tier.has_proof else 0)

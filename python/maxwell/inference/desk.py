@@ -1,8 +1,8 @@
-"""Claims of a run: the node signs what its meter says, and signs for each process with its key.
+"""Signs meter statements with the node key and inference claims with per-process keys.
 
-A guest has no key of its own to hold: its memory is anybody's who writes its program. The node
-keeps one for each process and signs what it ran, or audited, for this process and nothing else, so
-that a claim in a guest's hands can be kept, lost or handed in, and not made.
+A guest cannot hold its own key, because the program's author controls its memory. The node holds
+one key per process and signs only inferences that it ran or audited for that process. A guest can
+therefore store, discard or submit a claim, but cannot forge one.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ if TYPE_CHECKING:
     from maxwell.proofs.tiers import Tier
 
 NO_BUYER: Final = bytes(32)
-"""The buyer's nonce of a claim that nobody ordered."""
+"""Buyer nonce used for claims that do not belong to an order."""
 
 
 class Desk:
-    """Makes claims.
+    """Creates and signs inference claims.
 
     Args:
-        node_key: the node's.
-        entropy: returns 32 bytes for a purpose; secret and unpredictable, except in deterministic
-            mode.
-        interval_ppm: half-width of the interval around metered energy.
+        node_key: Key that signs meter statements.
+        entropy: Returns 32 bytes for a purpose label. They are secret and unpredictable, except in
+            deterministic mode.
+        interval_ppm: Half-width of the uncertainty interval around metered energy.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Desk:
         self._keys: dict[int, Ed25519PrivateKey] = {}
 
     def process_id(self, pid: int) -> bytes:
-        """Returns the id of a process, the hash of its key."""
+        """Returns the process ID used in claims: the hash of the process's public key."""
         return process_id(self._key(pid).public_key().public_bytes_raw())
 
     def claim(
@@ -79,23 +79,23 @@ class Desk:
         price_ppm: int,
         payee: bytes,
     ) -> tuple[Claim, SignedClaim]:
-        """Makes and signs a claim.
+        """Creates and signs a claim.
 
         Args:
-            pid: of the process.
-            tier: how it is to be believed.
-            nonce: issued before the run.
-            buyer_nonce: of the order, or `NO_BUYER`.
-            model_digest: what ran.
-            batch: on how many inputs.
-            commitments: to input and output.
-            slice_id: the process's slices when it asked.
-            epoch: now.
-            expires_epoch: last one in which it may be paid.
-            fuel: multiplications as fuel.
-            energy_uj: metered.
-            price_ppm: credits a multiplication, in ppm.
-            payee: id of the account.
+            pid: Process making the claim.
+            tier: Verification tier.
+            nonce: Nonce issued by the node before the run.
+            buyer_nonce: The order's nonce, or `NO_BUYER`.
+            model_digest: Digest of the model that ran.
+            batch: Number of inputs.
+            commitments: Input and output commitments.
+            slice_id: The process's slice count at the time of the request.
+            epoch: Current epoch.
+            expires_epoch: Last epoch in which the claim can be paid.
+            fuel: Multiplication count, converted to fuel.
+            energy_uj: Metered energy.
+            price_ppm: Price per multiplication, in millionths of a credit.
+            payee: ID of the account to pay.
         """
         key = self._key(pid)
         half_uj = -(-energy_uj * self._interval_ppm // 1_000_000)
@@ -130,7 +130,7 @@ class Desk:
         return claim, SignedClaim.sign(claim, key)
 
     def forget(self, pid: int) -> None:
-        """Drops the key of a process that ended."""
+        """Discards the key of an exited process."""
         self._keys.pop(pid, None)
 
     def _key(self, pid: int) -> Ed25519PrivateKey:

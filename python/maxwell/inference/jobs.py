@@ -1,4 +1,4 @@
-"""What the node and its prover say to each other: MessagePack, with a length in front."""
+"""Length-prefixed MessagePack protocol between the node and the prover process."""
 
 from __future__ import annotations
 
@@ -18,37 +18,38 @@ JobKind = Literal["run", "prove", "audit", "check"]
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """One piece of work."""
+    """A request to the prover process."""
 
     kind: JobKind
-    """`run` a model; `prove` an inference; `audit` sums at tier T1; `check` a claim, and its proof
-    where its tier has one."""
+    """Operation: `run` a model, `prove` an inference, `audit` tier T1 accumulators, or `check` a
+    claim and any proof its tier requires.
+    """
     digest: str
-    """Of the model, in hexadecimal."""
+    """Model digest in hexadecimal."""
     input: bytes
-    """Little-endian int16, batch first."""
+    """Input tensor as little-endian int16, batch axis first."""
     batch: int
     buyer_nonce: bytes
     context: bytes = b""
-    """Of `prove`: the claim's digest."""
+    """Claim digest that a `prove` job binds its proof to."""
     output: bytes = b""
-    """Of `check`: what is claimed."""
+    """Claimed output, for a `check` job."""
     claim: bytes = b""
-    """Of `check`: a signed claim."""
+    """Encoded signed claim, for a `check` job."""
     proof: bytes = b""
     order: Order | None = None
-    """Of `check`: what the claim must be about, before anything costly is looked at."""
+    """Order that the claim must match. A `check` job tests this before any expensive work."""
     sums: bytes = b""
-    """Of `audit`: little-endian int64."""
+    """Accumulators as little-endian int64, for an `audit` job."""
 
 
 class Done(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of a job."""
+    """The result of a prover job."""
 
     cpu_ns: int
-    """CPU time of the prover's process, all its threads."""
+    """CPU time used by all threads of the prover process."""
     code: str = ""
-    """Of the error, such as MX1706; empty when it was done and holds."""
+    """Error code, such as MX1706; empty on success."""
     why: str = ""
     output: bytes = b""
     proof: bytes = b""
@@ -62,21 +63,21 @@ _encoder: Final = msgspec.msgpack.Encoder()
 
 
 def send(to: socket.socket, message: Job | Done) -> None:
-    """Sends one message, waiting until all of it has left.
+    """Sends one message, blocking until it is fully written.
 
     Raises:
-        OSError: the other side is gone.
+        OSError: The peer disconnected.
     """
     body = _encoder.encode(message)
     to.sendall(len(body).to_bytes(_LENGTH_BYTES, "little") + body)
 
 
 def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -> Received:
-    """Waits for one message.
+    """Blocks until one message is received.
 
     Raises:
-        OSError: the other side is gone.
-        ValueError: it sent something else.
+        OSError: The peer disconnected.
+        ValueError: The message is malformed or too large.
     """
     length = int.from_bytes(_exactly(source, _LENGTH_BYTES), "little")
     if length > FRAME_BYTES_MAX:

@@ -1,12 +1,15 @@
-"""What crosses a guest's memory: orders, answers and deliveries, all little-endian.
+"""Binary layout of inference messages in guest memory. All fields are little-endian.
 
-`guests/sdk/inference.h` is the guest's side.
+The guest-side definitions are in `guests/sdk/inference.h`.
 
-- order: u32 number, u32 tier (0, 1, 3, 4), u32 batch, u32 bytes of input, u64 credits it pays,
-  u64 ns until it expires, 32 bytes of the model's digest, 32 bytes of the buyer's nonce, the input;
-- answer to `infer`, and what `deliver` takes at every tier but T1: u32 bytes of output, u32 bytes
-  of the claim, u32 bytes of the proof, u32 zero, then the three;
-- `deliver` at tier T1 takes the sums as i64; its answer is u64 credits paid, then the output.
+- Order: u32 number, u32 tier (0, 1, 3, 4), u32 batch size, u32 input length, u64 price in credits,
+  u64 ns until expiry, 32-byte model digest, 32-byte buyer nonce, then the input.
+- `infer` response, also the `deliver` payload for tiers other than T1: u32 output length, u32 claim
+  length, u32 proof length, u32 zero, then the output, claim and proof.
+- `deliver` payload at tier T1: the accumulators as i64.
+- `deliver` response: u64 credits paid, then the output.
+
+Lengths are in bytes.
 """
 
 from __future__ import annotations
@@ -28,8 +31,10 @@ _ANSWER: Final = struct.Struct("<IIII")
 _PAID: Final = struct.Struct("<Q")
 PROOF_BYTES_MAX: Final = 2 << 20
 CALL_BYTES_MAX: Final = 16 << 20
-"""Of an input, an order, an answer or a delivery: each crosses pipes whole, in frames of 64 MiB."""
-"""A longer proof cannot be delivered; the largest of the documented cases has 0.9 MB."""
+"""Size limit for an input, order, response or delivery. Each must fit in one 64 MiB IPC frame.
+
+A proof within a delivery is limited to `PROOF_BYTES_MAX`; the largest documented one is 0.9 MB.
+"""
 TIER_NUMBERS: Final = {
     Tier.HOST: 0,
     Tier.SECRET_VECTOR: 1,
@@ -39,7 +44,7 @@ TIER_NUMBERS: Final = {
 
 
 class Delivered(msgspec.Struct, frozen=True, kw_only=True):
-    """A claim with what goes with it."""
+    """A claim submitted by a guest, with its output and proof."""
 
     output: bytes
     claim: bytes
@@ -47,7 +52,7 @@ class Delivered(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def pack_order(issued: Issued, *, left_ns: int) -> bytes:
-    """Returns an order as its process reads it."""
+    """Encodes an order for the guest."""
     return (
         _ORDER.pack(
             issued.number,
@@ -64,12 +69,12 @@ def pack_order(issued: Issued, *, left_ns: int) -> bytes:
 
 
 def pack_answer(*, output: bytes, claim: bytes, proof: bytes) -> bytes:
-    """Returns the answer to `infer`."""
+    """Encodes the response to `infer`."""
     return _ANSWER.pack(len(output), len(claim), len(proof), 0) + output + claim + proof
 
 
 def parse_delivery(data: bytes) -> Delivered | None:
-    """Takes apart what a guest delivers; None when it is not of this form."""
+    """Parses a `deliver` payload; returns None if it is malformed."""
     if len(data) < _ANSWER.size:
         return None
     output, claim, proof, zero = _ANSWER.unpack_from(data)
@@ -86,11 +91,11 @@ def parse_delivery(data: bytes) -> Delivered | None:
 
 
 def pack_paid(credits: int, output: bytes) -> bytes:
-    """Returns the answer to `deliver`."""
+    """Encodes the response to `deliver`."""
     return _PAID.pack(credits) + output
 
 
 def delivery_bytes_max(*, output_cells: int, sums: int, batch: int) -> int:
-    """Returns the longest delivery of a batch."""
+    """Returns the maximum `deliver` payload size for a batch."""
     claim = _ANSWER.size + 2 * output_cells * batch + CLAIM_BYTES_MAX + PROOF_BYTES_MAX
     return max(claim, 8 * sums * batch)

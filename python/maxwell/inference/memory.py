@@ -1,8 +1,9 @@
-"""What the prover's memory must hold, from a model's shapes alone, and how much of it there is.
+"""Computes the prover's memory limit and estimates its usage from a model's shapes.
 
-The figures are upper bounds with about a third to spare, fitted to peaks that were measured on
-dense layers of 64² to 2048² weights and convolutions of up to 2^21 outputs, plain and hiding, with
-16 to 256 openings. What they miss meets the limit of the process, which ends it and not the node.
+The estimates are upper bounds with about one third headroom. They were fitted to peak usage
+measured on dense layers of 64² to 2048² weights and convolutions of up to 2^21 outputs, with and
+without hiding, at 16 to 256 openings. If an estimate is too low, the prover process hits its own
+limit and fails without affecting the node.
 """
 
 from __future__ import annotations
@@ -23,37 +24,36 @@ if TYPE_CHECKING:
 
 MEMORY_BYTES_MAX: Final = 8 << 30
 BASE_BYTES: Final = 256 << 20
-"""Of an interpreter with numpy and its threads."""
+"""Baseline memory of a Python interpreter with numpy and its threads."""
 
 _PLAIN_WEIGHT: Final = 64
 _HIDING_WEIGHT: Final = 96
 _OPENING_FIXED: Final = 256 << 10
 _OPENING_ROW: Final = 2 << 10
-"""Of each opening, times the root of the weights: longer code words."""
+"""Bytes per opening for longer codewords, multiplied by the square root of the weight count."""
 _FRACTION: Final = {False: 128, True: 224}
-"""Of each look-up, padded: the tree of fractions, plain and hiding."""
+"""Bytes of fraction tree per padded lookup, keyed by whether the proof is hiding."""
 _COLUMN: Final = {False: 64, True: 128}
-"""Of each committed cell: value, code word, hashes."""
+"""Bytes per committed element, covering its value, codeword and hashes."""
 _CELL: Final = 32
-"""Of each cell of a tensor: as it is run, and as it is bound."""
+"""Bytes per tensor element, covering the copies used for execution and for binding."""
 _JOB_FIXED: Final = 32 << 20
 _MODEL_FIXED: Final = 8 << 20
 
 
 def memory_bytes_max(host: HostPaths | None = None) -> int:
-    """Returns what the prover may take: half of what this machine or its control group has."""
+    """Returns the prover's limit: half the host or cgroup memory, up to `MEMORY_BYTES_MAX`."""
     there = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     limit = group_limits(host).memory_bytes
     return min(MEMORY_BYTES_MAX, (there if limit is None else min(there, limit)) // 2)
 
 
 def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -> int:
-    """Returns what a registered model takes.
+    """Estimates the memory held by a registered model.
 
-    Args:
-        model: which.
-        openings: 0 when it hides nothing. A refresh makes a second commitment beside the first.
-        security: bits; more of them take more queries, and random values for each.
+    `openings` is 0 for a non-hiding model. A hiding model counts twice, because a refresh holds two
+    commitments at once. A higher `security` level (in bits) needs more queries, each with its own
+    random values.
     """
     weights = _padded_weights(model)
     if not openings:
@@ -63,13 +63,9 @@ def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -
 
 
 def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 100) -> int:
-    """Returns what proving a batch takes at its peak; running, checking and auditing take less.
+    """Estimates peak memory for proving a batch. All other job types use less.
 
-    Args:
-        model: which.
-        batch: inputs.
-        openings: 0 when it hides nothing.
-        security: bits, which the size of challenges follows.
+    `openings` is 0 for a non-hiding model. `security` (in bits) determines the challenge size.
     """
     shapes = model.shapes()
     look_ups = sum(_ceil_2(len(table.values)) for table in model.tables) + 256
@@ -85,12 +81,12 @@ def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 1
 
 
 def _scaled(count: int, security: int) -> int:
-    """Returns what is counted for 100 bits at another security: 128 has cubic challenges."""
+    """Scales an estimate for 100-bit security; 128 bits uses cubic-extension challenges."""
     return count * 3 // 2 if security > SECURITY_DEFAULT else count
 
 
 def _padded_weights(model: ProofModel) -> int:
-    """Returns the weights with each axis of a sum padded to a power of two."""
+    """Returns the weight count after padding each reduction axis to a power of two."""
     shapes, total = model.shapes(), 0
     for op in model.ops:
         shape = shapes[op.input]

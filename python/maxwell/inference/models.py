@@ -1,4 +1,4 @@
-"""The models of a run: loaded, registered, and laid where the prover finds them."""
+"""Loads and registers a fleet's models and stores them for the prover process."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class RunModel(msgspec.Struct, frozen=True, kw_only=True):
-    """A model that guests may have run."""
+    """A model available to guests for inference."""
 
     name: str
     digest: str
@@ -34,11 +34,11 @@ class RunModel(msgspec.Struct, frozen=True, kw_only=True):
     shapes: Shapes
     network: Network
     openings: int = 0
-    """Of a commitment, when it hides its weights."""
+    """Openings allowed per weight commitment; 0 for a non-hiding model."""
     security: int = SECURITY_DEFAULT
-    """Bits of its proofs."""
+    """Security level of the model's proofs, in bits."""
     job_bytes_max: int = MEMORY_BYTES_MAX
-    """What a job of it may take of the prover's memory."""
+    """Prover memory available to one job on this model."""
 
 
 def load_models(
@@ -48,21 +48,18 @@ def load_models(
     *,
     bytes_max: int = MEMORY_BYTES_MAX,
 ) -> Mapping[str, RunModel]:
-    """Loads the models of a fleet and puts them into a store of the run.
+    """Loads a fleet's models into the run's model store and returns them by name.
 
     Args:
-        configs: the fleet's models.
-        base_dir: folder that relative paths start from.
-        folder: the run's own store.
-        bytes_max: of the prover's memory.
-
-    Returns:
-        Models by name.
+        configs: The fleet's model definitions.
+        base_dir: Base directory for relative paths.
+        folder: Directory of the run's model store.
+        bytes_max: The prover's memory limit.
 
     Raises:
-        ProofError: as `load_onnx`, and MX1707 when the local store has no such digest.
-        ConfigError: MX1731 when the model that was loaded has another digest than the fleet says,
-            MX1732 when the models are more than the prover's memory holds.
+        ProofError: Any error from `load_onnx`, or MX1707 if a digest is not in the local store.
+        ConfigError: MX1731 if a model does not match its configured digest; MX1732 if the models
+            exceed the prover's memory limit.
     """
     folder.mkdir(parents=True, exist_ok=True)
     store = ModelStore(folder)
@@ -83,7 +80,7 @@ def load_models(
         if config.onnx:
             model.save(store)
         elif not (folder / model.digest).exists():
-            # Not a copy: whoever opens hidden weights counts in one place.
+            # Use a symlink so that all users of a hiding model share one opening counter.
             (folder / model.digest).symlink_to((local.folder / model.digest).absolute())
         models[config.name] = RunModel(
             name=config.name,
@@ -101,7 +98,7 @@ def load_models(
 
 
 def _load(config: ModelConfig, base_dir: Path, local: ModelStore, room: int) -> tuple[Model, int]:
-    """Loads a model and registers it if it fits; returns what it takes of the prover's memory."""
+    """Loads and registers a model if it fits in memory; also returns its estimated usage."""
     try:
         if not config.onnx:
             digest = local.find(config.digest)
@@ -127,7 +124,7 @@ def _check_room(
 ) -> int:
     model = network.proof_model
     taken = registered_bytes(model, openings=openings, security=security)
-    # With one inference, or nothing of it could be proved.
+    # Require enough memory to prove at least one inference.
     needed = taken + job_bytes(model, 1, openings=openings, security=security)
     if needed > room:
         raise ConfigError(

@@ -1,15 +1,16 @@
-"""Orders: paying processes for inferences that verify, from a sponsor's escrow.
+"""Issues inference orders and pays for verified results from the sponsor's escrow.
 
-An order is the sponsor's: its model, its input, its nonce, its tier. A process holds one order at a
-time; the node adds a nonce of its own when it hands the order out, which is before the run. What is
-paid follows from the model's shapes, never from a claim, and once for each model, input and buyer's
-nonce, whoever delivers: `maxwell.proofs.claims.Payments` remembers what was paid for the whole run.
-An order that expires, is given back, or whose process ends, is handed to somebody else, and to the
-same process three times at most: nobody keeps one from others by failing at it for ever. One that
-was delivered in time is its process's until the answer is checked, however long that takes. What an
-order promises is kept for it in the escrow: no other reward of the sponsor is paid out of it.
+The sponsor determines an order's model, input, buyer nonce and tier. A process holds one order at a
+time. The node adds its own nonce when it issues the order, before the inference runs. The price is
+derived from the model's shapes, never from the claim. Each combination of model, input and buyer
+nonce is paid once, whichever process delivers it; see `maxwell.proofs.claims.Payments`.
 
-Deterministic: equal calls and equal entropy give equal orders and payments.
+An order is requeued when it expires, is returned or its process exits. A process gets at most three
+attempts at an order, so repeated failures cannot starve other processes. An order delivered on time
+stays assigned until verification finishes, however long that takes. Its price is reserved in the
+escrow and is unavailable to the sponsor's other rewards.
+
+The same calls and entropy always produce the same orders and payments.
 """
 
 from __future__ import annotations
@@ -42,23 +43,23 @@ if TYPE_CHECKING:
     from maxwell.proofs.claims import SignedClaim
 
 MACS_PER_PAYMENT: Final = 1_000_000
-"""`pays` is for a million multiplications."""
+"""Number of multiplications that a reward's `pays` amount buys."""
 TRIES_MAX: Final = 3
-"""A process that had an order so often and did not deliver it leaves it to others."""
+"""Maximum attempts by one process at the same order."""
 SCAN_MAX: Final = 32
-"""Orders that came back which one call looks at; the next call looks at the next ones."""
+"""Maximum requeued orders scanned per call; the next call continues the scan."""
 UNDELIVERED_MAX: Final = SCAN_MAX * TRIES_MAX
-"""A process that delivered none of so many in a row gets no other of that reward."""
+"""Consecutive undelivered orders after which a process is excluded from a reward."""
 INPUT_BYTES_MAX: Final = 64 << 20
-"""Of the inputs of one reward."""
+"""Size limit for all inputs of one reward."""
 
 
 class NoOrder(Exception):
-    """Why there is no order; never leaves the node.
+    """No order is available for the process. Handled within the node.
 
     Attributes:
-        is_final: this process will get none any more, whatever comes back.
-        is_unpaid: the sponsor's escrow does not hold the price of one.
+        is_final: The process will receive no more orders, even if some are requeued.
+        is_unpaid: The sponsor's escrow cannot cover the price of an order.
     """
 
     def __init__(self, *, is_final: bool, is_unpaid: bool = False) -> None:
@@ -68,7 +69,7 @@ class NoOrder(Exception):
 
 
 class Issued(msgspec.Struct, kw_only=True):
-    """An order in the hands of a process."""
+    """An order assigned to a process."""
 
     number: int
     reward: str
@@ -77,16 +78,16 @@ class Issued(msgspec.Struct, kw_only=True):
     tier: Tier
     batch: int
     input: bytes
-    """Little-endian int16."""
+    """Input tensor as little-endian int16."""
     place: int
-    """Which of the reward's orders it is."""
+    """Index of the order within its reward."""
     price_credits: int
-    """From the model's shapes."""
+    """Price derived from the model's shapes."""
     order: Order
     nullifier: bytes = b""
-    """Of the claim that was paid for it."""
+    """Nullifier of the paid claim; empty until the order is paid."""
     is_checked: bool = False
-    """An answer is being checked: it does not expire meanwhile."""
+    """Whether a delivery is being verified, which suspends expiry."""
 
 
 class Payment(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,7 +99,7 @@ class Payment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Reward(Memory):
-    """The orders of one reward that are not in anybody's hands."""
+    """Queue of unassigned orders and attempt counts for one reward."""
 
     def __init__(self, config: RewardConfig, options: ProofOptions, model: RunModel) -> None:
         super().__init__()
@@ -108,25 +109,25 @@ class _Reward(Memory):
         self.tier = Tier(options.tier)
         self.batches: Sequence[bytes] = ()
         self.bound: dict[int, tuple[bytes, bytes]] = {}
-        """The buyer's nonce of an order, and the commitment to its input under it."""
+        """Buyer nonce and input commitment, keyed by order index."""
         self.returned: deque[int] = deque()
         self.tries: dict[int, dict[int, int]] = {}
-        """How often each process had an order that is not delivered, by its place."""
+        """Attempts at each undelivered order, keyed by order index and then PID."""
         self.used_up: Counter[int] = Counter()
-        """How many orders that are not delivered each process had too often."""
+        """Number of undelivered orders for which each process has no attempts left."""
         self.undelivered: Counter[int] = Counter()
-        """How many each process gave back since it was last paid."""
+        """Number of orders each process has returned since it was last paid."""
         self.next = 0
         self.paid = 0
         self._had: dict[int, set[int]] = {}
-        """Which of these orders each process had."""
+        """Indices of the undelivered orders each process has attempted."""
         self._keys: list[str] = []
-        """What each batch is known by in other lives of a node, whose file may have changed."""
+        """Content-based batch keys, stable across restarts even if the input file changes."""
         self._bought: set[int] = set()
-        """Orders that an earlier life has paid."""
+        """Indices of orders paid before the node restarted."""
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Takes over what was paid for."""
+        """Restores the set of paid orders from persisted state."""
         counts: Counter[bytes] = Counter()
         for data in self.batches:
             digest = hashlib.sha256(bytes.fromhex(self.model.digest) + data).digest()
@@ -141,7 +142,7 @@ class _Reward(Memory):
         return f"{self._keys[batch]}:{turn}"
 
     def forget(self, process: int | str) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards the state of an exited process."""
         pid = int(process)
         for place in self._had.pop(pid, ()):
             self.tries.get(place, {}).pop(pid, None)
@@ -153,7 +154,7 @@ class _Reward(Memory):
         return len(self.batches) * self.options.rounds
 
     def take(self, pid: int) -> int | None:
-        """Returns the place of an order that a process may have, or None; a bounded search."""
+        """Assigns an order and returns its index, or None if a bounded scan finds none."""
         if self.undelivered[pid] >= UNDELIVERED_MAX:
             return None
         place = self._take_returned(pid)
@@ -179,17 +180,17 @@ class _Reward(Memory):
         return None
 
     def is_over(self, pid: int) -> bool:
-        """Returns whether a process without an order will get none of these any more."""
+        """Returns whether an idle process can receive no more orders from this reward."""
         left = self.count - self.paid - self.used_up[pid]
         return left == 0 or self.undelivered[pid] >= UNDELIVERED_MAX
 
     def give_back(self, pid: int, place: int) -> None:
-        """Takes an order back that a process did not deliver."""
+        """Requeues an order that the process did not deliver."""
         self.returned.append(place)
         self.undelivered[pid] += 1
 
     def close(self, pid: int, place: int) -> None:
-        """Notes that a process was paid for an order."""
+        """Marks an order as paid to the given process."""
         self.paid += 1
         self.undelivered.pop(pid, None)
         self.bound.pop(place, None)
@@ -206,19 +207,20 @@ class _Reward(Memory):
 
 
 class OrderBook:
-    """The orders of a fleet, who has which, and what was paid.
+    """Tracks a fleet's inference orders, their assignments and their payments.
 
     Args:
-        rewards: the fleet's; those that do not pay for inferences are left out.
-        ledger: pays; the sponsors are open there.
-        models: by name.
-        base_dir: folder that the paths of inputs start from.
-        cluster_id, node_key: what claims must say, 32 bytes each.
-        entropy: returns 32 bytes for a purpose; unpredictable, except in deterministic mode.
+        rewards: The fleet's rewards. Those that do not pay for inferences are ignored.
+        ledger: Ledger that holds the sponsors' escrows.
+        models: Models keyed by name.
+        base_dir: Base directory for input paths.
+        cluster_id, node_key: The 32-byte values that claims must contain.
+        entropy: Returns 32 bytes for a purpose label. They are unpredictable, except in
+            deterministic mode.
 
     Raises:
-        ProofError: MX1705 when inputs cannot be read or do not fit their model.
-        ConfigError: MX1731 when model and tier do not fit.
+        ProofError: MX1705 if inputs are unreadable or do not match their model.
+        ConfigError: MX1731 if a model and tier are incompatible.
     """
 
     def __init__(
@@ -250,41 +252,40 @@ class OrderBook:
         return None if found is None else found.model
 
     def tier_of(self, reward: str) -> Tier:
-        """Returns the tier that a reward asks for."""
+        """Returns the verification tier that a reward requires."""
         return self._rewards[reward].tier
 
     def options_of(self, reward: str) -> ProofOptions:
-        """Returns what a reward orders."""
         return self._rewards[reward].options
 
     def memories(self) -> Iterator[tuple[str, Memory]]:
-        """Yields which orders were paid, by reward."""
+        """Yields each reward's name and its record of paid orders."""
         yield from self._rewards.items()
 
     def forget(self, pid: int) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards the state of an exited process."""
         for reward in self._rewards.values():
             reward.forget(pid)
 
     def held(self, pid: int) -> Issued | None:
-        """Returns the order that a process has, paid or not."""
+        """Returns the order assigned to a process, whether or not it has been paid."""
         return self._held.get(pid)
 
     def issue(
         self, pid: int, process_id: bytes, reward: str, *, payee: bytes, epoch: int, epochs: int
     ) -> Issued:
-        """Hands a process its next order; one that it had and did not deliver goes back.
+        """Assigns a process its next order, requeueing any order it has not delivered.
 
         Args:
-            pid: whose.
-            process_id: the hash of its key.
-            reward: of the process.
-            payee: id of its account.
-            epoch: now.
-            epochs: how many more the order is good for.
+            pid: Requesting process.
+            process_id: Hash of the process's public key.
+            reward: Name of the reward to take the order from.
+            payee: ID of the process's account.
+            epoch: Current epoch.
+            epochs: Number of further epochs for which the order is valid.
 
         Raises:
-            NoOrder: none is left, or none now, or the escrow does not hold the price of one more.
+            NoOrder: No order is available, or the escrow cannot cover another one.
         """
         self.give_back(pid)
         asked = self._rewards[reward]
@@ -292,7 +293,7 @@ class OrderBook:
         if self._ledger.sponsor_balance(sponsor) < max(1, price_credits):
             raise NoOrder(is_final=True, is_unpaid=True)
         if self._ledger.free_balance(sponsor) < price_credits:
-            # What others have may come back undelivered.
+            # Funds may be released if other processes fail to deliver their orders.
             raise NoOrder(is_final=asked.is_over(pid))
         place = asked.take(pid)
         if place is None:
@@ -325,7 +326,7 @@ class OrderBook:
                 input_commitment=input_commitment,
                 batch=asked.options.batch,
                 tier=asked.tier,
-                # Credits for a million multiplications are ppm of a credit for one.
+                # Credits per million multiplications equal ppm of a credit per multiplication.
                 price_ppm=asked.config.pays_credits,
                 payee=payee,
                 expires_epoch=epoch + epochs,
@@ -335,16 +336,16 @@ class OrderBook:
         return issued
 
     def pay(self, pid: int, signed: SignedClaim, *, verified: bytes, epoch: int) -> Payment:
-        """Pays a claim for the order that a process has, or refuses it.
+        """Validates a claim against the process's order and pays it.
 
         Args:
-            pid: whose order; its lease is open.
-            signed: what it handed in.
-            verified: the digest of the claim whose proof was verified; others' proofs were not.
-            epoch: in which it was handed in.
+            pid: Process holding the order. Its lease must be open.
+            signed: The submitted claim.
+            verified: Digest of the only claim whose proof counts as verified.
+            epoch: Epoch in which the claim was submitted.
 
         Raises:
-            ProofError: MX1711 to MX1714 and MX1706 as `Payments.accept`; nothing is paid.
+            ProofError: MX1711 to MX1714 or MX1706, as for `Payments.accept`. Nothing is paid.
         """
         issued = self._held[pid]
 
@@ -353,7 +354,7 @@ class OrderBook:
                 raise ProofError("the proof of this claim was not verified", code="MX1706")
 
         claim = self._payments.accept(signed, issued.order, epoch=epoch, verify=verify)
-        # Whoever was paid keeps the order until it takes another: a second claim for it is known.
+        # The order stays assigned until the process takes another, to detect duplicate claims.
         issued.nullifier = claim.nullifier
         self._rewards[issued.reward].close(pid, issued.place)
         paid = self._ledger.reward(pid, issued.sponsor, issued.price_credits, promised=True)
@@ -365,19 +366,19 @@ class OrderBook:
         return Payment(claim=claim, credits=paid)
 
     def give_back(self, pid: int) -> None:
-        """Takes an order back from a process; one that is not paid is handed out again."""
+        """Unassigns the process's order and requeues it if it is unpaid."""
         issued = self._held.pop(pid, None)
         if issued is None:
             return
         if issued.nullifier:
-            # Nobody can hand in another claim for it, since nobody has it.
+            # The order is no longer assigned, so no further claim can match it.
             self._payments.forget(issued.nullifier)
         else:
             self._ledger.release(issued.sponsor, issued.price_credits)
             self._rewards[issued.reward].give_back(pid, issued.place)
 
     def expire(self, epoch: int) -> None:
-        """Takes orders back that were not delivered in time."""
+        """Requeues orders that were not delivered by their deadline."""
         late = [
             pid
             for pid, issued in self._held.items()
@@ -388,7 +389,7 @@ class OrderBook:
 
 
 def payee_id(account: str) -> bytes:
-    """Returns the id of an account in claims: the SHA-256 of its name with a domain."""
+    """Returns the account ID used in claims: a domain-separated SHA-256 of the name."""
     return hashlib.sha256(b"maxwell payee v1\0" + account.encode()).digest()
 
 
@@ -424,10 +425,10 @@ def _open(config: RewardConfig, models: Mapping[str, RunModel], base_dir: Path) 
 
 
 def read_inputs(path: Path, array: str, what: str) -> NDArray[np.generic]:
-    """Returns the inputs of a reward: a `.npy` file, or an array of an `.npz` file.
+    """Reads a reward's inputs from a `.npy` file or one array of an `.npz` file.
 
     Raises:
-        ProofError: MX1705 when they cannot be read, or are too large.
+        ProofError: MX1705 if the inputs are unreadable or too large.
     """
     if not array:
         return load_array(path, bytes_max=INPUT_BYTES_MAX)

@@ -1,7 +1,7 @@
-"""The node's side of its prover: jobs one after the other, so that the node's loop never waits.
+"""Queues jobs for the prover process without blocking the node's event loop.
 
-A thread hands jobs to the prover's process and takes the answers; a process that died is started
-again, and its job is answered with MX1730.
+A background thread sends one job at a time and collects its result. If the process crashes, it is
+restarted and the current job fails with MX1730.
 """
 
 from __future__ import annotations
@@ -26,26 +26,28 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DEATHS_MAX: Final = 16
-"""A prover that died so often within an hour is given up: further jobs fail until it is over."""
+"""Restart limit per hour. Once it is exceeded, jobs fail until the hour has passed."""
 HOUR_S: Final = 3_600.0
 JOB_S_MAX: Final = 120.0
-"""A job that takes longer is ended with its prover."""
+"""Job timeout. The prover process is killed when it expires."""
 END_S: Final = 5.0
 LOOK_S: Final = 0.1
-"""A signal handler may not wake the waiting thread through a lock that this may hold."""
+"""Cancellation poll interval. A signal handler cannot notify the waiting thread, which may already
+hold the lock.
+"""
 
 Key: TypeAlias = tuple[int, int]
-"""Process, and the number of what it asked."""
+"""Job identifier: PID and request number."""
 
 
 class Prover:
-    """Does jobs in another process. `fileno` becomes readable when `take` has something.
+    """Runs jobs in a subprocess. `fileno` becomes readable when `take` has results.
 
     Args:
-        folder: a model store with the models.
-        digests: the models.
-        environ: of the process.
-        memory_bytes: that the process may have; beyond them it fails, and the node does not.
+        folder: Model store directory.
+        digests: Digests of the models to load.
+        environ: Environment of the subprocess.
+        memory_bytes: Memory limit of the subprocess. Exceeding it does not affect the node.
     """
 
     def __init__(
@@ -64,7 +66,7 @@ class Prover:
         self._running: Key | None = None
         self._changed = threading.Condition()
         self._deaths: deque[float] = deque(maxlen=DEATHS_MAX + 1)
-        """When it died the last times."""
+        """Monotonic times of the prover's most recent crashes."""
         self._closing = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._decoder = msgspec.msgpack.Decoder(Done)
@@ -73,17 +75,14 @@ class Prover:
         self._thread.start()
 
     def fileno(self) -> int:
-        """Descriptor to wait on."""
+        """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
     def ask(self, key: Key, job: Job, *, lane: str, first: bool = False) -> None:
-        """Takes a job.
+        """Queues a job.
 
-        Args:
-            key: to know it by.
-            job: what to do.
-            lane: whose; lanes take turns, so that nobody waits for all of another's.
-            first: before all that wait.
+        Jobs are grouped by `lane`, and lanes are served round-robin so that one backlog cannot
+        starve the others. Jobs with `first` set run ahead of all lanes.
         """
         with self._changed:
             if first:
@@ -93,7 +92,7 @@ class Prover:
             self._changed.notify_all()
 
     def take(self) -> list[tuple[Key, Done]]:
-        """Returns the jobs that were done since the last call."""
+        """Returns the results of jobs completed since the last call."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake_read, 4096)
         with self._changed:
@@ -102,11 +101,11 @@ class Prover:
         return done
 
     def cancel(self, key: Key) -> tuple[Done | None, bool]:
-        """Takes a job back.
+        """Cancels a job.
 
         Returns:
-            What came of it if it is done, and whether it runs; what comes of it then must be
-            ignored.
+            The result if the job already finished, and whether it is still running. The caller must
+                ignore the eventual result of a running job.
         """
         with self._changed:
             for waiting in (self._first, *self._lanes.values()):
@@ -120,14 +119,10 @@ class Prover:
             return None, self._running == key
 
     def finish(self, key: Key, *, give_up: Callable[[], bool] = bool) -> Done | None:
-        """Waits for a job that was asked and not taken, and takes it.
+        """Blocks until a submitted job finishes, and consumes its result.
 
-        Args:
-            key: of the job.
-            give_up: looked at ten times a second, for a signal that came meanwhile.
-
-        Returns:
-            What came of it, or None when the wait was given up.
+        `give_up` is polled ten times per second so that a signal can interrupt the wait. If it
+        returns true, this method returns None.
         """
         with self._changed:
             while not give_up():
@@ -139,17 +134,17 @@ class Prover:
         return None
 
     def cpu_ns(self) -> int:
-        """CPU time of the living process; that of dead ones is among the node's children."""
+        """Returns the current prover's CPU time; exited provers count as the node's child time."""
         with self._changed:
             return 0 if self._process.returncode is not None else self._clock.read()
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to the process, if it lives."""
+        """Sends a signal to the prover process if it is running."""
         if self._process.returncode is None:
             os.kill(self._process.pid, number)
 
     def close(self) -> None:
-        """Ends the process, and whatever it does."""
+        """Kills the prover process and discards all unfinished jobs."""
         with self._changed:
             self._closing = True
             self._first.clear()
@@ -166,7 +161,7 @@ class Prover:
     def _start(self) -> None:
         self._pipe, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
         with theirs:
-            self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+            self._process = subprocess.Popen(  # noqa: S603 - fixed interpreter and module
                 [
                     sys.executable,
                     "-m",
@@ -179,13 +174,13 @@ class Prover:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 env=self._environ,
-                process_group=0,  # not a session: see `maxwell.node.stops`
+                process_group=0,  # Stay in the same session; see `maxwell.node.stops`.
             )
         self._pipe.settimeout(JOB_S_MAX)
         self._clock = ProcessCpuClock(self._process.pid)
 
     def _reap(self) -> None:
-        """Ends the process; the lock is held, so that nobody reads its clock meanwhile."""
+        """Kills and reaps the prover. Hold the lock to prevent concurrent CPU clock reads."""
         self._pipe.close()
         self._process.kill()
         self._process.wait()
@@ -194,7 +189,7 @@ class Prover:
         return bool(self._first) or any(self._lanes.values())
 
     def _next(self) -> tuple[Key, Job]:
-        """Takes the job whose turn it is; its lane goes to the end."""
+        """Pops the next job and moves its lane to the back of the rotation."""
         if self._first:
             return self._first.popleft()
         lane = next(name for name, jobs in self._lanes.items() if jobs)
@@ -215,7 +210,7 @@ class Prover:
             try:
                 done = self._do(job)
             except Exception as error:
-                # Whoever waits for it must hear of it; the thread lives on.
+                # Report the failure to the waiting caller and keep this thread alive.
                 done = Done(cpu_ns=0, code="MX1730", why=f"{type(error).__name__}: {error}"[:300])
             with self._changed:
                 self._running = None
@@ -233,7 +228,7 @@ class Prover:
             return Done(cpu_ns=0, code="MX1730", why="the prover was given up")
         if self._process.returncode is not None:
             with self._changed:
-                self._start()  # there was no process to be had, when it died
+                self._start()  # Retry the restart that failed after the last crash.
         before_ns = self.cpu_ns()
         try:
             send(self._pipe, job)
@@ -244,7 +239,7 @@ class Prover:
                 if not self._closing:
                     self._reap()
                     self._deaths.append(now_s)
-                    # No process to be had: whoever asks next tries again, and hears of it.
+                    # If the restart fails, the next job retries it and reports the error.
                     with contextlib.suppress(OSError):
                         self._start()
             return Done(cpu_ns=spent_ns, code="MX1730", why=f"the prover died: {error}"[:300])

@@ -1,8 +1,8 @@
-"""The prover: `python -m maxwell.inference.worker FD BYTES FOLDER DIGEST...`, one for each node.
+"""Prover subprocess: `python -m maxwell.inference.worker FD BYTES FOLDER DIGEST...`.
 
-It runs models, proves and checks in a process of its own, outside every cell's slice: its CPU time
-is what the work cost, and what goes wrong in it does not reach the node: its memory is limited, so
-that not even the machine's is used up. It ends with its pipe.
+Each node has one prover, which runs models and creates and verifies proofs outside the cells' time
+slices. Using a separate process makes its CPU time a direct measure of cost and isolates the node
+from crashes. A memory limit protects the host. The process exits when its socket closes.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from maxwell.proofs.proof import Proof
 
 HEADERS_KEPT: Final = 4
-"""Commitments of a hiding model whose proofs are still taken; an order expires long before."""
+"""Number of recent commitments accepted for a hiding model. Orders expire well within this."""
 
 
 class _Served:
-    """A model, ready."""
+    """A loaded model and the secret vectors used to audit it."""
 
     def __init__(self, store: ModelStore, digest: str) -> None:
         self._store = store
@@ -54,7 +54,7 @@ class _Served:
         self._secret = SecretVectors(self.network.proof_model)
 
     def tensor(self, data: bytes, batch: int) -> NDArray[np.int16]:
-        """Returns an input in its shape; MX1705 when it does not fit or is out of range."""
+        """Decodes an input tensor; raises MX1705 for a wrong size or out-of-range values."""
         shape = self.network.proof_model.input_shape
         if len(data) != 2 * batch * prod(shape):
             raise ProofError(f"{len(data)} bytes of input for a batch of {batch}", code="MX1705")
@@ -62,7 +62,7 @@ class _Served:
         return semantics.check_input(self.network.proof_model, x)
 
     def sums(self, data: bytes, batch: int) -> list[NDArray[np.int64]]:
-        """Cuts what a process handed over into its tensors."""
+        """Splits the accumulators submitted by a process into one tensor per weighted layer."""
         model = self.network.proof_model
         weighted = zip(model.shapes()[1:], model.weights, strict=True)
         shapes = [(batch, *shape) for shape, weights in weighted if weights is not None]
@@ -74,13 +74,13 @@ class _Served:
         return [part.reshape(shape) for part, shape in zip(parts, shapes, strict=True)]
 
     def prove(self, x: NDArray[np.int16], context: bytes) -> Proof:
-        """Proves a run; a hiding model whose openings are spent gets new randomness first."""
+        """Proves an inference, first refreshing a hiding model that has no proofs left."""
         try:
             return self._proved(x, context)
         except ProofError as error:
             if error.code not in {"MX1715", "MX1716"}:
                 raise
-            # `maxwell model refresh` beside this run may have made another commitment.
+            # A concurrent `maxwell model refresh` may have created a newer commitment.
             newest = Model.stored(self.model.digest, self._store)
             if newest.header == self.model.header:
                 raise
@@ -93,7 +93,7 @@ class _Served:
         return self.model.prove_ints(x, context=context)
 
     def verify(self, *, x: bytes, y: bytes, batch: int, context: bytes, proof: bytes) -> None:
-        """Checks a proof under the current commitment, or one shortly before it; MX1706."""
+        """Verifies a proof against the current or a recent commitment; raises MX1706 if invalid."""
         headers = self.model.headers[:HEADERS_KEPT]
         for header in headers:
             try:
@@ -105,7 +105,7 @@ class _Served:
                 return
 
     def audit(self, x: NDArray[np.int16], sums: Sequence[NDArray[np.int64]]) -> NDArray[np.int16]:
-        """Checks sums against a secret; a refusal spends it, and pays for the next one."""
+        """Audits accumulators. On failure, regenerates the secret at this job's expense."""
         try:
             return self._secret.audit(x, sums)
         except ProofError:
@@ -114,24 +114,19 @@ class _Served:
 
 
 class Worker:
-    """Does jobs.
-
-    Args:
-        store: where the models are.
-        digests: the models.
-    """
+    """Executes prover jobs on the given models from a model store."""
 
     def __init__(self, store: ModelStore, digests: Sequence[str]) -> None:
         self._models = {digest: _Served(store, digest) for digest in digests}
 
     def warm(self) -> None:
-        """Does all that is done for the first time, so that no guest pays for it."""
+        """Exercises each code path once so that no guest is billed for first-use overhead."""
         for served in self._models.values():
             model = served.network.proof_model
             x = np.zeros((1, *model.input_shape), np.int16)
             served.model.run_ints(x)
             served.audit(x, sums_of(model, x))
-            # Openings of hidden weights are for those who pay.
+            # Use a throwaway commitment to save the real model's openings for paid jobs.
             spare = served.model
             if spare.hiding:
                 spare = Model(served.network, hiding=True, security=spare.security)
@@ -140,7 +135,7 @@ class Worker:
             SignedClaim.decode(made.encode()).check()
 
     def do(self, job: Job) -> Done:
-        """Does a job; whatever goes wrong is its answer."""
+        """Executes a job, returning any error in the result instead of raising it."""
         begin_ns = time.process_time_ns()
         try:
             done = self._do(job, self._models[job.digest])
@@ -149,7 +144,7 @@ class Worker:
         except MemoryError as error:
             done = Done(cpu_ns=0, code="MX1732", why=f"no memory for it: {error}"[:300])
         except Exception as error:
-            # A bug in one inference must not end those of others.
+            # A bug in one job must not terminate the worker.
             done = Done(cpu_ns=0, code="MX1900", why=f"{type(error).__name__}: {error}"[:300])
         return msgspec.structs.replace(done, cpu_ns=time.process_time_ns() - begin_ns)
 
@@ -174,7 +169,7 @@ class Worker:
 
 
 def _claim_of_nobody(model_digest: bytes) -> SignedClaim:
-    """Makes a claim with keys that are thrown away."""
+    """Creates a dummy claim signed with throwaway keys."""
     desk = Desk(Ed25519PrivateKey.generate(), entropy=lambda _: os.urandom(32), interval_ppm=0)
     _, signed = desk.claim(
         0,
@@ -196,7 +191,7 @@ def _claim_of_nobody(model_digest: bytes) -> SignedClaim:
 
 
 def _check(job: Job, served: _Served) -> None:
-    """Checks a claim's form and signatures, that it is what was ordered, its output, its proof."""
+    """Verifies a claim's encoding, signatures, order, output commitment and proof."""
     claim: Claim = SignedClaim.decode(job.claim).check()
     assert job.order is not None
     check_order(claim, job.order)
@@ -217,10 +212,10 @@ def _check(job: Job, served: _Served) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Serves the node on the descriptor that it named; returns the exit code."""
+    """Serves jobs on the inherited socket and returns the exit code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     descriptor, memory_bytes, folder, *digests = arguments
-    # What it writes to, not what it maps: numpy and the prover map more than they ever touch.
+    # Limit writable memory, not address space: numpy and the prover map more than they use.
     resource.setrlimit(resource.RLIMIT_DATA, (int(memory_bytes), int(memory_bytes)))
     decoder = msgspec.msgpack.Decoder(Job)
     with socket.socket(fileno=int(descriptor)) as pipe:
