@@ -1,4 +1,4 @@
-"""A server on this machine that answers as its path says, and counts what reached it."""
+"""A loopback HTTP server that records requests and picks its behaviour by URL path."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _seen(handler: BaseHTTPRequestHandler) -> list[tuple[str, str, dict[str, str
 
 
 class Server(ThreadingHTTPServer):
-    """Requests it saw: method, path, headers, body."""
+    """A test server that records each request's method, path, headers and body."""
 
     daemon_threads = True
 

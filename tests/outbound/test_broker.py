@@ -1,6 +1,7 @@
-"""Goal: a request reaches whichever address answers, and its answer is the last one, whole and with
-headers that are true of it. Method: the broker against small servers on loopback that say one thing
-byte by byte; names are answered by the test, with addresses of loopback only."""
+"""Tests the broker's address fallback, TLS verification and HTTP response handling.
+
+The broker connects to scripted loopback servers. DNS is mocked to return only loopback addresses.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi"
 
 
 class Scripted:
-    """A server of one address that answers every request with the same bytes, and closes."""
+    """A server that replies to every request with fixed bytes and closes the connection."""
 
     def __init__(
         self,
@@ -46,7 +47,7 @@ class Scripted:
         while True:
             try:
                 connection, _ = self.listener.accept()
-            except OSError:  # closed
+            except OSError:  # The listener was closed.
                 return
             with connection, suppress(OSError):
                 self._answer(connection)
@@ -58,13 +59,13 @@ class Scripted:
             asked = b""
             while b"\r\n\r\n" not in asked and (part := connection.recv(65_536)):
                 asked += part
-            # Who does not trust the certificate leaves without a word.
+            # A client that rejects the certificate disconnects without sending a request.
             if asked:
                 self.seen.append(asked)
                 connection.sendall(self.answer)
 
     def close(self) -> None:
-        # Closing alone leaves `accept` waiting.
+        # `close` alone does not interrupt a blocked `accept`.
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
 
@@ -97,7 +98,7 @@ def ask(url: str, *headers: str, method: str = "GET", timeout_s: float = 60) -> 
 
 @pytest.fixture
 def named(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
-    """Gives a name some addresses of loopback."""
+    """Returns a function that makes a test hostname resolve to given loopback addresses."""
 
     def answer_with(port: int, *addresses: str, scheme: str = "http") -> str:
         def answers(*_: object, **__: object) -> list[tuple[object, ...]]:
@@ -119,7 +120,7 @@ def test_an_address_that_refuses_is_passed_over(serve: Serve, named: Callable[..
 def test_an_address_that_says_nothing_is_not_waited_for(
     serve: Serve, named: Callable[..., str]
 ) -> None:
-    """Its queue is full: whoever connects hears nothing, for longer than this request may take."""
+    """One listener's backlog is full, so connecting to it hangs past the request timeout."""
     server = serve()
     with socket.socket() as silent, ExitStack() as waiting:
         silent.bind(("127.0.0.2", server.port))
@@ -152,7 +153,7 @@ def test_the_certificate_is_of_the_name_whatever_the_address(
 
 
 def certified(folder: Path, name: str) -> ssl.SSLContext:
-    """Returns a server's side of TLS for a name, and writes the certificate to `own.pem`."""
+    """Returns a server TLS context and writes its self-signed certificate to `own.pem`."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)

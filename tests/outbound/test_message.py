@@ -1,7 +1,4 @@
-"""Goal: what a guest writes is read in one way only, and no rule is reached around.
-
-Method: tables of good and bad texts, and hypothesis over hostile ones.
-"""
+"""Table-driven and property tests that requests parse unambiguously and cannot bypass rules."""
 
 from __future__ import annotations
 
@@ -170,7 +167,7 @@ def test_any_bytes_are_a_request_or_refused(data: bytes) -> None:
 
 @given(st.text(max_size=60))
 def test_no_url_leaves_its_rule(tail: str) -> None:
-    """A path that a rule allows, resolved as servers do, is still below the rule."""
+    """An allowed path stays under the rule's prefix after dot segments are resolved."""
     try:
         request = parse_request(b"GET https://api.example.com/v1/" + tail.encode())
         find_rule([RULE], request)

@@ -1,7 +1,4 @@
-"""Goal: a guest reaches a server through the broker only, pays for it, and no credit is lost.
-
-Method: guests in real runs against a server on this machine.
-"""
+"""End-to-end tests of access control and billing for guest requests to a loopback server."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ FUNDS = 20_000_000
 
 
 def asker(request: bytes, *, length: int | None = None, room: int = 60_000, at: int = 0) -> bytes:
-    """Asks once, prints the answer, exits with the errno."""
+    """Builds a guest that sends one request and prints the response or exits with the errno."""
     text = "".join(f"\\{byte:02x}" for byte in request)
     size = len(request) if length is None else length
     return wasm(
@@ -257,7 +254,7 @@ def test_the_sample_program(tmp_path: Path, server: Server) -> None:
 
 
 def test_a_slow_server_holds_no_thread_of_the_broker(server: Server) -> None:
-    """The library forgets the socket of a connection that the server is to close; we do not."""
+    """The deadline applies even after urllib3 drops its socket on `Connection: close`."""
     rule = RequestConfig(name="api", url=server.url, local=True, timeout_ns=300_000_000)
     broker = Broker({})
     broker.ask(1, 1, [rule], f"GET {server.url}/v1/drip-and-close".encode())
@@ -269,7 +266,7 @@ def test_a_slow_server_holds_no_thread_of_the_broker(server: Server) -> None:
 def test_who_waited_too_long_for_its_turn_is_not_sent_for_nobody(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its guest has given up: a request that nobody waits for would only cost."""
+    """The guest has already timed out, so sending its request would only waste credits."""
     monkeypatch.setattr("maxwell.outbound.broker.THREADS", 1)
     slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=300_000_000)
     hasty = RequestConfig(name="hasty", url=server.url, local=True, timeout_ns=1_000_000)
@@ -300,7 +297,7 @@ def test_a_secret_that_is_no_header_is_refused_and_not_shown(
 
 
 def test_many_long_answers_fit_into_frames() -> None:
-    """Frames are cut by bytes too: sixteen answers of 4 MiB are more than one may hold."""
+    """Batches are also split by size, since sixteen 4 MiB responses exceed the frame limit."""
     messages: list[Message] = [
         {"op": "answer", "pid": 1, "id": n, "errno": 0, "data": bytes(4 << 20)} for n in range(16)
     ]

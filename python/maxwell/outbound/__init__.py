@@ -1,1 +1,1 @@
-"""Outbound requests of guests, made by the operator's broker: `maxwell.request`."""
+"""HTTP broker that performs guests' `maxwell.request` calls under the operator's rules."""

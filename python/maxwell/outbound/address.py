@@ -1,4 +1,4 @@
-"""Names to addresses, and which addresses are nobody's business but this machine's."""
+"""Resolves hostnames and blocks local and private addresses (SSRF protection)."""
 
 from __future__ import annotations
 
@@ -20,23 +20,19 @@ _LOCAL_V4: Final = (
     ipaddress.IPv4Network("192.0.0.0/24"),
     ipaddress.IPv4Network("168.63.129.16/32"),
 )
-"""Protocol assignments (RFC 6890), and the address at which a cloud's host answers its guests."""
+"""IETF protocol assignments (RFC 6890) and the Azure host services address."""
 _NAT64: Final = ipaddress.IPv6Network("64:ff9b::/96")
-"""RFC 6052: the last 32 bits are the IPv4 address that is reached."""
+"""NAT64 prefix (RFC 6052). The last 32 bits hold the destination IPv4 address."""
 
 
 def resolve(target: Target, *, local: bool) -> list[str]:
-    """Returns the addresses of a host that may be connected to, all checked.
+    """Resolves a host and returns its validated addresses.
 
-    The caller connects to these and not to the name, so that a name which answers differently the
-    second time (DNS rebinding) gains nothing.
-
-    Args:
-        target: where to.
-        local: whether this machine and its private networks are allowed.
+    The caller must connect to these addresses instead of resolving the name again, to prevent DNS
+    rebinding. Addresses of this machine and private networks are allowed only if `local` is true.
 
     Raises:
-        Refused: EHOSTUNREACH when the name has no address, EACCES when one of them is local.
+        Refused: EHOSTUNREACH if resolution fails; EACCES if any address is not allowed.
     """
     try:
         found = socket.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)
@@ -66,7 +62,7 @@ def _is_local(text: str) -> bool:
 
 
 def _is_own(address: str) -> bool:
-    """Whether this machine itself has the address: only then can a socket be bound to it."""
+    """Returns whether the address belongs to this machine, by trying to bind to it."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:

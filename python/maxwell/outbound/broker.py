@@ -1,7 +1,8 @@
-"""The broker: threads that make guests' requests, so that the node's loop never waits for one.
+"""Performs guests' HTTP requests on a thread pool, off the node's event loop.
 
-Connections go to the checked addresses, with the name in SNI, certificate check and Host header.
-Redirects are answers like others: following one is the guest's decision, and the rules' again.
+Connections use the validated addresses; the hostname is used for SNI, certificate verification and
+the Host header. Redirects are returned to the guest. If it follows one, the new request is checked
+against the rules again.
 """
 
 from __future__ import annotations
@@ -35,26 +36,27 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 THREADS: Final = 64
-"""Requests made at once; others wait, and their timeout runs from when they begin. As many answers
-of 4 MiB are 256 MiB."""
+"""Maximum concurrent requests. At 4 MiB per response, they use 256 MiB. Further requests are
+queued, and their transfer timeout starts when they begin.
+"""
 _READ_BYTES: Final = 64 << 10
 _NS: Final = 1_000_000_000
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of a request."""
+    """The result of an outbound request."""
 
     pid: int
     id: int
     errno: int = 0
     data: bytes = b""
-    """The answer as the guest reads it, when `errno` is 0."""
+    """Response encoded for the guest, if `errno` is 0."""
     why: str = ""
-    """Why not, when it is not 0."""
+    """Failure reason, if `errno` is nonzero."""
     rule: str = ""
     method: str = ""
     url: str = ""
-    """Without its query."""
+    """Request URL without the query string."""
     status: int = 0
     bytes_out: int = 0
     bytes_in: int = 0
@@ -63,7 +65,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Asked(msgspec.Struct):
-    """A request that waits for a thread, or is being made."""
+    """A queued or in-flight request."""
 
     pid: int
     id: int
@@ -73,7 +75,7 @@ class Asked(msgspec.Struct):
     is_wanted: bool = True
 
     def drop(self) -> None:
-        """Says that nobody waits for its answer: if it has not left yet, it stays."""
+        """Cancels the request, unless sending has already started."""
         self.is_wanted, self.data = False, b""
 
 
@@ -82,10 +84,10 @@ class _Readable(Protocol):
 
 
 class Broker:
-    """Makes requests. `fileno` becomes readable when `take` has something.
+    """Performs HTTP requests. `fileno` becomes readable when `take` has results.
 
     Args:
-        secrets: values of the environment variables that rules name, read once at the start.
+        secrets: Values of the environment variables referenced by rules, read once at startup.
     """
 
     def __init__(self, secrets: dict[str, str]) -> None:
@@ -98,11 +100,11 @@ class Broker:
         self._lock = threading.Lock()
 
     def fileno(self) -> int:
-        """Descriptor to wait on."""
+        """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
     def ask(self, pid: int, id: int, rules: Sequence[RequestConfig], data: bytes) -> Asked:  # noqa: A002
-        """Takes a request of a process that has these rules."""
+        """Queues a process's request, to be checked against the given rules."""
         asked = Asked(pid, id, tuple(rules), data, time.monotonic_ns())
         with self._lock:
             self._busy += 1
@@ -110,12 +112,12 @@ class Broker:
             self._threads += start
         self._asked.put(asked)
         if start:
-            # A daemon: a server that never answers does not hold up the end of a run.
+            # Use a daemon thread so that an unresponsive server cannot block shutdown.
             threading.Thread(target=self._work, name="maxwell-request", daemon=True).start()
         return asked
 
     def take(self) -> list[Answer]:
-        """Returns the answers since the last call."""
+        """Returns the results of requests completed since the last call."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake_read, 4096)
         answers: list[Answer] = []
@@ -126,7 +128,7 @@ class Broker:
     def _work(self) -> None:
         while True:
             asked = self._asked.get()
-            # Those who ask and die must not fill the queue with what servers are slow to answer.
+            # Skip cancelled requests so that exited processes cannot clog the queue with slow ones.
             answer = self._answer(asked) if asked.is_wanted else None
             with self._lock:
                 self._busy -= 1
@@ -155,7 +157,7 @@ class Broker:
         except Refused as refused:
             errno, why = refused.errno, refused.why
         except Exception as error:
-            # Its text may quote a header, and headers may be secret.
+            # Omit the exception message, which may quote a secret header.
             errno, why = EPROTO, type(error).__name__
         moved = len(data_out) + transfer.bytes_in
         return Answer(
@@ -178,7 +180,7 @@ class _Transfer:
 
     def __init__(self) -> None:
         self.left = False
-        """Whether anything left this machine: only then does it cost."""
+        """Whether sending has started. Unsent requests are not billed."""
         self.status = 0
         self.bytes_in = 0
 
@@ -198,14 +200,15 @@ class _Transfer:
         headers.setdefault("user-agent", "maxwell")
         for name, variable in rule.secret_headers:
             headers[name.lower()] = secrets[variable]
-        # DNS has taken its part of the time.
+        # DNS resolution counts against the timeout.
         left_s = max(0.001, (deadline_ns - time.monotonic_ns()) / _NS)
         connection = connection_to(target, addresses, left_s)
         ripcord: threading.Timer | None = None
         try:
             connection.connect()
-            # Each read has a timeout, which a server that drips its bytes never reaches. The socket
-            # itself is kept: the library forgets it when the server is to close the connection.
+            # Enforce an overall deadline, since a server that trickles bytes never hits the
+            # per-read timeout. Pass the socket itself: urllib3 drops its reference on `Connection:
+            # close`.
             ripcord = threading.Timer(left_s, _cut, [connection.sock])
             ripcord.daemon = True
             ripcord.start()
@@ -232,7 +235,7 @@ class _Transfer:
                 ripcord.cancel()
             connection.close()
         if time.monotonic_ns() >= deadline_ns:
-            # A cut connection without a length looks like a whole answer.
+            # Without a Content-Length, a response cut off at the deadline looks complete.
             raise Refused(ETIMEDOUT, f"no whole answer from {target.shown} in time")
         return write_answer(self.status, response.reason or "", response.headers, body)
 
@@ -249,17 +252,17 @@ class _Transfer:
 
 
 def _cut(sock: socket.socket) -> None:
-    """Ends every read of a connection, whoever waits in it."""
-    # It may have ended by itself.
+    """Shuts down the socket to interrupt any blocked read."""
+    # The connection may already be closed.
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
 
 
 def _refused(error: Exception, where: str, *, late: bool) -> Refused:
-    """Returns what a library's error means for the guest."""
+    """Maps an HTTP client exception to a guest errno."""
     import urllib3
 
-    # It is a kind of timeout to the library.
+    # Check this first: urllib3 derives NewConnectionError from TimeoutError.
     if isinstance(error, urllib3.exceptions.NewConnectionError):
         return Refused(ECONNREFUSED, f"no connection to {where}: {error}")
     if late or isinstance(error, (urllib3.exceptions.TimeoutError, TimeoutError)):

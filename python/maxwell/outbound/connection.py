@@ -1,7 +1,7 @@
-"""Connections to checked addresses: whichever of a name's answers first, and its final answer.
+"""HTTP connections to pre-validated addresses, with Happy Eyeballs and 1xx handling.
 
-The library `urllib3` connects to one address and takes any 1xx but 100 for an answer; both are put
-right here. Whoever imports this module imports that library and `asyncio`.
+This works around two `urllib3` limitations: it connects to a single address, and it treats any 1xx
+status other than 100 as final. Importing this module loads `urllib3` and `asyncio`.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
     from maxwell.outbound.message import Target
 
 ATTEMPT_S: Final = 0.25
-"""Between the beginnings of two attempts (RFC 8305 §5)."""
+"""Delay between the starts of consecutive connection attempts (RFC 8305 §5)."""
 
 
 def connect_any(addresses: Sequence[str], port: int, timeout_s: float) -> socket.socket:
-    """Returns a connection to the first of some addresses that takes one (RFC 8305).
+    """Connects to the first address that accepts, using Happy Eyeballs (RFC 8305).
 
-    They are tried in their order, IPv6 and IPv4 in turn. The next one begins when one fails, or
-    says nothing for a moment; whichever is first wins, and the others are closed.
+    Addresses are tried in order, alternating IPv6 and IPv4. The next attempt starts when the
+    previous one fails or after `ATTEMPT_S`. The first connection wins and the others are closed.
 
     Raises:
-        OSError: how they failed, when all have.
-        TimeoutError: none was there in time.
+        OSError: All attempts failed.
+        TimeoutError: No attempt succeeded within the timeout.
     """
     places = [
         (_family(address), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, port))
@@ -58,13 +58,13 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 class _Response(HTTPResponse):
-    """Skips answers that only say that another one follows (RFC 9110 §15.2)."""
+    """An HTTP response that skips informational (1xx) responses (RFC 9110 §15.2)."""
 
     def _read_status(self) -> tuple[str, int, str]:
         version, status, reason = cast(Any, super())._read_status()
         if status == HTTPStatus.SWITCHING_PROTOCOLS:
             raise BadStatusLine("101, and nothing asked for another protocol")
-        # The library reads on after 100, the one interim answer that it knows.
+        # Report every 1xx as 100, the only informational status that http.client skips.
         return version, HTTPStatus.CONTINUE if 100 <= status < 200 else status, reason
 
 
@@ -87,7 +87,7 @@ class _Secure(urllib3.connection.HTTPSConnection):
 def _connected(
     connection: urllib3.connection.HTTPConnection, addresses: Sequence[str]
 ) -> socket.socket:
-    """Connects, with the library's own errors."""
+    """Connects and translates socket errors into urllib3 exceptions."""
     try:
         return connect_any(addresses, connection.port, cast(float, connection.timeout))
     except TimeoutError as error:
@@ -99,7 +99,7 @@ def _connected(
 def connection_to(
     target: Target, addresses: Sequence[str], timeout_s: float
 ) -> urllib3.connection.HTTPConnection:
-    """Returns a connection, still to be made, to one of the checked addresses of a host."""
+    """Returns an unopened HTTP connection restricted to the validated addresses."""
     if target.scheme == "http":
         connection = _Plain(target.host, target.port, timeout=timeout_s)
     else:

@@ -1,13 +1,13 @@
-"""Requests and answers as guests write and read them.
+"""Parses guests' outbound requests and encodes the responses.
 
-A request is text as in HTTP, with the whole URL in its first line:
+A request uses HTTP-like text, with an absolute URL on the first line:
 
     POST https://api.example.com/v1/chat
     content-type: application/json
 
     {"prompt": "..."}
 
-and an answer is the same way round: `200 OK`, headers, an empty line, the body.
+A response has a status line such as `200 OK`, headers, an empty line and the body.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 """A method or a header's name (RFC 9110 §5.6.2)."""
 VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
-"""A header's value: no control characters, so that none can add a header (RFC 9110 §5.5)."""
+"""A header value. Control characters are excluded to prevent injection (RFC 9110 §5.5)."""
 _URL: Final = re.compile(r"[\x21-\x7e]+")
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
@@ -45,7 +45,7 @@ _OWN_HEADERS: Final = frozenset(
         "upgrade",
     }
 )
-"""Set by the broker or meant for the next hop only."""
+"""Request headers that guests cannot set, because they are hop-by-hop or set by the broker."""
 _HOP_HEADERS: Final = frozenset(
     {
         "connection",
@@ -57,22 +57,22 @@ _HOP_HEADERS: Final = frozenset(
         "upgrade",
     }
 )
-"""Of an answer: about the connection to the server, which the guest does not have."""
+"""Hop-by-hop headers, removed from responses before the guest sees them."""
 ANSWER_HEAD_BYTES_MAX: Final = 16 << 10
 
 
 class Target(msgspec.Struct, frozen=True):
-    """Where a URL leads."""
+    """A parsed request URL."""
 
     scheme: str
     host: str
     port: int
     path: str
-    """Path and query as they go over the wire."""
+    """Path and query string as sent on the wire."""
 
     @property
     def authority(self) -> str:
-        """Host, and port where it is not the scheme's own (RFC 9110 §7.2)."""
+        """The host, plus the port if it is not the scheme's default (RFC 9110 §7.2)."""
         port = "" if self.port == _DEFAULT_PORTS[self.scheme] else f":{self.port}"
         return (f"[{self.host}]" if ":" in self.host else self.host) + port
 
@@ -83,7 +83,7 @@ class Target(msgspec.Struct, frozen=True):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A request as a guest wrote it."""
+    """A parsed guest request."""
 
     method: str
     target: Target
@@ -92,7 +92,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def parse_target(url: str) -> Target:
-    """Reads a URL strictly: what two readers could take for two places is refused.
+    """Parses a URL strictly, rejecting forms that parsers could interpret differently.
 
     Raises:
         Refused: EINVAL, with the reason.
@@ -110,7 +110,7 @@ def parse_target(url: str) -> Target:
     if not host or "@" in parts.netloc or "%" in parts.netloc:
         raise Refused(EINVAL, "a URL names one host, without user and password")
     path = parts.path or "/"
-    # A server may decode and resolve these before it looks at its own rules.
+    # Reject dot segments and encoded slashes, which a server may normalize before routing.
     steps = re.sub(r"%2e", ".", path, flags=re.IGNORECASE).split("/")
     if ".." in steps or "." in steps or re.search(r"%(2f|5c)", path, flags=re.IGNORECASE):
         raise Refused(EINVAL, "a path without . and .. and without encoded slashes")
@@ -148,9 +148,9 @@ def parse_request(data: bytes) -> Request:
 
 
 def write_answer(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> bytes:
-    """Returns an answer as the guest reads it; headers beyond 16 KiB are left out.
+    """Encodes a response for the guest, dropping headers beyond 16 KiB.
 
-    A body that came in chunks is whole here, and its headers say so (RFC 9112 §7.1.3).
+    A chunked body is already reassembled, so it is given a Content-Length (RFC 9112 §7.1.3).
     """
     head = [f"{status} {reason[:200]}".rstrip()]
     size = len(head[0])

@@ -1,4 +1,4 @@
-"""Errnos of WASI preview 1 that an outbound request ends with, and the error that carries one."""
+"""WASI preview 1 errno values and the exception for failed outbound requests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ETIMEDOUT: Final = 73
 
 
 class Refused(Exception):
-    """A request that will not leave, or did not come back: an errno for the guest, and why."""
+    """An outbound request was rejected or failed. Holds the guest's errno and a reason."""
 
     def __init__(self, errno: int, why: str) -> None:
         super().__init__(why)

@@ -1,4 +1,4 @@
-"""What the operator allows: rules by URL, their prices, and what a cell takes in advance."""
+"""Matches outbound requests against the operator's allowlist and prices them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def matches(rule: RequestConfig, request: Request) -> bool:
-    """Whether a rule allows a request: the same place, a path at or below the rule's, a method."""
+    """Returns whether a request matches a rule's origin, path prefix and methods."""
     allowed, target = parse_target(rule.url), request.target
     place = (target.scheme, target.host, target.port) == (
         allowed.scheme,
@@ -39,12 +39,15 @@ def find_rule(rules: Iterable[RequestConfig], request: Request) -> RequestConfig
 
 
 def price_credits(rule: RequestConfig, bytes_moved: int) -> int:
-    """Returns what a request costs that moved so many bytes both ways: 1 KiB begun is one."""
+    """Returns a request's price, with bytes sent and received rounded up to whole KiB."""
     return rule.price_credits + -(-bytes_moved // 1024) * rule.price_per_kib_credits
 
 
 def terms(rules: Sequence[RequestConfig]) -> dict[str, int] | None:
-    """Returns what a cell takes in advance for any of `rules`; None without a rule."""
+    """Returns the highest prices and limits in `rules`, or None if there are no rules.
+
+    The cell uses them to reserve credits before a request is sent.
+    """
     if not rules:
         return None
     return {
