@@ -29,14 +29,14 @@ LIBRARY_LEFT_OUT = (
 
 PYTHON_WASM_BYTES_MIN = 10_000_000
 LIBRARY_BYTES_MIN = 1_000_000
-"""Smaller outputs are broken ones: the real sizes are 20 MB and 7 MB."""
+"""Minimum valid sizes. The interpreter is about 20 MB and the library about 7 MB."""
 
 
 def library_member(name: str) -> tuple[str, bool] | None:
-    """Maps a path below `lib/python3.11/` to its path in the zip, and whether it is compiled.
+    """Returns the zip path for a file under `lib/python3.11/`, and whether it is bytecode.
 
-    Returns None for what is left out. `json/__pycache__/decoder.cpython-311.pyc` becomes
-    `json/decoder.pyc`, where imports from a zip look first.
+    Returns None for excluded files. `json/__pycache__/decoder.cpython-311.pyc` is stored as
+    `json/decoder.pyc`, where zipimport looks first. The returned path omits the suffix.
     """
     parts = name.split("/")
     if parts[0] in LIBRARY_LEFT_OUT or "test" in parts or "tests" in parts:
@@ -49,7 +49,7 @@ def library_member(name: str) -> tuple[str, bool] | None:
 
 
 def read_archive(archive: Path) -> tuple[bytes, dict[str, tuple[str, bytes]]]:
-    """Reads the interpreter and the library: module path to (suffix, content)."""
+    """Returns the interpreter and a map from library module path to (suffix, content)."""
     interpreter = b""
     sources: dict[str, bytes] = {}
     compiled: dict[str, bytes] = {}
@@ -77,7 +77,7 @@ def read_archive(archive: Path) -> tuple[bytes, dict[str, tuple[str, bytes]]]:
 
 
 def library_zip(library: dict[str, tuple[str, bytes]]) -> bytes:
-    """Packs the library: stored, sorted and undated, so that equal inputs give equal bytes."""
+    """Builds a reproducible zip of the library: uncompressed, sorted, with fixed timestamps."""
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w", zipfile.ZIP_STORED) as archive:
         for module in sorted(library):
@@ -87,7 +87,7 @@ def library_zip(library: dict[str, tuple[str, bytes]]) -> bytes:
 
 
 def prepare_cpython(steps: Steps, cache: Path) -> None:
-    """Makes `fleet/cpython`: the interpreter and its library."""
+    """Installs the interpreter and its standard library in `fleet/cpython`."""
     wasm = cache / "fleet" / "cpython" / "python3.11.wasm"
     library = cache / "fleet" / "cpython" / "lib" / "python311.zip"
     inputs = digest(PY2WASM_SHA256.encode(), repr(LIBRARY_LEFT_OUT).encode())

@@ -1,4 +1,4 @@
-"""The netlist that the example fleet places and routes: made by Yosys, which runs as a guest."""
+"""Synthesises the example fleet's netlist by running Yosys as a guest."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from maxwell.prepare.packages import package_folder
 from maxwell.prepare.steps import PrepareError, Steps, digest, run_command, say, write_atomically
 
 NETLIST_BYTES_MIN = 100_000
-"""Smaller netlists are broken ones: the real size is 2 MB."""
+"""Minimum valid netlist size. The expected size is about 2 MB."""
 
 SYNTHESIS_TIMEOUT_S = 900
 """Compiling Yosys takes about 100 s of CPU once, and synthesis about 7 s."""
@@ -25,12 +25,12 @@ synth_ice40 -top dual_serv -json /out/design.json
 """
 
 
-WRITTEN = ("/out", "/tmp")  # noqa: S108  the guest's own
-"""The folders that Yosys writes to."""
+WRITTEN = ("/out", "/tmp")  # noqa: S108 - guest path
+"""Guest directories that Yosys writes to."""
 
 
 def example_sources() -> Path:
-    """Returns the folder of the example fleet's own sources."""
+    """Returns the example fleet's source directory."""
     return Path(str(files("maxwell"))).joinpath("examples", "fleet").resolve()
 
 
@@ -71,22 +71,19 @@ memory_max = "512 MiB"
 """,
         encoding="utf-8",
     )
-    # The run's own files go with the scratch folder: nobody asked for them.
+    # Write run artifacts to the scratch directory so that they are deleted with it.
     return [sys.executable, "-P", "-m", "maxwell", "run", str(fleet), "--out", str(scratch / "run")]
 
 
 def _mode(guest: str) -> str:
-    """Returns how a folder is given: what Yosys writes to is the run's own, the rest is not."""
+    """Returns the mount suffix for a directory: read-only unless Yosys writes to it."""
     return "" if guest in WRITTEN else ":ro"
 
 
 def prepare_design(steps: Steps, cache: Path, runner: Path | None) -> None:
-    """Makes `fleet/design`: the netlist and its pin constraints, and `fleet/out`.
+    """Builds the netlist and pin constraints in `fleet/design`, and creates `fleet/out`.
 
-    Args:
-        steps: the record of what is done.
-        cache: Maxwell's cache folder.
-        runner: a script that runs a guest on another engine; None for Maxwell.
+    `runner` is an optional script that runs Yosys on another engine instead of Maxwell.
     """
     engine = "Maxwell" if runner is None else runner.stem
     design = cache / "fleet" / "design"
@@ -119,7 +116,7 @@ def prepare_design(steps: Steps, cache: Path, runner: Path | None) -> None:
             (scratch / folder).mkdir()
         folders = {
             "/verilog": verilog, "/design": fleet, "/share": yosys / "share",
-            "/out": scratch / "out", "/tmp": scratch / "tmp",  # noqa: S108  the guest's own
+            "/out": scratch / "out", "/tmp": scratch / "tmp",  # noqa: S108 - guest path
         }  # fmt: skip
         run_command(
             synthesis_command(runner, scratch, script, yosys / "yosys.wasm", folders),

@@ -1,4 +1,4 @@
-"""Steps of a preparation: what is done is recorded, and done again only when its inputs change."""
+"""Tracks completed preparation steps so that they rerun only when their inputs change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class PrepareError(ModuleError):
-    """An input of the example fleet could not be made."""
+    """An input of the example fleet could not be prepared."""
 
     default_code = "MX1109"
     exit_code = 1
@@ -29,7 +29,7 @@ def say(step: str, message: str) -> None:
 
 
 def digest(*parts: bytes) -> str:
-    """Returns a hash of the parts that depends on where each begins."""
+    """Returns the SHA-256 of the parts, each prefixed with its length."""
     whole = hashlib.sha256()
     for part in parts:
         whole.update(len(part).to_bytes(8, "little"))
@@ -38,7 +38,7 @@ def digest(*parts: bytes) -> str:
 
 
 class Steps:
-    """The record of finished steps: for each, the hash of its inputs and its output sizes."""
+    """Records the input hash and output sizes of each completed step."""
 
     def __init__(self, root: Path, *, force: bool) -> None:
         self.root = root
@@ -52,7 +52,7 @@ class Steps:
                 self.done = {}
 
     def is_fresh(self, step: str, inputs: str, outputs: list[Path]) -> bool:
-        """Returns True when the step ran on these inputs and its outputs are unharmed."""
+        """Returns whether the step ran on these inputs and its output sizes are unchanged."""
         recorded = self.done.get(step, {})
         if self.force or recorded.get("inputs") != inputs:
             return False
@@ -69,7 +69,7 @@ def _size(path: Path) -> str:
 
 
 def write_atomically(path: Path, data: bytes) -> None:
-    """Writes a file whole or not at all."""
+    """Writes a file atomically, creating its parent directories."""
     path.parent.mkdir(parents=True, exist_ok=True)
     put_file(path, data)
 
@@ -78,10 +78,10 @@ def run_command(command: list[str], *, timeout_s: int, what: str, hint: str | No
     """Runs a command that must succeed.
 
     Raises:
-        PrepareError: It failed or took too long; the message ends with its last lines.
+        PrepareError: The command failed or timed out. Failures include the last lines of output.
     """
     try:
-        # The commands are ours: this Python, pip or Maxwell, and paths of ours.
+        # Callers run only this interpreter, pip or Maxwell, with trusted paths.
         done = subprocess.run(  # noqa: S603
             command,
             capture_output=True,
