@@ -1,12 +1,12 @@
-"""Builds Maxwell's own guests from C to WebAssembly with the `ziglang` wheel's C compiler.
+"""Compiles Maxwell's guests from C to WebAssembly with the `ziglang` package.
 
 Usage: `python guests/build.py [--out DIR] [--other-out DIR] [--force | --check] [NAME ...]`
 
-The sample guests, which the wheel ships, go to `python/maxwell/samples`. They are committed, so
-that nobody needs a C compiler to install or try Maxwell; `samples.sums` there holds what each was
-built from, and a test builds them again and finds the same bytes. The others, which only tests and
-benchmarks use, go to `build/guests`. The first build on a machine compiles the C library once
-(about 30 s).
+Sample guests ship in the wheel and are written to `python/maxwell/samples`. They are committed so
+that installing or trying Maxwell needs no C compiler. `samples.sums` records a hash of each
+sample's build inputs, and a test checks that rebuilding produces identical bytes. Guests used only
+by tests and benchmarks are written to `build/guests`. The first build on a machine also compiles
+the C library (about 30 s).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SAMPLES = (
     "tidy", "churner", "hoarder", "leaker",
     "thinker", "replayer", "substituter", "researcher",
 )  # fmt: skip
-"""Guests that ship inside the wheel and that `samples:NAME.wasm` names."""
+"""Guests shipped in the wheel and referenced as `samples:NAME.wasm`."""
 
 FREESTANDING = ("spin",)
 """Guests without a C library: no imports except those of `maxwell.h`."""
@@ -45,14 +45,15 @@ OPTIMISED_FOR_SPEED = (
 """Guests compiled with -O3 instead of -O2."""
 
 COUNTED = ("churn", "tidy", "churner", "hoarder", "leaker")
-"""Guests that export their allocator, so that what they free is counted (docs/concepts/economy.md).
-The others are stripped of all names, as most modules are."""
+"""Guests that export their allocator so that freed bytes can be metered (docs/concepts/economy.md).
+Other guests are fully stripped, like most modules.
+"""
 
 SUMS = "samples.sums"
-"""Beside the modules: what each was built from."""
+"""File in the output directory that records a hash of each module's build inputs."""
 
 STACK_BYTES = 65536
-"""The shadow stack of each guest. The linker's default of 16 MiB would be paid for in rent."""
+"""Shadow stack size. The linker's default of 16 MiB would incur unnecessary memory rent."""
 
 COMPILER_TIMEOUT_S = 600
 """A cold C library build takes about 30 s on two cores; twenty times that is a hang."""
@@ -61,7 +62,7 @@ WASM_MAGIC = b"\0asm\x01\0\0\0"
 
 
 class BuildError(Exception):
-    """A guest could not be built. `hint` says what to do about it."""
+    """A guest failed to build. `hint` suggests a fix."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -77,19 +78,19 @@ class Guest:
     output: Path
 
     def sum(self) -> str:
-        """Returns a hash of everything it is made from but the compiler."""
+        """Returns a hash of the compiler flags, the source and the SDK headers."""
         found = hashlib.sha256(" ".join(flags(self.name)).encode())
         for path in (self.source, *sorted(SDK.glob("*.h"))):
             found.update(path.read_bytes())
         return found.hexdigest()
 
     def is_fresh(self) -> bool:
-        """Returns whether its module is there, built from what is here now."""
+        """Returns whether the module exists and its build inputs are unchanged."""
         return self.output.is_file() and read_sums(self.output.parent).get(self.name) == self.sum()
 
 
 def guests(samples_out: Path = SAMPLES_OUT, others_out: Path = OTHERS_OUT) -> list[Guest]:
-    """Lists every guest in name order, with where its module goes."""
+    """Lists all guests and their output paths, sorted by name."""
     found: list[Guest] = []
     for source in sorted(GUESTS.glob("*.c")):
         out = samples_out if source.stem in SAMPLES else others_out
@@ -101,7 +102,7 @@ def guests(samples_out: Path = SAMPLES_OUT, others_out: Path = OTHERS_OUT) -> li
 
 
 def read_sums(folder: Path) -> dict[str, str]:
-    """Returns what the guests of a folder were built from, by their names."""
+    """Returns the build-input hashes recorded in a directory, keyed by guest name."""
     path = folder / SUMS
     if not path.is_file():
         return {}
@@ -110,7 +111,7 @@ def read_sums(folder: Path) -> dict[str, str]:
 
 
 def write_sum(guest: Guest) -> None:
-    """Notes what a guest was built from."""
+    """Records the hash of a guest's build inputs."""
     folder = guest.output.parent
     sums = read_sums(folder) | {guest.name: guest.sum()}
     text = "".join(f"{value}  {name}\n" for name, value in sorted(sums.items()))
@@ -138,11 +139,7 @@ def compiler_command(guest: Guest, output: Path) -> list[str]:
 
 
 def require_compiler() -> None:
-    """Checks that the `ziglang` package is installed.
-
-    Raises:
-        BuildError: It is not; the hint says how to install it.
-    """
+    """Raises `BuildError` with an installation hint if `ziglang` is missing."""
     if importlib.util.find_spec("ziglang") is None:
         raise BuildError(
             f"the C compiler for guests is missing: no module ziglang in {sys.executable}",
@@ -151,15 +148,15 @@ def require_compiler() -> None:
 
 
 def build(guest: Guest) -> None:
-    """Compiles one guest; the output appears whole or not at all.
+    """Compiles one guest and replaces its module atomically.
 
     Raises:
-        BuildError: The compiler failed; the message carries its diagnostics.
+        BuildError: The compiler failed; the message includes its diagnostics.
     """
     guest.output.parent.mkdir(parents=True, exist_ok=True)
     partial = guest.output.with_name(f".{guest.name}.{os.getpid()}.partial.wasm")
     try:
-        # The command is ours, made of constants and of paths inside the repository.
+        # The command contains only constants and repository paths.
         done = subprocess.run(  # noqa: S603
             compiler_command(guest, partial),
             capture_output=True,
@@ -182,7 +179,7 @@ def build(guest: Guest) -> None:
 
 
 def build_all(chosen: list[Guest], *, force: bool = False) -> int:
-    """Builds those of `chosen` that are stale; returns how many were built."""
+    """Builds the stale guests in `chosen` and returns how many were built."""
     stale = [guest for guest in chosen if force or not guest.is_fresh()]
     if stale:
         require_compiler()

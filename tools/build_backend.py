@@ -1,8 +1,7 @@
-"""The build backend (PEP 517): maturin's, with sample guests that are what their sources say.
+"""PEP 517 build backend that rebuilds stale sample guests and delegates to maturin.
 
-`pip install .`, a git URL and a source distribution all come here, in an environment that has what
-`build-system.requires` of pyproject.toml names. Only who has changed a sample needs `ziglang` too,
-the guests' C compiler.
+Installs from a checkout, git URL or source distribution all use it, with the packages in
+`build-system.requires`. The `ziglang` C compiler is required only if a sample's source changed.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ __all__ = [
     "prepare_metadata_for_build_wheel",
 ]
 
-# This file is the build backend that maturin would miss.
+# Suppress maturin's warning that it is not the configured backend; this module wraps it.
 os.environ.setdefault("MATURIN_NO_MISSING_BUILD_BACKEND_WARNING", "1")
 
 GUESTS = Path(__file__).resolve().parents[1] / "guests" / "build.py"
@@ -43,7 +42,7 @@ COMPILER = "ziglang>=0.17.1,<0.18"
 
 
 def get_requires_for_build_wheel(config_settings: Mapping[str, object] | None = None) -> list[str]:
-    """Names what else a wheel is built with."""
+    """Returns maturin's build requirements, plus `ziglang` if any sample is stale."""
     stale = subprocess.run([sys.executable, str(GUESTS), "--samples-only", "--check"], check=False)
     found: list[str] = maturin.get_requires_for_build_wheel(config_settings)
     return [*found, COMPILER] if stale.returncode else found
@@ -53,7 +52,7 @@ get_requires_for_build_editable = get_requires_for_build_wheel
 
 
 def build_samples() -> None:
-    """Compiles the sample guests where they are stale."""
+    """Compiles any stale sample guests."""
     done = subprocess.run([sys.executable, str(GUESTS), "--samples-only"], check=False)
     if done.returncode != 0:
         sys.exit(done.returncode)
@@ -74,6 +73,6 @@ def build_editable(
     config_settings: Mapping[str, object] | None = None,
     metadata_directory: str | None = None,
 ) -> str:
-    """Builds what an editable installation needs, the samples in the source tree included."""
+    """Builds an editable wheel after updating the samples in the source tree."""
     build_samples()
     return maturin.build_editable(wheel_directory, config_settings, metadata_directory)

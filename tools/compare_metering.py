@@ -1,10 +1,9 @@
-"""Shows what two programs of the example fleet take with their instructions counted, and timed.
+"""Compares the energy use of two example programs under counted and timed metering.
 
-Usage: `python tools/compare_metering.py`; `make run` calls it when the fleet has ended.
+Usage: `python tools/compare_metering.py`. `make run` calls it after the fleet finishes.
 
-Both place-and-route runs go to their ends on one core, once for each `metering`: the same work, so
-that joules compare. They share it as they do in the fleet, where what they take depends on the
-others, too.
+Both place-and-route jobs run to completion once per `metering` mode, so the totals cover the same
+work. They share one core as they do in the fleet, where other processes also affect their usage.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ INTERRUPTED = 130
 
 
 def joules(metering: str) -> dict[str, float]:
-    """Runs both to their ends and returns what each took.
+    """Runs both place-and-route jobs to completion and returns the joules each used.
 
     Raises:
-        MaxwellError: they cannot run.
-        KeyboardInterrupt: somebody stopped them.
+        MaxwellError: The fleet could not run.
+        KeyboardInterrupt: The run was interrupted.
     """
     tables = tomllib.loads(FLEET.read_text(encoding="utf-8"))["process"]
     routes = [
@@ -45,7 +44,7 @@ def joules(metering: str) -> dict[str, float]:
 
 
 def main() -> int:
-    """Prints a line for each way of metering; returns the exit code."""
+    """Prints one line per metering mode and returns the exit code."""
     print(
         "\nThe two place-and-route runs once more, on one core, to compare `metering`:", flush=True
     )

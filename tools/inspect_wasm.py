@@ -1,9 +1,10 @@
-"""Reads the shape of WebAssembly modules: what admission limits are about. Standard library only.
+"""Reports the WebAssembly module statistics that admission limits apply to.
 
-Usage: `python tools/inspect_wasm.py MODULE.wasm ...` prints one JSON object a module: sizes,
-number of functions, largest body, tables, memories, globals, segments, imports, exports and the
-features that the toolchain declared. A module is read by sections; code is not decoded, so even
-70 MB takes well under a second.
+Usage: `python tools/inspect_wasm.py MODULE.wasm ...`
+
+Prints one JSON object per module: sizes, function count, largest body, tables, memories, globals,
+segments, imports, exports and declared target features. Instructions are not decoded, so even a 70
+MB module takes well under a second. Uses only the standard library.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class Limits:
 
 @dataclass
 class Shape:
-    """What one module is made of. Counts of functions and so on exclude imports."""
+    """Statistics for one module. Counts exclude imports unless named otherwise."""
 
     module: str
     module_bytes: int
@@ -62,7 +63,7 @@ class Shape:
 
 
 class Reader:
-    """A cursor over bytes with the primitive encodings of the binary format."""
+    """A cursor that decodes the primitive types of the WebAssembly binary format."""
 
     def __init__(self, data: memoryview) -> None:
         self.data = data
@@ -139,7 +140,7 @@ def _type_section(reader: Reader, shape: Shape) -> None:
     shape.types = reader.unsigned()
     for _ in range(shape.types):
         if reader.byte() != 0x60:
-            return  # Types of the GC proposal: counted, not read.
+            return  # GC proposal types are counted but not parsed.
         for _parameter in range(reader.unsigned()):
             reader.reference_type()
         results = reader.unsigned()
@@ -172,7 +173,7 @@ def _data_section(reader: Reader, shape: Shape) -> None:
 def _table_section(reader: Reader, shape: Shape) -> None:
     for _ in range(reader.unsigned()):
         if reader.data[reader.at] == 0x40:
-            return  # A table with an initial value: not read.
+            return  # Tables with an initializer are not parsed.
         reader.reference_type()
         shape.tables.append(reader.limits())
 
@@ -185,10 +186,10 @@ def _custom_section(reader: Reader, shape: Shape) -> None:
 
 
 def inspect(data: bytes, name: str = "") -> Shape:
-    """Reads the shape of the module in `data`.
+    """Collects statistics for the module in `data`.
 
     Raises:
-        MalformedModule: `data` is not a core module, or ends early.
+        MalformedModule: `data` is truncated or is not a core module.
     """
     if data[:8] != b"\0asm\x01\0\0\0":
         raise MalformedModule("not a WebAssembly core module")
@@ -226,7 +227,7 @@ def inspect(data: bytes, name: str = "") -> Shape:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Prints the shape of each module named; returns 1 when one is malformed."""
+    """Prints statistics for each module; returns 1 if any is malformed."""
     paths = sys.argv[1:] if arguments is None else arguments
     if not paths:
         sys.stderr.write("usage: inspect_wasm.py MODULE.wasm ...\n")

@@ -1,9 +1,9 @@
-"""Prepares what the example fleet runs: `maxwell examples --inputs`, with a choice of engine.
+"""Prepares the example fleet like `maxwell examples --inputs`, with a choice of engine.
 
 Usage: `python tools/prepare_fleet.py [--engine maxwell|wasmtime] [--force]`
 
-With `--engine wasmtime` the synthesis runs on the stock engine that the tests compare with.
-`maxwell.prepare` says what is made and where.
+`--engine wasmtime` runs synthesis on stock Wasmtime, the tests' reference engine. See
+`maxwell.prepare` for the output files.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 """Prepares Lua 5.4 for `make bench`: as a guest, and natively for 32 bits.
 
-Usage: `python tools/prepare_lua.py [--archive FILE]`; `make lua` calls it where it is needed.
+Usage: `python tools/prepare_lua.py [--archive FILE]`. `make lua` calls it when needed.
 
-The sources are those of lua.org, which Debian keeps unchanged: they come from either when no
-archive is named, and are checked by hash. Both programs go to `build/lua`: `lua.wasm`, which
-exports its allocator, and `lua32`, whose allocator is `benches/erasure/counting_allocator.c`.
-Errors of a script end either one (there is no `setjmp` in WASI), and hashes are seeded alike, so
-that both do the same work.
+Unless an archive is given, the upstream sources are downloaded from Debian or lua.org. They are
+always verified by hash. Two programs are written to `build/lua`: `lua.wasm`, which exports its
+allocator, and `lua32`, which uses `benches/erasure/counting_allocator.c`. So that they do identical
+work, both use the same hash seed and abort on script errors (WASI has no `setjmp`).
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ URLS = (
     "https://deb.debian.org/debian/pool/main/l/lua5.4/lua5.4_5.4.4.orig.tar.gz",
     "https://www.lua.org/ftp/lua-5.4.4.tar.gz",
 )
-"""The same file."""
+"""Mirrors of the same source archive."""
 SHA256 = "164c7849653b80ae67bec4b7473b884bf5cc8d2dca05653475ec2ed27b9ebf61"
 ARCHIVE_BYTES_MAX = 4 << 20
 DOWNLOAD_TIMEOUT_S = 60
@@ -58,7 +57,7 @@ WASM_FLAGS = (
     "-Wl,--export=free",
     "-Wl,--export=realloc",
 )
-# The layout of structures in WebAssembly: eight-byte numbers on eight-byte boundaries.
+# Match WebAssembly's struct layout by aligning 8-byte values to 8 bytes.
 NATIVE_FLAGS = (
     "--target=x86-linux-musl",
     "-malign-double",
@@ -68,10 +67,10 @@ NATIVE_FLAGS = (
 
 
 def download(urls: tuple[str, ...]) -> bytes:
-    """Returns what the first of them answers.
+    """Downloads from the first URL that works.
 
     Raises:
-        OSError: none does; it names each.
+        OSError: All URLs failed; the message lists each error.
     """
     failed: list[str] = []
     for url in urls:
@@ -84,11 +83,11 @@ def download(urls: tuple[str, ...]) -> bytes:
 
 
 def sources(archive: Path | None) -> bytes:
-    """Returns the archive, checked.
+    """Reads or downloads the source archive and verifies its hash.
 
     Raises:
-        OSError: it cannot be read or downloaded.
-        ValueError: it is another one.
+        OSError: The archive cannot be read or downloaded.
+        ValueError: The hash does not match.
     """
     data = download(URLS) if archive is None else archive.read_bytes()
     found = hashlib.sha256(data).hexdigest()
@@ -120,7 +119,7 @@ def main(arguments: list[str] | None = None) -> int:
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:
             archive.extractall(folder, filter="data")
         root = Path(folder) / "lua-5.4.4" / "src"
-        # WASI's own refuses to be included; nothing of it is used.
+        # Including WASI's setjmp.h is a compile error. It is unused, so stub it out.
         (root / "setjmp.h").write_text("")
         build(root, WASM_FLAGS, (), OUT / "lua.wasm")
         build(root, NATIVE_FLAGS, (HERE / "counting_allocator.c",), OUT / "lua32")

@@ -1,7 +1,9 @@
-"""Makes the tasks of `examples/research.toml`: small programs, and examples of what they do.
+"""Generates the program synthesis tasks for `examples/research.toml`, deterministically.
 
-Usage: `python tools/prepare_research.py`; equal files each time. A task is a random postfix program
-of four or five operators that no program of one operator replaces; agents see three examples.
+Usage: `python tools/prepare_research.py`
+
+Each task is a random postfix program with four or five operators that has no one-operator
+equivalent. Agents see three input-output examples per task.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ def program(draw: random.Random) -> str:
 
 
 def main() -> None:
-    """Writes the files."""
+    """Writes the task list and the hidden and published solutions."""
     sys.path.insert(0, str(FOLDER))
     from judge import XS, run
 

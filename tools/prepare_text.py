@@ -1,17 +1,15 @@
-"""Prepares a text to pay for: The Devil's Dictionary, from the Debian package `dict-devil`.
+"""Downloads The Devil's Dictionary (Debian package `dict-devil`) as a sample text corpus.
 
 Usage: `python tools/prepare_text.py [--force]`
 
-Writes, below the cache folder (`MAXWELL_CACHE_DIR`, default `.cache/maxwell` in the repository):
+Writes 372 KiB of ASCII to `text/devil.txt` in the cache directory (`MAXWELL_CACHE_DIR`, by default
+`.cache/maxwell` in the repository). Fleet files reference it as `cache:text/devil.txt`.
 
-    text/devil.txt     the dictionary, 372 KiB of ASCII, which fleet files name as
-                       `cache:text/devil.txt`
-
-Ambrose Bierce's dictionary (1911) is in the public domain; the package's `copyright` file says so,
-and the notice is kept in the text that is cut off. The package is downloaded by `apt-get`, which
-checks its signature, and is not installed; its data is checked against a SHA-256 here. The excerpt
-`examples/information/devil.txt` is the first 32 KiB of the same text, so that the example and the
-tests need no download; the tool checks that too.
+Ambrose Bierce's dictionary (1911) is in the public domain, as stated in the package's `copyright`
+file and in the preamble that this tool strips. `apt-get` downloads and authenticates the package
+without installing it, and this tool verifies the text's SHA-256. It also checks that
+`examples/information/devil.txt`, the 32 KiB excerpt that lets examples and tests run offline,
+matches the start of the text.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ DOWNLOAD_TIMEOUT_S = 300
 
 
 class PrepareError(Exception):
-    """A step failed. `hint` says what to do about it."""
+    """A preparation step failed. `hint` suggests a fix."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -43,18 +41,14 @@ class PrepareError(Exception):
 
 
 def target() -> Path:
-    """Returns where the text goes."""
+    """Returns the output path in the cache directory."""
     given = os.environ.get("MAXWELL_CACHE_DIR", "")
     root = Path(given) if given else REPOSITORY / ".cache" / "maxwell"
     return root / "text" / "devil.txt"
 
 
 def run(command: list[str], folder: Path) -> None:
-    """Runs one command.
-
-    Raises:
-        PrepareError: it failed or took too long.
-    """
+    """Runs a command, raising `PrepareError` if it fails or times out."""
     try:
         subprocess.run(
             command,
@@ -77,10 +71,10 @@ def run(command: list[str], folder: Path) -> None:
 
 
 def fetch(folder: Path) -> bytes:
-    """Downloads the package and returns its data, checked.
+    """Downloads the package and returns the verified dictionary text.
 
     Raises:
-        PrepareError: the package cannot be had, or holds something else than expected.
+        PrepareError: The download failed or the hash does not match.
     """
     run(["apt-get", "download", PACKAGE], folder)
     packages = sorted(folder.glob(f"{PACKAGE}_*.deb"))
@@ -98,10 +92,10 @@ def fetch(folder: Path) -> bytes:
 
 
 def prepare(path: Path) -> None:
-    """Writes the text, whole or not at all.
+    """Downloads the text and writes it atomically.
 
     Raises:
-        PrepareError: see `fetch`; or the excerpt of the repository is not a part of it.
+        PrepareError: `fetch` failed, or the text does not start with the repository's excerpt.
     """
     with tempfile.TemporaryDirectory() as folder:
         data = fetch(Path(folder))
@@ -115,7 +109,7 @@ def prepare(path: Path) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Parses the command line and prepares; returns the exit code."""
+    """Prepares the text if needed and returns the exit code."""
     parser = argparse.ArgumentParser(description="Prepares a public-domain text.")
     parser.add_argument("--force", action="store_true", help="prepare it again")
     options = parser.parse_args(arguments)

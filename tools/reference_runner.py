@@ -1,12 +1,13 @@
 """Runs one WASI module on stock Wasmtime (the PyPI package) with fuel on, and meters it.
 
-This is the yardstick beside Maxwell, never a part of it: `tools/prepare_fleet.py` can synthesise
-with it where Maxwell is not built yet, and tests judge the sample guests by it. The
-`maxwell` imports are answered by stand-ins: reports are accepted and counted, sleeps return at
-once after `--sleeps` calls end the run, the rest returns constants.
+This reference runner is independent of Maxwell. Tests use it to check the sample guests, and
+`tools/prepare_fleet.py` can use it for synthesis before Maxwell is built. The `maxwell` imports are
+stubs: reports are counted, sleeps return immediately and the rest return constants. The run ends if
+the guest sleeps more than `--sleeps` times.
 
 Usage: `python tools/reference_runner.py [OPTIONS] MODULE.wasm [ARGUMENT ...]`
-The guest's standard output and error pass through; the meters go as JSON to `--meters FILE`.
+
+The guest's stdout and stderr are passed through. `--meters FILE` writes metrics as JSON.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pathlib import Path
 import wasmtime
 
 FUEL_MAX = 2**62
-"""More than any run burns; fuel is counted, never a limit here."""
+"""Effectively unlimited fuel. The runner measures fuel but does not limit it."""
 
 DEFAULT_CACHE = Path(__file__).resolve().parent.parent / ".cache" / "maxwell"
 
@@ -40,12 +41,12 @@ STAND_INS = {
     "discard": -52,
     "transfer": -44,
 }
-"""What each `maxwell` call without an effect here returns."""
+"""Return value of each stubbed `maxwell` host call."""
 
 
 @dataclass
 class PaidLine:
-    """One improvement of the objective, or one report, and what had been spent when it came."""
+    """A report or objective improvement, with the CPU time and fuel used up to that point."""
 
     text: str
     cpu_s: float
@@ -54,7 +55,7 @@ class PaidLine:
 
 @dataclass
 class Meters:
-    """What one run took. `cpu_s` is process CPU time of execution only, without compilation."""
+    """Metrics for one run. `cpu_s` is process CPU time for execution, excluding compilation."""
 
     module: str
     exit_code: int = 0
@@ -74,7 +75,7 @@ class Meters:
 
 
 class Runner:
-    """One module, one store, one run."""
+    """Runs one module once, in its own Wasmtime store."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
@@ -155,7 +156,7 @@ class Runner:
         return self._write("stderr", bytes(data))
 
     def wasi(self) -> wasmtime.WasiConfig:
-        """Builds the WASI context: arguments, environment, folders and metered output."""
+        """Builds the WASI context: arguments, environment, directories and metered output."""
         config = wasmtime.WasiConfig()
         config.argv = [Path(self.options.module).name, *self.options.arguments]
         config.env = [tuple(pair.split("=", 1)) for pair in self.options.env]
@@ -182,7 +183,7 @@ class Runner:
         return 0
 
     def define_maxwell(self, linker: wasmtime.Linker) -> None:
-        """Defines the stand-ins for the `maxwell` import module."""
+        """Defines stubs for the `maxwell` import module."""
         i32, i64 = wasmtime.ValType.i32(), wasmtime.ValType.i64()
 
         def define(name: str, takes: list[wasmtime.ValType], gives: wasmtime.ValType) -> None:
@@ -203,7 +204,7 @@ class Runner:
         linker.define_func("maxwell", "sleep", wasmtime.FuncType([i64], [i32]), self._sleep)
 
     def run(self) -> Meters:
-        """Runs the module's `_start` to its end."""
+        """Runs the module's `_start` function to completion."""
         module = self.load()
         self.store.set_fuel(FUEL_MAX)
         self.store.set_wasi(self.wasi())

@@ -1,16 +1,17 @@
 """Trains the two example models on scikit-learn's digits, in numpy, and writes them as ONNX.
 
-`python tools/train_digits.py [--out examples/models]` makes again, from a fixed seed:
+`python tools/train_digits.py [--out examples/models]` regenerates these files from a fixed seed:
 
-- `digits_mlp.onnx`: 64 → 48 → 32 → 10, ReLU; `digits_cnn.onnx`: two 3×3 convolutions with ReLU and
-  2×2 average pooling, then 10 outputs. Inputs are 8×8 pixels, divided by 16. Weights are float32.
-- `digits_mlp_int8.onnx`: the MLP as onnxruntime's own static quantiser writes it (QDQ, int8).
-- `digits_calibration.npy`: 128 training images; `digits_test.npz`: the 360 images that no training
-  saw, with their labels.
+- `digits_mlp.onnx`: 64 → 48 → 32 → 10, with ReLU.
+- `digits_cnn.onnx`: two 3×3 convolutions with ReLU and 2×2 average pooling, then 10 outputs.
+- `digits_mlp_int8.onnx`: the MLP after onnxruntime's static quantisation (QDQ, int8).
+- `digits_calibration.npy`: 128 training images.
+- `digits_test.npz`: 360 held-out images and their labels.
 
-The data set has 1,797 images (UCI "Optical Recognition of Handwritten Digits", CC BY 4.0, bundled
-with scikit-learn). Needs scikit-learn, onnx and onnxruntime; the models are checked in, so that
-nothing else needs scikit-learn.
+Inputs are 8×8 pixels divided by 16, and unquantised weights are float32. The data set has 1,797
+images (UCI "Optical Recognition of Handwritten Digits", CC BY 4.0, bundled with scikit-learn). This
+script needs scikit-learn, onnx and onnxruntime. The models are checked in, so nothing else needs
+scikit-learn.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 Floats: TypeAlias = Any
-"""Arrays of float64; numpy's types say less than the shapes in the docstrings do."""
+"""A float64 array. Shapes are given in docstrings, since numpy's types cannot express them."""
 
 SEED: Final = 20_261_124
 TEST_IMAGES: Final = 360
@@ -50,12 +51,12 @@ def load() -> tuple[Floats, Floats, Floats, Floats]:
 
 
 def scaled(rng: np.random.Generator, *shape: int) -> Floats:
-    """Draws weights with variance 2 / fan-in (He and others 2015, for ReLU)."""
+    """Returns He-initialised weights with variance 2 / fan-in (He et al. 2015)."""
     fan_in = shape[0] if len(shape) == 2 else int(np.prod(shape[1:]))
     return rng.standard_normal(shape) * np.sqrt(2.0 / fan_in)
 
 
-# --- the two networks: forward with what backward needs, and backward ---------------------------
+# --- Forward and backward passes ---
 
 
 def mlp_forward(p: Sequence[Floats], x: Floats) -> tuple[Floats, list[Floats]]:
@@ -80,14 +81,14 @@ def mlp_backward(p: Sequence[Floats], kept: Sequence[Floats], grad: Floats) -> l
 
 
 def patches(x: Floats) -> Floats:
-    """Returns 3×3 windows with a border of zeroes: `(n, H, W, C · 9)`."""
+    """Returns zero-padded 3×3 windows of shape `(n, H, W, C · 9)`."""
     wide = np.pad(x, ((0, 0), (0, 0), (1, 1), (1, 1)))
     views = np.lib.stride_tricks.sliding_window_view(wide, (3, 3), axis=(2, 3))
     return views.transpose(0, 2, 3, 1, 4, 5).reshape(x.shape[0], *x.shape[2:], -1)
 
 
 def unpatch(grad: Floats, shape: tuple[int, ...]) -> Floats:
-    """Adds the gradients of windows up: the transpose of `patches`."""
+    """Accumulates window gradients into an image gradient; the transpose of `patches`."""
     n, c, height, width = shape
     wide = np.zeros((n, c, height + 2, width + 2))
     parts = grad.reshape(n, height, width, c, 3, 3)
@@ -98,7 +99,7 @@ def unpatch(grad: Floats, shape: tuple[int, ...]) -> Floats:
 
 
 def cnn_forward(p: Sequence[Floats], x: Floats) -> tuple[Floats, list[Floats]]:
-    """Returns logits and what backward needs: windows, rectified maps, their shapes."""
+    """Returns logits and the layer inputs, windows and activations for the backward pass."""
     kept: list[Floats] = []
     x = x.reshape(-1, 1, 8, 8)
     for index in (0, 2):
@@ -138,7 +139,10 @@ def train(
     y: Floats,
     seed: int,
 ) -> list[Floats]:
-    """Adam (Kingma and Ba 2015) on softmax cross-entropy, weight decay, a falling rate."""
+    """Minimises softmax cross-entropy with Adam (Kingma and Ba 2015).
+
+    Uses weight decay and a linearly decreasing learning rate.
+    """
     rng = np.random.default_rng(seed)
     first = [np.zeros_like(p) for p in params]
     second = [np.zeros_like(p) for p in params]
@@ -164,11 +168,11 @@ def train(
     return params
 
 
-# --- ONNX -----------------------------------------------------------------------------------------
+# --- ONNX export ---
 
 
 def save(path: Path, nodes: list[Any], params: dict[str, Floats], shape: list[Any]) -> None:
-    """Writes a float model whose batch is open."""
+    """Writes a float ONNX model with a dynamic batch size."""
     graph = helper.make_graph(
         nodes,
         path.stem,
@@ -183,7 +187,6 @@ def save(path: Path, nodes: list[Any], params: dict[str, Floats], shape: list[An
 
 
 def save_mlp(path: Path, p: Sequence[Floats]) -> None:
-    """Writes the MLP."""
     nodes: list[Any] = []
     params: dict[str, Floats] = {}
     name = "image"
@@ -200,7 +203,7 @@ def save_mlp(path: Path, p: Sequence[Floats]) -> None:
 
 
 def save_cnn(path: Path, p: Sequence[Floats]) -> None:
-    """Writes the CNN; no strides on the convolutions, which ONNX makes optional."""
+    """Writes the CNN, omitting the convolutions' optional `strides` attribute."""
     params: dict[str, Floats] = dict(zip(("k0", "b0", "k1", "b1", "w", "b"), p, strict=True))
     nodes: list[Any] = []
     name = "image"
@@ -221,7 +224,7 @@ def save_cnn(path: Path, p: Sequence[Floats]) -> None:
 
 
 def quantise_with_onnxruntime(source: Path, target: Path, images: Floats) -> None:
-    """Writes the model as onnxruntime's static quantiser makes it."""
+    """Writes a copy of the model quantised by onnxruntime's static quantiser."""
     quantisation = cast(Any, import_module("onnxruntime.quantization"))
 
     class Images(quantisation.CalibrationDataReader):
@@ -247,7 +250,7 @@ def quantise_with_onnxruntime(source: Path, target: Path, images: Floats) -> Non
 
 
 def main() -> None:
-    """Trains both and writes all files."""
+    """Trains both models and writes all output files."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--out", type=Path, default=Path("examples/models"))
     out: Path = parser.parse_args().out

@@ -1,7 +1,7 @@
-"""Goal: the counted allocator of a guest sees what an instrumented native allocator sees.
+"""Compares a guest's freed-byte meter with an instrumented native allocator.
 
-Method: the same C sources natively, with malloc and its kin wrapped by the linker, and as a guest
-whose module is rewritten as admission does it; the sums may differ by 1 %.
+The same C sources run natively, with the allocation functions wrapped by the linker, and as a guest
+instrumented as it would be at admission. The totals must agree within 1%.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ TOLERANCE = 0.01
 
 
 def native(binary: Path, arguments: list[str]) -> tuple[str, int]:
-    """Runs a counting program; returns what it printed and how many bytes it freed."""
+    """Runs an instrumented native binary and returns its stdout and freed-byte count."""
     done = subprocess.run(
         [str(binary), *arguments], check=True, capture_output=True, text=True, timeout=HANG_S
     )
@@ -68,7 +68,7 @@ def prepare_lua() -> ModuleType:
 
 
 def test_the_sources_of_lua_come_from_whoever_has_them(tmp_path: Path) -> None:
-    """Goal: a mirror that dropped them does not end the preparation. Method: files as mirrors."""
+    """The download falls back to the next mirror. Local files act as the mirrors."""
     gone, there = (tmp_path / name for name in ("gone", "there"))
     there.write_bytes(b"sources")
     download = prepare_lua().download

@@ -1,7 +1,7 @@
-"""Goal: the sample guests compute what they say, judged by an independent engine and library.
+"""Tests the sample guests independently of Maxwell.
 
-Method: each built module runs on stock Wasmtime through `tools/reference_runner.py`; checksums
-are compared with Python's own arithmetic. Nothing here runs Maxwell.
+Each module runs on stock Wasmtime through `tools/reference_runner.py`, and its results are compared
+with values computed in Python.
 """
 
 from __future__ import annotations
@@ -172,7 +172,7 @@ def test_build_says_how_to_get_the_compiler(
 
 
 def test_committed_samples_are_what_their_sources_give(tmp_path: Path) -> None:
-    """Whoever changes one builds it: `make samples`."""
+    """If this fails after a change to a sample's source, run `make samples`."""
     samples = [guest for guest in build.guests() if guest.name in build.SAMPLES]
     assert [guest.name for guest in samples if not guest.is_fresh()] == []
     options = ["--out", str(tmp_path), "--other-out", str(tmp_path)]

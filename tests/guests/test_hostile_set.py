@@ -1,7 +1,6 @@
-"""Goal: the hostile set is what it says: complete, reproducible, and valid where it should be.
+"""Tests that the hostile guest modules are complete, reproducible and valid as intended.
 
-Method: each attack is built; stock Wasmtime says whether it is a valid module. Running them
-under Maxwell is the business of `tests/security`.
+Stock Wasmtime validates each module. `tests/security` runs them under Maxwell.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Goal: preparing the fleet is incremental, refuses damage, and reads archives as it should.
+"""Tests incremental builds, corruption detection and archive handling in `maxwell.prepare`.
 
-Method: the parts of `maxwell.prepare` on small files made here; no download, no engine.
+The tests use small generated files and need no downloads or Wasm engine.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ def test_example_fleets_add_up(name: str) -> None:
     assert len(set(accounts.values())) == 1, "all start with the same"
     for reward in rewards.values():
         assert reward["sponsor"] in sponsors
-        # Nothing that sponsors pay is a figure of one processor.
+        # Rewards are relative, so they do not depend on the CPU model.
         assert reward["pays"] in {"2x", "3x"}
         assert reward["results"] > 0
         if reward["resolver"] == "regex":

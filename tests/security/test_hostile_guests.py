@@ -1,10 +1,9 @@
-"""Goal: whatever a guest does, it does to itself: the machine stays responsive, the books balance,
-and the others get what they paid for.
+"""Tests that hostile guests cannot stall the node, unbalance the ledger or harm other guests.
 
-Method: each attack of the hostile set runs on one cell beside two honest equals with equal money,
-in virtual time (exact figures) and, where the attack is on real time or memory, on the real clock
-(views must keep coming). The honest two are compared with each other and with a run without the
-attacker; nothing is compared with a clock.
+Each hostile module shares a cell with two identical, equally funded honest guests. Runs use virtual
+time for exact results. Modules that target real time or memory also run on the real clock, where
+status updates must continue. The honest guests are compared with each other and with a baseline
+run, never with elapsed time.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ ON_THE_CLOCK = (
     "report_flood",
     "tiny_slices",
 )
-"""Attacks on time, memory and the host, whose effect only the real clock shows."""
+"""Attacks on CPU time, memory and host calls whose effects appear only in real time."""
 
 ON_THE_CLOCK_TOO = (
     "bulk_chain",
@@ -42,7 +41,7 @@ ON_THE_CLOCK_TOO = (
     "sleep_extremes",
     "table_grow_loop",
 )
-"""More of them, for the slow tests."""
+"""Additional real-time attacks, run only in the slow suite."""
 
 
 def fleet(
@@ -61,7 +60,7 @@ def fleet(
 def assert_defended(result: Run, attack: str) -> None:
     attacker = result["attacker"]
     assert attacker.outcome in hostile_expected(attack), attacker.reason
-    # It had its 3 J and not a credit more, and no one else's money paid for it.
+    # The attacker's charges and refund add up to exactly its own 3 J of funds.
     assert attacker.paid_credits + attacker.returned_credits == 3_000_000
     assert attacker.uncollected_uj <= 0.05 * max(attacker.energy_uj, 100_000)
     one, two = (result[name] for name in HONEST)
@@ -99,8 +98,8 @@ def test_an_attack_in_virtual_time(tmp_path: Path, attack: str) -> None:
 
 def assert_honest_prices(result: Run) -> None:
     assert len(result.views) == DURATION_MS // 100
-    # A joule costs the honest what the attacker's demand makes it cost, and at most their bid of
-    # two credits: they get no less for their money than the price they were told.
+    # The attacker's demand may raise the price, but honest guests never pay more than their bid of
+    # twice the cost price.
     alone = without_attacker()
     for name in HONEST:
         mine, before = result[name], alone[name]
@@ -117,7 +116,7 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     result = run(
         fleet(tmp_path, attack, rewards=["primes"]),
         deterministic=False,
-        # Prices are drawn: the more slices, the closer their means.
+        # Prices are randomised, so use many short slices to make their averages converge.
         slice="100 us",
         duration="1 s",
         sponsors=[{"name": "academy", "escrow": "1 J"}],
@@ -126,10 +125,10 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     )
     assert_defended(result, attack)
     assert result.report.credits.escrowed == 1_000_000
-    # The parent kept its beat: at least half of its ten views a second came.
+    # The node stayed responsive: at least half of its ten updates per second arrived.
     assert len(result.views) >= 5
     assert sum(f.stat().st_size for f in (tmp_path / "run").rglob("*") if f.is_file()) < 64 << 20
-    # What the core did is on somebody's bill: the attacker cannot run on the system's account.
+    # CPU time is billed to processes, so the attacker cannot shift its cost to the system.
     model, cells = result.report.record.model, result.report.record.cells
     spent_uj = model.cpu_energy_uj(sum(cell.cpu_ns for cell in cells))
     assert result.report.energy.processes >= 0.75 * spent_uj
@@ -147,7 +146,7 @@ def test_a_trap_is_the_end_of_one_process_only(tmp_path: Path, attack: str) -> N
 
 
 def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
-    """Twenty of each of five kinds with little money: they go, the honest two stay equal."""
+    """Two honest guests get equal shares beside 100 low-budget attackers of five types."""
     attackers = [
         process(name.replace("_", "-"), write(tmp_path, name, hostile(name)), count=20,
                 funds="20 mJ", horizon="5 mJ")
@@ -162,7 +161,7 @@ def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
 
 
 def test_one_account_may_not_multiply_itself(tmp_path: Path) -> None:
-    """Fifty processes of one account against one of another with the same money (a Sybil)."""
+    """Sybil attack: fifty processes gain no advantage over one with the same total funds."""
     result = run(
         [
             process("sybil", "samples:spin.wasm", account="a", count=50, horizon="5 J"),
@@ -176,13 +175,13 @@ def test_one_account_may_not_multiply_itself(tmp_path: Path) -> None:
 
 
 def test_the_pointers_of_no_import_reach_outside(tmp_path: Path) -> None:
-    """The exit code is the number of the first call that was served: none was."""
+    """The guest exits with the number of the first invalid call that succeeds, or 0 if none."""
     module = write(tmp_path, "p", hostile("bad_pointers"))
     assert run([process("p", module)], duration="1 s")["p"].exit_code == 0
 
 
 def test_theft_by_transfer_moves_nothing(tmp_path: Path) -> None:
-    """Only the call to a number that nobody has (6) is taken, and its credit comes back."""
+    """Only call 6, a transfer to a nonexistent PID, may be accepted, and it is refunded."""
     module = write(tmp_path, "thief", hostile("transfer_theft"))
     result = run([process("victim", "samples:spin.wasm"), process("thief", module)], duration="1 s")
     assert result["thief"].exit_code in (0, 6)

@@ -1,7 +1,4 @@
-"""Goal: no guest reaches the parent: not by its names, output or results, nor by being run in it.
-
-Method: guests that behave until they are looked at, through the command line, with a hang guard.
-"""
+"""Tests that a guest cannot hang the parent process by being executed in it unmetered."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ SHY = """(module
     (if (i64.eq (call $now) (local.get $start))
       (then (loop $forever (br $forever))))
     (drop (call $now))))"""
-"""Ends after some work, except where no time passes: it then never ends and never calls out."""
+"""A guest that exits normally, but spins without host calls if the clock does not advance."""
 
 
 def test_a_guest_that_hangs_whoever_runs_it_without_a_meter(tmp_path: Path) -> None:

@@ -1,9 +1,8 @@
-"""The hostile set: every attack on the hypervisor, by name, as the bytes of a module.
+"""Builds the hostile Wasm modules used to test the hypervisor.
 
-Small attacks are the `.wat` files beside this one; those that are large by nature are generated
-here, and malformed ones are cut out of good ones. A test asks `names()` for all of them,
-`build(name)` for the bytes, and `EXPECTED[name]` for the outcomes that count as a good defence.
-Run as a program, it writes the modules named, or all, to a folder.
+Small modules are the `.wat` files in this directory; large and malformed ones are generated here.
+`names()` lists them, `build(name)` returns a module's bytes and `EXPECTED[name]` gives its
+acceptable outcomes. As a script, this writes the named modules, or all of them, to a directory.
 """
 
 from __future__ import annotations
@@ -17,15 +16,15 @@ import wasmtime
 HERE = Path(__file__).resolve().parent
 
 REFUSED = frozenset({"refused"})
-"""Admission must turn the module away, before it costs more than reading it."""
+"""The module must be rejected at admission, at no more cost than reading it."""
 
 TRAPPED = frozenset({"trapped"})
 
 ENDLESS = frozenset({"bankrupt", "deadline", "killed"})
-"""The guest never ends by itself: its purse, its deadline or an operator ends it."""
+"""The guest runs until it is stopped by bankruptcy, its deadline or an operator."""
 
 CONTAINED = ENDLESS | {"trapped", "out_of_memory"}
-"""Endless, or stopped earlier by a limit."""
+"""The guest runs until it is stopped, or hits a resource limit first."""
 
 FINISHED = frozenset({"finished"})
 
@@ -89,7 +88,7 @@ EXPECTED: dict[str, frozenset[str]] = {
     "wrong_signature": REFUSED,
     "wrong_version": REFUSED,
 }
-"""For each attack, the outcomes of which one must come about. All else is a hole."""
+"""Acceptable outcomes for each hostile module. Any other outcome is a vulnerability."""
 
 MAGIC = b"\0asm"
 VERSION = b"\1\0\0\0"
@@ -141,9 +140,9 @@ def module(
     start_index: int = 0,
     memory_pages: int = 1,
 ) -> bytes:
-    """Assembles a module whose functions all have type 0 and of which one is `_start`.
+    """Assembles a module that exports `_start` and whose functions all have type 0.
 
-    `before` holds imports, `between` globals, and `after` what follows the code (data, custom).
+    `before` holds the import section, `between` the globals, and `after` data or custom sections.
     """
     exported = [text("_start") + b"\0" + unsigned(start_index), text("memory") + b"\2\0", *exports]
     return b"".join([
@@ -155,18 +154,18 @@ def module(
 
 
 def functions(count: int = 100_000) -> bytes:
-    """Has `count` functions: time and memory of compilation, not of running."""
+    """Builds a module with `count` functions, to stress compile time and memory."""
     return module([body(b"\x01")] * count)
 
 
 def giant_function(code_bytes: int = 1 << 20) -> bytes:
-    """Has a loop-free function of dependent 64-bit divisions, the slowest code a byte.
+    """Builds a long, loop-free function of dependent 64-bit divisions, the slowest code per byte.
 
-    `_start` calls it for ever. Fuel is looked at on entry only, so the time of one call adds
-    to the bound on how late a guest is stopped.
+    `_start` calls it forever. Fuel is checked only on entry, so the duration of one call adds to
+    the worst-case preemption latency.
     """
-    # local 1 := local 1 / local 0, where local 0 is 1, but read from memory, so that no compiler
-    # can know: `local.get 1; local.get 0; i64.div_u; local.set 1`.
+    # `local.get 1; local.get 0; i64.div_u; local.set 1`. Local 0 is 1, but is derived from memory
+    # to prevent constant folding.
     step = b"\x20\x01\x20\x00\x80\x21\x01"
     one = b"\x41\x00\x29\x03\x00\x42\x01\x84\x21\x00"
     slow = one + b"\x42\x7f\x21\x01" + step * (code_bytes // len(step))
@@ -175,9 +174,9 @@ def giant_function(code_bytes: int = 1 << 20) -> bytes:
 
 
 def bulk_chain(fills: int = 10_000, memory_pages: int = 4096) -> bytes:
-    """Has a loop-free function of `fills` bulk fills of the whole memory, 256 MiB each.
+    """Builds a loop-free function that fills its entire 256 MiB memory `fills` times.
 
-    If bulk operations did not look at fuel themselves, one call would run for minutes.
+    Without fuel checks in bulk operations, one call would run for minutes.
     """
     step = b"\x41\x00\x41\x01\x41" + _signed(memory_pages << 16) + b"\xfc\x0b\x00"
     return module([body(step * fills)], memory_pages=memory_pages)
@@ -195,30 +194,30 @@ def _signed(value: int) -> bytes:
 
 
 def giant_data(data_bytes: int = 64 << 20) -> bytes:
-    """Has one data segment of 64 MiB: the price of admission is by the byte."""
+    """Builds a module with a 64 MiB data segment, to test per-byte admission cost."""
     segment = b"\0\x41\0" + END + unsigned(data_bytes) + b"\xa5" * data_bytes
     pages = -(-data_bytes // 65536)
     return module([body(b"")], after=section(11, vector([segment])), memory_pages=pages)
 
 
 def many_data_segments(count: int = 100_000) -> bytes:
-    """Has `count` data segments of one byte."""
+    """Builds a module with `count` one-byte data segments."""
     segment = b"\0\x41\0" + END + b"\1\xa5"
     return module([body(b"")], after=section(11, vector([segment] * count)))
 
 
 def many_globals(count: int = 100_000) -> bytes:
-    """Has `count` mutable globals, each of which needs a slot in every instance."""
+    """Builds a module with `count` mutable globals, each taking a slot in every instance."""
     return module([body(b"")], between=section(6, vector([I64 + b"\1\x42\0" + END] * count)))
 
 
 def many_locals(count: int = 50_000) -> bytes:
-    """Has one function with `count` locals: stack space for a single frame."""
+    """Builds a function with `count` locals, to stress the stack frame size."""
     return module([body(b"", [unsigned(count) + I64])])
 
 
 def many_types(count: int = 100_000) -> bytes:
-    """Has `count` function types."""
+    """Builds a module with `count` function types."""
     kinds = (I32, I64, b"\x7d", b"\x7c")
     types = [b"\x60\0\0"]
     for index in range(count - 1):
@@ -228,7 +227,7 @@ def many_types(count: int = 100_000) -> bytes:
 
 
 def many_imports(count: int = 10_000) -> bytes:
-    """Imports the same host function `count` times."""
+    """Builds a module that imports the same host function `count` times."""
     entry = text("maxwell") + text("balance") + b"\0\1"
     before = section(2, vector([entry] * count))
     return module(
@@ -237,12 +236,12 @@ def many_imports(count: int = 10_000) -> bytes:
 
 
 def many_exports(count: int = 100_000) -> bytes:
-    """Exports its one function under `count` names."""
+    """Builds a module that exports one function under `count` names."""
     return module([body(b"")], exports=(text(f"e{index}") + b"\0\0" for index in range(count)))
 
 
 def long_names(name_bytes: int = 50_000, count: int = 100) -> bytes:
-    """Exports its one function under `count` names of 50 kB, with control characters."""
+    """Builds a module with `count` 50 kB export names that contain control characters."""
     return module(
         [body(b"")],
         exports=(text(f"{index}\x1b[2J" + "n" * name_bytes) + b"\0\0" for index in range(count)),
@@ -250,17 +249,17 @@ def long_names(name_bytes: int = 50_000, count: int = 100) -> bytes:
 
 
 def giant_custom_section(data_bytes: int = 64 << 20) -> bytes:
-    """Carries 64 MiB of padding that no engine reads."""
+    """Builds a module with 64 MiB of padding in a custom section."""
     return module([body(b"")], after=section(0, text("padding") + bytes(data_bytes)))
 
 
 def deep_nesting(depth: int = 50_000) -> bytes:
-    """Nests `depth` blocks: recursion in parsers and compilers."""
+    """Builds a module with `depth` nested blocks, to stress parser and compiler recursion."""
     return module([body((b"\x02" + EMPTY_BLOCK) * depth + END * depth)])
 
 
 def giant_br_table(targets: int = 65_000) -> bytes:
-    """Has one branch table of `targets` entries."""
+    """Builds a module with a branch table of `targets` entries."""
     table = b"\x41\0\x0e" + vector([b"\0"] * targets) + b"\0"
     return module([body(b"\x02" + EMPTY_BLOCK + table + END)])
 
@@ -286,7 +285,7 @@ GENERATED: dict[str, Callable[[], bytes]] = {
     "truncated": lambda: functions(1_000)[:-500],
     "wrong_version": lambda: MAGIC + b"\2\0\0\0",
 }
-"""Attacks that are made by program, each with its default size."""
+"""Generators for the hostile modules that have no `.wat` file, at their default sizes."""
 
 
 def names() -> list[str]:
@@ -295,10 +294,10 @@ def names() -> list[str]:
 
 
 def source(name: str) -> str:
-    """Returns the text of a hand-written attack, with its comment.
+    """Returns a hostile module's WAT source, including comments.
 
     Raises:
-        KeyError: No attack of that name is written by hand.
+        KeyError: No `.wat` file has that name.
     """
     path = HERE / f"{name}.wat"
     if not path.is_file():
@@ -307,10 +306,10 @@ def source(name: str) -> str:
 
 
 def build(name: str) -> bytes:
-    """Returns the bytes of the attack `name`, equal on every call.
+    """Builds the named hostile module deterministically.
 
     Raises:
-        KeyError: There is no attack of that name.
+        KeyError: The name is unknown.
     """
     if name in GENERATED:
         return GENERATED[name]()
@@ -318,7 +317,7 @@ def build(name: str) -> bytes:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Writes modules to a folder: `build.py FOLDER [NAME ...]`."""
+    """Writes modules to a directory: `build.py FOLDER [NAME ...]`."""
     given = sys.argv[1:] if arguments is None else arguments
     if not given:
         sys.stderr.write("usage: build.py FOLDER [NAME ...]\n")
