@@ -259,11 +259,11 @@ def open_calls(context: CallContext, entry: Entry, environ: Mapping[str, str]) -
         variables = calls.gateway.start(environ)
         if not calls.gateway.providers:
             raise ConfigError(
-                "no provider's key is set, so --spend-max would count nothing",
+                "no provider's key is set in the environment of the job, so --spend-max would "
+                "count nothing; pass one with --env or --env-file",
                 code="MX1050",
-                hint="export a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, pass --env-file "
-                ".env, or set OLLAMA_HOST=127.0.0.1 for a local Ollama server; calls with a key "
-                "that the program finds itself are not counted",
+                hint="keys are variables such as OPENAI_API_KEY or ANTHROPIC_API_KEY; for a local "
+                "Ollama server set OLLAMA_HOST=127.0.0.1",
             )
     except ConfigError as error:
         calls.gateway.close()

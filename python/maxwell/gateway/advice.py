@@ -25,4 +25,4 @@ def lacking(least: Amount, left: tuple[int | None, int | None]) -> str:
         )
         if there is not None and wanted > there
     ]
-    return f"up to {' and '.join(texts)}" if texts else "more than there is"
+    return f"up to {'; and up to '.join(texts)}" if texts else "more than there is"

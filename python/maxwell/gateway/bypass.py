@@ -173,7 +173,8 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
             continue
         warnings.append(
             f"{_printable(str(path))} {finding}: a program that loads this file can bypass the "
-            "gateway; use --env-file to count its calls and --confine to enforce that"
+            "gateway; its calls are counted with --env-file unless it overrides its environment; "
+            "--confine prevents the bypass"
         )
     return warnings
 

@@ -66,7 +66,8 @@ def refused_call(entry: Entry, step: CallStep, energy: Room, cost: Room, mode: M
     ):
         options["funds"] = raised(config.funds_uj, missing)
     elif missing:
-        texts.append(f"account {config.account!r} needs {raised(0, missing)} more")
+        remedy = f"raise its funds or the {mode}'s budget"
+        texts.append(f"account {config.account!r} needs {raised(0, missing)} more ({remedy})")
     if missing := _missing(needed.energy_uj, energy.limit):
         options["energy_max"] = raised(config.energy_max_uj or 0, missing)
     if missing := _missing(needed.cost_microusd, cost.limit):

@@ -46,7 +46,7 @@ def budget_notes(process: ProcessConfig | Process) -> list[str]:
     if process.default_budget_uj is None or process.energy_max_uj is not None:
         return []
     budget = format_energy(process.default_budget_uj, exact=True)
-    return [f"no energy limit is set, so CPU time and memory get a default budget of {budget}"]
+    return [f"CPU time and memory get a default budget of {budget}; --energy-max replaces it"]
 
 
 def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[str]:
@@ -68,8 +68,7 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
             warnings.append(text)
         else:
             warnings.append(
-                f"{text}. A base URL set in code bypasses the gateway, and the provider rejects "
-                "the substitute key: read the URL from the environment. --confine blocks calls "
-                "that bypass the gateway"
+                f"{text}. Calls bypass it if the program loads its own keys, or has a base URL in "
+                "its code (the provider then rejects the substitute key); --confine blocks them"
             )
     return warnings

@@ -313,7 +313,7 @@ class Entry:
             proof_uj=self.proof_uj,
             claims_paid=self.claims_paid,
             claims_refused=self.claims_refused,
-            born_ns=figure("born_ns"),
+            born_ns=figure("born_ns") if self.is_held else self.ended_ns,
             died_ns=figure("died_ns") or self.ended_ns,
             cell=-1 if self.cell is None else self.cell,
             last_bid_ppm=figure("bid_ppm"),

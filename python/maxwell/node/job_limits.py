@@ -120,5 +120,7 @@ def apply_limits(ledger: Ledger, entry: Entry, death: Death) -> Death:
     ):
         entry.limit_reached, reason = True, _energy_reason(entry, limit_uj)
     else:
+        if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
+            entry.warnings.append("it reached its lifetime limit and will not be restarted")
         return death
     return replace(death, outcome="bankrupt", reason=reason, exit_code=None)

@@ -70,6 +70,8 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     hit_call_limit = any(m.refused or m.overrun_uj or m.overrun_microusd for m in process.models)
     if process.outcome != "bankrupt" or spending <= 0 or hit_call_limit:
         return []
+    if process.energy_max_uj is not None and process.used_uj * 10 >= process.energy_max_uj * 9:
+        return ["A higher `--energy-max` would have let it run longer."]
     more = max(process.paid_credits, 1_000_000)
     texts = [
         f"Money: twice the budget would have paid another {moment(more * NS // spending)} at its "

@@ -57,7 +57,9 @@ def call_lines(process: ProcessRecord) -> list[str]:
         )
         if process.prior is not None and process.prior.models:
             lines[0] += " over all attempts"
-        elif sums.energy_uj > sums.unconfirmed_uj and not process.request_credits:
+        elif sums.energy_uj > sums.unconfirmed_uj and not (
+            process.request_credits or process.energy_max_uj
+        ):
             lines[0] += "; their energy is counted, not charged"
     if overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd)):
         lines.append(f"{overrun}, because the provider reported more usage than was reserved")

@@ -117,6 +117,13 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Warnings about the process's limits and bill."""
 
     @property
+    def used_uj(self) -> int:
+        """The energy that counts against `energy_max`, over all attempts."""
+        calls_credits = self.request_credits if self.models else 0
+        local_uj = self.paid_credits - calls_credits + self.uncollected_uj
+        return (self.prior or JobUsage()).plus(local_uj, self.models).used_uj
+
+    @property
     def total_energy_uj(self) -> int:
         """Metered energy plus the estimated energy of its model calls."""
         return self.energy_uj + sum(model.energy_uj for model in self.models)

@@ -252,7 +252,8 @@ class AccountBook:
         raise InsufficientEnergy(
             f"account {name!r} {has}, "
             f"process {process.name!r} asks for {format_energy(process.funds_uj)}",
-            hint="lower its --funds, or fund the account",
+            hint="lower its --funds, or fund the account; --energy-max limits a job without "
+            "reserving the energy in advance",
         )
 
     def _income_most(self, name: str) -> int:
