@@ -101,6 +101,7 @@ def restore(
         last = f"; the node was last active at {until}" if until > since else ""
         print_note(f"maxwell: restored the state of {since}{last}")
         print_note("maxwell: all later activity is forgotten")
+        print_note("maxwell: restartable jobs of that time will run again, and can spend again")
         if key is not None:
             print_note(f"maxwell: the signing key is installed at {key_path()}")
     return 0
