@@ -1,12 +1,12 @@
-"""The kernel: metered sandboxes, cells, purses in shared memory. See `crates/python`.
+"""Type stubs for the Rust extension built from `crates/python`.
 
-Everything here is a thin conversion of `crates/kernel`; policy lives in Python. Errors are
-`KernelError` with `args == (kind, message)`; kinds are `invalid_module`, `unknown_import`,
-`over_limit`, `engine`, `io`, `protocol`, `setup`, `trapped` and `bug`.
+The sandbox, cell and shared-memory bindings wrap `crates/kernel`; policy is implemented in Python.
+They raise `KernelError` with `args == (kind, message)`, where kind is `invalid_module`,
+`unknown_import`, `over_limit`, `engine`, `io`, `protocol`, `setup`, `trapped` or `bug`.
 
-Proof of inference is a conversion of `crates/proofs`; its errors are `ProofFailure` with
-`args == (kind, message)`; kinds are `invalid_model`, `invalid_data`, `rejected`, `budget_spent` and
-`bug`. Tensors cross as little-endian int16, batch first, row-major.
+The proof-of-inference bindings wrap `crates/proofs`. They raise `ProofFailure` with `args == (kind,
+message)`, where kind is `invalid_model`, `invalid_data`, `rejected`, `budget_spent` or `bug`.
+Tensors are little-endian int16, batch first, row-major.
 """
 
 import builtins
@@ -42,16 +42,16 @@ __all__ = [
 ENGINE_VERSION: Final[str]
 PRICE_TABLE_VERSION: Final[int]
 HOST_CALL_FUEL: Final[int]
-"""Fuel of any host call, besides its bytes."""
+"""Base fuel cost of a host call, excluding transferred bytes."""
 HOST_BYTE_FUEL: Final[int]
-"""Fuel of each byte that a host call moves."""
+"""Fuel cost per byte transferred by a host call."""
 
 class KernelError(Exception):
-    """An error of the kernel; `args` is `(kind, message)`."""
+    """A kernel error; `args` is `(kind, message)`."""
 
 @final
 class ModuleInfo:
-    """What admission learnt about a module."""
+    """Wasm module metadata collected during admission."""
 
     @property
     def module_bytes(self) -> int: ...
@@ -76,7 +76,10 @@ class ModuleInfo:
 
 @final
 class Slot:
-    """One process's slot, as last published by its cell; see docs/design/control-plane.md."""
+    """A process's purse and usage counters, as last published by its cell.
+
+    See docs/design/control-plane.md.
+    """
 
     @property
     def pid(self) -> int: ...
@@ -157,33 +160,33 @@ class Slot:
 
 @final
 class Slots:
-    """The mapping with all slots of a run; the cells write it, the parent reads it."""
+    """Shared-memory table with one slot per process. Cells write it; the parent reads it."""
 
     @staticmethod
     def create(path: str | PathLike[str], capacity: int) -> Slots:
-        """Makes the mapping for `capacity` processes and reserves its memory."""
+        """Creates and preallocates a table for `capacity` processes."""
 
     @staticmethod
     def open(path: str | PathLike[str]) -> Slots:
-        """Opens a mapping that `create` made."""
+        """Opens an existing slot table."""
 
     @property
     def capacity(self) -> int: ...
     def set_lease(self, epoch: int, until_ms: int) -> None:
-        """Says until when jobs of an epoch may run, in time since the machine began."""
+        """Sets the node's cluster lease epoch and its expiry on `CLOCK_BOOTTIME`."""
 
     def set_epoch(self, slot: int, epoch: int) -> None:
-        """Says under which epoch the process in a slot may run; 0: it is no job."""
+        """Sets the lease epoch of the process in `slot`; 0 if it is not a cluster job."""
 
     def read(self, slot: int) -> Slot:
-        """Returns the last whole record of a slot."""
+        """Returns the latest consistent record in a slot."""
 
     def read_many(self, slots: list[int]) -> list[Slot]:
-        """Returns the last whole records of several slots."""
+        """Returns the latest consistent record in each slot."""
 
 @final
 class Measurement:
-    """What a guest used when it ran alone, without a market."""
+    """Resource usage and output of a guest that ran standalone, without an auction."""
 
     @property
     def fuel(self) -> int: ...
@@ -211,7 +214,7 @@ class Measurement:
     def stderr(self) -> builtins.bytes: ...
 
 def inspect(wasm: bytes) -> ModuleInfo:
-    """Checks a module against the limits of admission without compiling it."""
+    """Validates a Wasm module against the admission limits without compiling it."""
 
 def admit(
     wasm: bytes,
@@ -221,18 +224,14 @@ def admit(
     metered: bool = True,
     timed: bool = False,
 ) -> ModuleInfo:
-    """Checks and compiles a module and writes the compiled code to `artifact`.
+    """Validates and compiles a Wasm module and writes the compiled code to `artifact`.
 
-    Args:
-        wasm: the module.
-        artifact: file to write.
-        cache_dir: cache of the compiler.
-        metered: whether the code counts fuel.
-        timed: whether a timer interrupts it instead.
+    `metered` compiles in fuel counting. `timed` overrides it and prepares the code for timer
+    preemption instead.
     """
 
 def run_cell(fd: int) -> None:
-    """Runs a cell on the socket `fd`, owned from now on, until the parent stops it or goes away."""
+    """Runs a cell until the parent stops it or disconnects. Takes ownership of socket `fd`."""
 
 def measure(
     wasm: bytes,
@@ -251,7 +250,7 @@ def measure(
     counted: bool = False,
     at_once: int = 1,
 ) -> list[Measurement]:
-    """Compiles a module once and runs it `repeat` times on this thread, or `at_once` on as many."""
+    """Compiles a module once and measures `repeat` rounds of `at_once` concurrent runs."""
 
 def end_at_random(
     wasm: bytes,
@@ -265,16 +264,17 @@ def end_at_random(
     seed: int = 1,
     cache_dir: str | PathLike[str] | None = None,
 ) -> tuple[int, int, int, list[tuple[str, bytes]]]:
-    """Runs a timed guest again and again and ends it at random places: a test of the engine.
+    """Stress-tests preemption by repeatedly killing a timed guest at a random point.
+
+    After every `whole_every` kills, one guest runs to completion.
 
     Returns:
-        How many were ended, how many of them in the middle of their code, how many had ended by
-        themselves, and how those ended, and what they printed, that were left alone: one after
-        `whole_every` others.
+        The numbers of kills, preemptions and early exits, and the distinct `(exit, output)` pairs
+            of the guests that ran to completion.
     """
 
 class ProofFailure(Exception):
-    """An error of the proof system; `args` is `(kind, message)`."""
+    """A proof system error; `args` is `(kind, message)`."""
 
 @final
 class ProofModel:
@@ -294,28 +294,28 @@ class ProofModel:
         opened: int = 0,
         security: int = 100,
     ) -> ProofModel:
-        """Registers a model from its JSON form and its weights (little-endian int16, back to back).
+        """Registers a model from its JSON form and concatenated little-endian int16 weights.
 
-        With `seed`, 32 fresh secret bytes, its proofs hide weights and activations; `openings`,
-        1 to 256, is how often the weights may be opened, by all objects of one seed together, and
-        `opened` how often they were so far.
-        `security` is 100 or 128 bits: a false statement is proved once in 2^security at most.
+        If `seed` (32 fresh secret bytes) is given, proofs hide the weights and activations.
+        `openings` (1 to 256) limits how often the weight commitment may be opened across all
+        objects with that seed, and `opened` is the number already used. `security` is 100 or 128
+        bits: a false statement is accepted with probability at most 2^-security.
 
         Raises:
-            ProofFailure: `invalid_model`, with the rule that is broken.
+            ProofFailure: `invalid_model`, naming the violated rule.
         """
 
     @property
     def digest(self) -> bytes:
-        """D_M, 32 bytes: names the model."""
+        """The 32-byte digest D_M that identifies the model."""
 
     @property
     def header(self) -> bytes:
-        """What a verifier needs of the model; has no weights."""
+        """The public model description that a verifier needs. Contains no weights."""
 
     @property
     def macs(self) -> int:
-        """Multiply-accumulates of one inference, from the shapes."""
+        """Multiply-accumulate operations per inference, computed from the layer shapes."""
 
     def run(
         self,
@@ -323,10 +323,10 @@ class ProofModel:
         *,
         batch: int = 1,
     ) -> bytes:
-        """Runs the model without proving: `batch` output tensors.
+        """Runs the model without a proof and returns `batch` output tensors.
 
         Raises:
-            ProofFailure: `invalid_data` when the input does not fit the model.
+            ProofFailure: `invalid_data` if the input does not match the model.
         """
 
     def prove(
@@ -336,23 +336,24 @@ class ProofModel:
         context: bytes,
         batch: int = 1,
     ) -> tuple[bytes, bytes]:
-        """Runs the model and proves it, bound to `context`: `(proof, output)`.
+        """Runs the model and returns `(proof, output)`, with the proof bound to `context`.
 
         Raises:
-            ProofFailure: `invalid_data` when the input does not fit the model, `budget_spent` when
-                this object opened its weights as often as it may.
+            ProofFailure: `invalid_data` if the input does not match the model; `budget_spent` if no
+                openings remain.
         """
 
     def link(self, newer: ProofModel) -> bytes:
-        """Proves that `newer` is a registration of the same weights; spends an opening of both.
+        """Proves that `newer` registers the same weights. Uses one opening of each model.
 
         Raises:
-            ProofFailure: `invalid_model` when they differ otherwise or do not hide, `budget_spent`.
+            ProofFailure: `invalid_model` if the models differ or do not hide their weights;
+                `budget_spent` if no openings remain.
         """
 
 @final
 class SecretVector:
-    """The secret of one matrix of weights, for checking products without multiplying (tier 1)."""
+    """A secret vector that verifies matrix products without recomputing them (tier 1)."""
 
     def __new__(cls, weights: bytes, bias: bytes, seed: bytes) -> SecretVector:
         """Prepares the check of `x · W + bias`: one pass over the weights.
@@ -367,11 +368,11 @@ class SecretVector:
         """
 
     def holds(self, rows: bytes, sums: bytes) -> bool:
-        """Says whether the sums are the products of the rows; a wrong row passes once in 2^63.9.
+        """Checks `sums == rows · W + bias`. A wrong row passes with probability 2^-63.9.
 
         Args:
             rows: `[rows, K]` little-endian int16.
-            sums: `[rows, N]` little-endian int64, bias included, true ones within ±2^62.
+            sums: `[rows, N]` little-endian int64. The correct sums must be within ±2^62.
         """
 
 def proof_verify(
@@ -383,28 +384,28 @@ def proof_verify(
     context: bytes,
     batch: int = 1,
 ) -> None:
-    """Returns when the proof convinces: the model of `header` maps `input` to `output`.
+    """Verifies that the model described by `header` maps `input` to `output`.
 
-    The caller compares `proof_digest(header)` with the digest it trusts.
+    The caller must compare `proof_digest(header)` with a trusted digest.
 
     Raises:
-        ProofFailure: `rejected` when it does not convince, `invalid_data` or `invalid_model` when
-            the statement or the header is not well formed.
+        ProofFailure: `rejected` if the proof is invalid; `invalid_data` or `invalid_model` if the
+            statement or header is malformed.
     """
 
 def proof_digest(header: bytes) -> bytes:
-    """D_M of a header, 32 bytes.
+    """Returns the 32-byte model digest D_M of a header.
 
     Raises:
-        ProofFailure: `invalid_model` when it is not a header.
+        ProofFailure: `invalid_model` if the header is malformed.
     """
 
 def proof_verify_link(old: bytes, new: bytes, proof: bytes) -> None:
-    """Returns when the proof convinces that two headers are of the same weights.
+    """Verifies that two model headers commit to the same weights.
 
     Raises:
-        ProofFailure: `rejected` when it does not convince, `invalid_model` when a header is none or
-            they differ in more than the weights' commitment.
+        ProofFailure: `rejected` if the proof is invalid; `invalid_model` if a header is malformed
+            or the headers differ in more than the weight commitment.
     """
 
 def proof_prove_hidden_input(
@@ -414,15 +415,15 @@ def proof_prove_hidden_input(
     context: bytes,
     batch: int = 1,
 ) -> tuple[bytes, bytes, bytes, bytes]:
-    """Runs a model that hides and proves it without telling the input.
+    """Runs a model with hidden weights and proves the output without revealing the input.
 
     Returns:
-        `(proof, output, commitment, seed)`. The seed is secret: what the commitment to the input
-        was made with, for `proof_commit_input`; it is used for this proof alone.
+        `(proof, output, commitment, seed)`. The secret seed is unique to this proof and lets
+            `proof_commit_input` reproduce the input commitment.
 
     Raises:
-        ProofFailure: `invalid_data` when the input does not fit or the model does not hide,
-            `budget_spent` when its weights were opened as often as they may.
+        ProofFailure: `invalid_data` if the input does not match or the model does not hide its
+            weights; `budget_spent` if no openings remain.
     """
 
 def proof_verify_hidden_input(
@@ -434,12 +435,12 @@ def proof_verify_hidden_input(
     context: bytes,
     batch: int = 1,
 ) -> None:
-    """Returns when the proof convinces that some input behind `commitment` gives `output`.
+    """Verifies that the input committed to by `commitment` produces `output`.
 
     Raises:
-        ProofFailure: `rejected` when it does not convince, `invalid_model` when the header is none,
-            `invalid_data` when the output or the commitment has another size or the model does not
-            hide.
+        ProofFailure: `rejected` if the proof is invalid; `invalid_model` if the header is
+            malformed; `invalid_data` if the output or commitment has the wrong size or the model
+            does not hide its weights.
     """
 
 def proof_commit_input(
@@ -449,9 +450,9 @@ def proof_commit_input(
     seed: bytes,
     batch: int = 1,
 ) -> bytes:
-    """Returns the commitment to an input under a seed.
+    """Returns the commitment to `input` under `seed`.
 
     Raises:
-        ProofFailure: `invalid_model` when the header is none, `invalid_data` when input or seed do
-            not fit or the model does not hide.
+        ProofFailure: `invalid_model` if the header is malformed; `invalid_data` if the input or
+            seed is invalid or the model does not hide its weights.
     """

@@ -1,14 +1,14 @@
-//! What a sandbox costs besides its instructions: a slice switch, a life, a death, a slice's sale.
+//! Benchmarks sandbox overhead: context switch, spawn, kill and the scheduler loop.
 //!
-//! Goal: the price of each step of the shipped path on this machine; not: guests' speed (that is
-//! `benches/metering.py`). Guests are made, resumed and ended through the same functions and the
-//! same pooling engine as in a cell; the last figure is a whole cell on a socket. Times are wall,
-//! the best of many short blocks; `cpu_value` is the thread's CPU time of its own best block. The
-//! peers are Linux's own: a switch between two threads of one core, and a process that does nothing.
-//! What is promised is a share of theirs. Output: one JSON object a line.
+//! Guest execution speed is covered by `benches/metering.py`. Guests here are created, resumed and
+//! killed with the same functions and pooling allocator as in a cell, and the last benchmark runs a
+//! complete cell. Results are the best wall time over many short batches; `cpu_value` is the best
+//! thread CPU time. Targets are fractions of two Linux baselines: a thread switch on one core and a
+//! no-op process. Output is JSON Lines.
 //!
-//! `cargo bench -p maxwell-kernel --bench sandbox [-- switch|life|kill|cell]`; with `--smoke`, or
-//! without `--bench`, which cargo adds, as in `cargo test`, it runs as short as it can.
+//! Run with `cargo bench -p maxwell-kernel --bench sandbox [-- switch|life|kill|cell]`. With
+//! `--smoke`, or without the `--bench` flag that `cargo bench` adds (as in `cargo test`), it runs a
+//! minimal smoke test.
 #![allow(clippy::print_stdout, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 #![allow(missing_docs, unreachable_pub)]
 
@@ -26,10 +26,11 @@ use std::hint::black_box;
 use guests::{Module, Parked};
 use output::{Cost, Peer, Plan, measure, print};
 
-/// Guests of the largest run: the pool's five mappings each stay below the usual 65,530.
+/// Guests in the largest run. At five mappings each, this stays below the default
+/// `vm.max_map_count` of 65,530.
 const MANY: u32 = 10_000;
 
-/// What of the bench runs, and how long.
+/// Selects the benchmarks and their duration.
 struct Options {
     smoke: bool,
     only: Vec<String>,
@@ -40,7 +41,7 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|only| only == part)
     }
 
-    /// A smoke run's times are of cold code: they are held to nothing.
+    /// Disables targets in smoke runs, which measure cold code.
     fn bound(&self, bound: Option<f64>) -> Option<f64> {
         bound.filter(|_| !self.smoke)
     }
@@ -54,12 +55,12 @@ impl Options {
     }
 }
 
-/// Resume, two turns of a counting loop, yield: in turn over `count` preempted guests.
+/// Measures a context switch (resume, two loop iterations, yield), round-robin over `count` guests.
 fn slice_switch(options: &Options, module: &Module, count: u32, bound: Option<f64>, peer: Peer) {
     let mut guests: Vec<Parked> = (0..count).map(|_| module.park(guests::SHORT_QUANTUM)).collect();
     shuffle(&mut guests);
     let mut at = 0;
-    // Each block goes round at least four times, so that every guest is as cold as in a cell.
+    // Each batch makes at least four rounds, so that caches are as cold as in a cell.
     let operations = (count * 4).max(20_000);
     let mut plan = options.plan(if count > 1_000 { 12 } else { 60 }, operations);
     plan.operations = plan.operations.max(if options.smoke { 1 } else { count });
@@ -74,7 +75,7 @@ fn slice_switch(options: &Options, module: &Module, count: u32, bound: Option<f6
     print(&format!("slice_switch_n{count}"), &what, cost, Some(peer), options.bound(bound));
 }
 
-/// Puts guests in an order that no prefetcher guesses, as auctions do.
+/// Shuffles the guests to defeat hardware prefetching, as the auction does.
 fn shuffle(guests: &mut [Parked]) {
     let mut state = 1u64;
     for left in (2..=guests.len()).rev() {
@@ -94,7 +95,8 @@ fn slice_switches(options: &Options) {
     }
 }
 
-/// Store, instance, first slice to the end of the program, burial count, drop.
+/// Measures a full guest lifecycle: create the store, instantiate, run, count nonzero pages and
+/// drop.
 fn lives(options: &Options) {
     let plan = options.plan(40, 5_000);
     let peer = peers::process(&options.plan(10, 100));
@@ -113,14 +115,14 @@ fn lives(options: &Options) {
     }
 }
 
-/// From the decision to end a guest in the middle of its loop to its memory given back.
+/// Measures the time from killing a preempted guest to releasing its memory.
 fn kills(options: &Options) {
     for count in [100, 1_000] {
         if options.smoke && count > 100 {
             continue;
         }
         let module = Module::new(guests::SPIN, count + 64);
-        // Making the victims is not timed: each block kills what the step before it made.
+        // Create the guests outside the timed batch.
         let mut best = Cost::worst();
         let rounds = if options.smoke { 1 } else { 10 };
         for _ in 0..rounds {

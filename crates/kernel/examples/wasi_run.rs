@@ -1,12 +1,12 @@
-//! Runs one WASI preview 1 module to its end on Maxwell's shim, without a market around it.
+//! Runs one module on Maxwell's WASI preview 1 implementation, without scheduling or billing.
 //!
 //! ```text
 //! wasi_run [--dir HOST::GUEST[::ro]]… [--env NAME=VALUE]… [--stdin FILE] [--deterministic SEED]
 //!          [--statistics] [--cache] MODULE.wasm [ARGUMENT]…
 //! ```
 //!
-//! The exit code is the guest's, 134 after a trap. It exists to try guests on the shim and to show
-//! the least that a store must offer it.
+//! Exits with the guest's exit code, or 134 after a trap. Use it to test guests, or as a minimal
+//! example of implementing `WasiView`.
 
 use std::future::Future;
 use std::io::Write;
@@ -25,16 +25,16 @@ use maxwell_kernel::wasi::{
 };
 use wasmtime::{Cache, Config, Engine, Linker, Module, Store};
 
-/// Fuel between two looks at the output buffers: about 10 ms.
+/// Fuel between output flushes, about 10 ms.
 const QUANTUM_FUEL: u64 = 10_000_000;
-/// As good as without end.
+/// Effectively unlimited fuel.
 const FUEL: u64 = 1 << 62;
 
 struct Process {
     wasi: WasiContext,
     slot: PauseSlot,
     start: Instant,
-    /// In deterministic mode the guest's clock is what it slept, and a step for each call.
+    /// The virtual clock in deterministic mode. Advances on sleeps and by a fixed step per call.
     virtual_ns: Option<Arc<AtomicU64>>,
     calls: u64,
     moved_bytes: u64,
@@ -185,7 +185,7 @@ async fn call(
     start.call_async(store, ()).await
 }
 
-/// What stays outside the store, which a suspended guest holds.
+/// State kept outside the store, because a suspended guest borrows the store.
 struct Cell {
     slot: PauseSlot,
     start: Instant,
@@ -194,7 +194,7 @@ struct Cell {
 }
 
 impl Cell {
-    /// Polls the guest as a slice loop would: after each pause, when its reason is over.
+    /// Polls the guest to completion, forwarding its output and honouring its sleeps.
     fn drive<R>(&self, guest: impl Future<Output = R>) -> std::io::Result<R> {
         let mut guest = pin!(guest);
         loop {

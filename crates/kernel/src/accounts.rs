@@ -1,4 +1,4 @@
-//! Accounts on a cell: several processes of one account bid as one (contracts 8).
+//! Per-account run queues and bid calculation. All processes of an account share one bid.
 
 use std::collections::BTreeSet;
 
@@ -6,39 +6,41 @@ use maxwell_market::{BidderId, QUALITY_PPM_MIN};
 
 use crate::purse::PPM;
 
-/// An account on this cell.
+/// An account's run queue and auction state on this cell.
 #[derive(Debug)]
 pub struct Account {
-    /// Its bidder in the auction.
+    /// The account's bidder ID in the auction.
     pub bidder: BidderId,
-    /// The process that runs next: of those that want a slice, the one that used the least energy.
+    /// The next process to run, as `(energy_uj, index)`: the runnable one that used the least
+    /// energy.
     head: Option<(u64, usize)>,
-    /// The others that want one. Most accounts have one process: it needs no tree.
+    /// The remaining runnable processes. Separate from `head` so that the common single-process
+    /// account needs no tree.
     others: BTreeSet<(u64, usize)>,
-    /// What they may spend together, credits.
+    /// Total spendable credits of the queued processes.
     spendable: u64,
-    /// The quality of its bids, as the parent last set it, ppm.
+    /// Bid quality multiplier last set by the parent, in ppm.
     pub quality_ppm: u64,
-    /// The weight that its present bid races with, ppm of that quality.
+    /// Weight of the current bid, in ppm of `quality_ppm`.
     pub weight_ppm: u64,
 }
 
 impl Account {
-    /// An account without processes.
+    /// Creates an account with an empty run queue.
     #[must_use]
     pub fn new(bidder: BidderId, quality_ppm: u64) -> Self {
         let (head, others) = (None, BTreeSet::new());
         Self { bidder, head, others, spendable: 0, quality_ppm, weight_ppm: PPM }
     }
 
-    /// The quality that its present bid races with, ppm.
+    /// Returns the weighted quality that the auction applies to the current bid, in ppm.
     #[must_use]
     pub fn entered_quality_ppm(&self) -> u64 {
         let weighted = u128::from(self.quality_ppm) * u128::from(self.weight_ppm);
         u64::try_from(weighted / u128::from(PPM)).unwrap_or(u64::MAX).max(QUALITY_PPM_MIN)
     }
 
-    /// A process that used `energy_uj` so far and may spend `credits` wants a slice.
+    /// Enqueues a runnable process that has used `energy_uj` and can spend `credits`.
     pub fn enter(&mut self, process: usize, energy_uj: u64, credits: u64) {
         let entry = (energy_uj, process);
         let is_new = match self.head {
@@ -55,7 +57,7 @@ impl Account {
         }
     }
 
-    /// The process no longer wants a slice; energy and credits as at [`Account::enter`].
+    /// Dequeues a process. `energy_uj` and `credits` must be the values it was enqueued with.
     pub fn leave(&mut self, process: usize, energy_uj: u64, credits: u64) {
         let entry = (energy_uj, process);
         let was_there = if self.head == Some(entry) {
@@ -69,67 +71,69 @@ impl Account {
         }
     }
 
-    /// Who runs next: the process with the least energy so far.
+    /// Returns the next process to run: the one that has used the least energy.
     #[must_use]
     pub fn head(&self) -> Option<usize> {
         self.head.map(|(_, process)| process)
     }
 
-    /// What all waiting processes may spend, credits.
+    /// Returns the total spendable credits of the queued processes.
     #[must_use]
     pub fn spendable(&self) -> u64 {
         self.spendable
     }
 
-    /// Processes that wait.
+    /// Returns the number of queued processes.
     #[must_use]
     pub fn len(&self) -> usize {
         usize::from(self.head.is_some()) + self.others.len()
     }
 
-    /// Whether none waits.
+    /// Returns whether the run queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.head.is_none()
     }
 }
 
-/// What a bid is made of.
+/// Inputs to the bid calculation.
 #[derive(Clone, Copy, Debug)]
 pub struct BidTerms {
     /// Explicit bid, ppm.
     pub explicit_ppm: Option<u64>,
-    /// Urgency of the head, thousandths.
+    /// Current urgency of the process at the head of the run queue, in thousandths.
     pub urgency_millis: u32,
-    /// Its urgency by its terms, which holds until it says another, thousandths.
+    /// Configured urgency of the head process, before any change by the guest, in thousandths.
     pub usual_millis: u32,
     /// Spendable credits of the account.
     pub account_credits: u64,
-    /// Spendable credits of the head.
+    /// Spendable credits of the head process.
     pub head_credits: u64,
-    /// Horizon of the head, µJ.
+    /// Energy over which the head process spreads its budget, in µJ.
     pub horizon_uj: u64,
-    /// Energy of the head's next quantum, µJ.
+    /// Estimated energy of the head process's next quantum, in µJ.
     pub quantum_uj: u64,
     /// Lowest accepted bid, ppm.
     pub floor_ppm: u64,
 }
 
-/// How an account races.
+/// The bid and weight with which an account enters the auction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bid {
-    /// What it bids, ppm.
+    /// Bid price, in ppm.
     pub ppm: u64,
-    /// Its weight, ppm of its quality: less than one only for the calm.
+    /// Weight in ppm of the account's quality. Below one only if the process lowered its urgency.
     pub weight_ppm: u64,
 }
 
-/// The bid of an account: `max(f, min(u·ΣB/H, B/E))`, or the explicit bid capped by the head's
-/// purse; a proxy never stays below the floor, an explicit bid may (contracts 8).
+/// Computes an account's bid.
 ///
-/// A process that says it is calmer than usual, and whose proxy had to be raised to the floor,
-/// races with the weight of what it would have bid: it takes slices that nobody else wants, and
-/// saves its credits for when it is urgent (decision 0029).
+/// The automatic (proxy) bid is `max(floor, min(urgency * account_credits / horizon, head_credits /
+/// quantum))`. An explicit bid is capped by the head process's purse and may be below the floor.
+///
+/// If a process lowered its urgency and its proxy bid had to be raised to the floor, its weight is
+/// reduced in proportion. It then wins mostly uncontested slices and saves its credits for urgent
+/// work (decision 0029).
 #[must_use]
 pub fn bid(terms: BidTerms) -> Bid {
     // Credits per µJ in ppm; a purse of 2^64 credits over one µJ saturates.

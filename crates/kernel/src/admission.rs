@@ -1,4 +1,5 @@
-//! Admission: a module is checked against every limit, then compiled, in a process of its own.
+//! Validates a Wasm module against the admission limits and compiles it. Runs in a separate
+//! process.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -16,40 +17,40 @@ use crate::error::{KernelError, Result};
 use crate::imports;
 use crate::timed;
 
-/// Bytes of a module.
+/// Maximum module size, in bytes.
 pub const MODULE_BYTES_MAX: u64 = 256 << 20;
-/// Functions a module may define; the largest program known to us, a logic synthesiser of 69 MB,
-/// stays below it.
+/// Maximum number of functions per module. The largest known workload, a 69 MB logic synthesiser,
+/// fits.
 pub const FUNCTIONS_MAX: u64 = 99_999;
-/// Bytes of one function's body: it bounds the longest path without a loop, and so the kill time.
+/// Maximum function body size, in bytes. Bounds the longest loop-free path, and hence kill latency.
 pub const FUNCTION_BYTES_MAX: u64 = 1 << 20;
-/// Types a module may define; they cost the compiler more than their bytes.
+/// Maximum number of types per module. Types are expensive to compile relative to their size.
 pub const TYPES_MAX: u64 = 10_000;
-/// Globals of a module.
+/// Maximum number of globals per module.
 pub const GLOBALS_MAX: u64 = 100_000;
-/// Data and element segments of a module.
+/// Maximum number of data segments, and of element segments, per module.
 pub const SEGMENTS_MAX: u64 = 100_000;
 /// Bytes in a WebAssembly page.
 pub const PAGE_BYTES: u64 = 65_536;
 
-/// What admission learnt about a module.
+/// Module metadata collected during admission.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ModuleInfo {
-    /// Bytes of the module.
+    /// Module size, in bytes.
     pub module_bytes: u64,
-    /// Functions it defines.
+    /// Number of functions defined.
     pub functions: u64,
-    /// Bytes of its largest function.
+    /// Size of the largest function body, in bytes.
     pub function_bytes_max: u64,
-    /// Memory it starts with, bytes.
+    /// Initial linear memory size, in bytes.
     pub memory_bytes_min: u64,
-    /// Memory it may grow to by its own declaration, bytes.
+    /// Declared maximum linear memory size, in bytes.
     pub memory_bytes_max: Option<u64>,
-    /// Whether it has a `_start` function.
+    /// Whether the module exports `_start`.
     pub has_start: bool,
-    /// Its imports, `module.name`.
+    /// Imports, formatted as `module.name`.
     pub imports: Vec<String>,
-    /// Functions whose frees are counted, by the names they were found by.
+    /// Names of the allocator functions instrumented to count freed bytes.
     pub counted: Vec<String>,
     /// Bytes of compiled code.
     pub artifact_bytes: u64,
@@ -57,7 +58,7 @@ pub struct ModuleInfo {
     pub cached: bool,
 }
 
-/// The WebAssembly that guests may use; it must equal the engine's (`engine.rs`).
+/// Returns the Wasm features that guests may use. Must match the configuration in `engine.rs`.
 pub(crate) fn features() -> WasmFeatures {
     let mut features = WasmFeatures::default();
     for off in [
@@ -193,7 +194,7 @@ fn note_import(info: &mut ModuleInfo, import: &wasmparser::Import<'_>) -> Result
     Ok(())
 }
 
-/// A process begins in `_start`, which takes nothing and returns nothing.
+/// Checks that `_start` is a function with no parameters and no results.
 fn check_entry(module: &Module) -> Result<()> {
     let entry = module.get_export("_start");
     let function = entry.as_ref().and_then(wasmtime::ExternType::func);

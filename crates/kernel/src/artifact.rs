@@ -1,4 +1,4 @@
-//! Loading compiled code that the admission process wrote into the run's private folder.
+//! Loads precompiled modules that admission wrote to the run's private directory.
 
 use std::path::Path;
 
@@ -6,18 +6,18 @@ use wasmtime::{Engine, Module};
 
 use crate::error::{KernelError, Result};
 
-/// Loads a compiled module by mapping its file; cells share its pages.
+/// Memory-maps a precompiled module, so that all cells share its pages.
 ///
 /// # Errors
-/// [`KernelError::Engine`] when the file is missing or was made by another engine, another version
-/// of the price table or other settings.
+/// [`KernelError::Engine`] if the file is missing or was compiled with a different engine, fuel
+/// cost table or configuration.
 #[allow(unsafe_code)]
 pub(crate) fn load(engine: &Engine, path: &Path) -> Result<Module> {
-    // SAFETY: the file holds native code and must come from `Module::serialize`. It was written by
-    // this run's own admission process into a folder with mode 0700 that only this user reaches,
-    // under a name that no guest can see or write, and is not changed while the run lasts.
-    // JUSTIFICATION: a cell must not compile (contracts 13, 10), and mapping a file is how one
-    // machine shares compiled code; the engine offers no safe form of it.
+    // SAFETY: the file contains native code and must come from `Module::serialize`. This run's
+    // admission process wrote it to a directory with mode 0700, at a path that no guest can read or
+    // write, and it is not modified during the run.
+    // JUSTIFICATION: a cell must not compile, cells share compiled code by mapping the file, and
+    // wasmtime has no safe API for that.
     let module = unsafe { Module::deserialize_file(engine, path) };
     module
         .map_err(|error| KernelError::Engine(format!("cannot load {}: {error:#}", path.display())))

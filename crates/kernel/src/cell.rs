@@ -1,11 +1,12 @@
-//! A cell: the loop that sells slices of one core to the highest bidders and settles each.
+//! The cell: a scheduler loop that auctions time slices of one core and bills each slice.
 //!
-//! Order of one turn: timers that are due, control messages, the end of an epoch, a decision, a
-//! slice, its settlement. Nothing here reads a clock but `Clock`, and in deterministic mode the
-//! parent's messages arrive only at barriers, so that equal inputs give equal runs.
+//! Each iteration handles, in order: expired timers, control messages, the end of the epoch, the
+//! auction, one slice and its settlement. Scheduling reads time only through `Clock`, and in
+//! deterministic mode control messages are applied only at barriers, so equal inputs give equal
+//! runs.
 //!
-//! Back of the envelope, a turn besides the guest: two clock reads 50 ns, one decision 30–60 ns,
-//! ten polls 1 µs, settlement and bid 100 ns, publication 40 ns: 1.3 µs in 100 µs.
+//! Estimated overhead per iteration: two clock reads 50 ns, auction 30–60 ns, ten polls 1 µs,
+//! settlement and bid 100 ns, publication 40 ns. That is 1.3 µs per 100 µs slice.
 
 mod birth;
 mod blocks;
@@ -43,19 +44,19 @@ use crate::timed::Interrupter;
 use crate::timer::{Timer, TimerWheel};
 use streams::Streams;
 
-/// How often a busy cell looks at its control pipe, ns.
+/// Interval at which a busy cell polls its control socket, in ns.
 const CONTROL_NS: u64 = 1_000_000;
-/// So few timers (24 bytes each) are worth no look at what they mean.
+/// Stale timers (24 bytes each) are not purged until the wheel holds at least this many timers.
 const TIMERS_MIN: usize = 4_096;
 
-/// What a timer is for.
+/// Values of `Timer::kind`.
 mod timer_kind {
     pub(super) const WAKE: u8 = 0;
     pub(super) const RENT: u8 = 1;
     pub(super) const DEADLINE: u8 = 2;
 }
 
-/// One cell.
+/// Scheduler state for one core.
 pub struct Cell {
     config: CellConfig,
     clock: Clock,
@@ -63,11 +64,11 @@ pub struct Cell {
     engine: Engine,
     linker: Linker<GuestState>,
     modules: HashMap<PathBuf, Prepared>,
-    /// Of a cell whose guests a timer interrupts, once one has run.
+    /// Preemption timer for timed metering. Created when the first guest runs.
     interrupter: Option<Interrupter>,
-    /// Whether it says when something arrives at the control pipe.
+    /// Whether incoming control messages raise `SIGIO`.
     is_rung: bool,
-    /// Streams by path and alphabet; processes share them.
+    /// Cache of prediction streams shared between processes, keyed by path and alphabet.
     texts: HashMap<(PathBuf, Vec<u8>), Arc<Text>>,
     auction: Auction,
     accounts: Vec<Account>,
@@ -75,59 +76,61 @@ pub struct Cell {
     /// Account of each bidder, by the bidder's index.
     bidder_account: Vec<usize>,
     processes: Vec<Process>,
-    /// Places of processes that have ended, for others.
+    /// Indices in `processes` that exited processes left free for reuse.
     free: Vec<usize>,
     by_pid: HashMap<u32, usize>,
     alive: Vec<usize>,
-    /// How many of those that want the core may have a short task.
+    /// Number of runnable processes that may be running a short task.
     short: usize,
-    /// Processes that made host calls since the last epoch and may have said something.
+    /// Processes that made host calls since the last epoch and may have queued events or output.
     callers: Vec<usize>,
     streams: Streams,
     wheel: TimerWheel,
-    /// Timers that there may be before those that mean nothing any more are dropped.
+    /// Timer count at which stale timers are next purged.
     timers_max: usize,
-    /// Whether its jobs' lease had passed when it was last looked at.
+    /// Whether the node's cluster lease had expired at the last check.
     is_lease_over: bool,
-    /// No tree that sleeps is looked at before, so that looking takes little of the time.
+    /// Earliest time for the next poll of an idle process tree. Limits polling overhead.
     next_look_ns: u64,
     slots: Slots,
     pipe: Pipe,
     events: Vec<CellEvent>,
     totals: Totals,
     epoch_price: PriceMean,
-    /// Moving mean of the time of a slice here, ns: what a process tree wins at once.
+    /// Moving average of slice duration, in ns. Under counted metering, a process tree earns this
+    /// much CPU time per auction win.
     mean_slice_ns: u64,
     epoch: u64,
     next_epoch_ns: u64,
     next_control_ns: u64,
-    /// End of the last slice or wait; what passes until the next one is overhead.
+    /// End of the last slice or idle wait. Time from here to the next one counts as overhead.
     boundary_ns: u64,
     stopping: Option<(String, String)>,
     expired: Vec<Timer>,
 }
 
-/// Sums over the life of a cell.
+/// Cumulative counters since the cell started.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     startup_cpu_ns: u64,
     loop_cpu_start_ns: u64,
     slice_ns: u64,
-    /// Of it, what others than this thread used: its CPU time does not know it.
+    /// The part of `slice_ns` used by process trees, which this thread's CPU clock does not
+    /// include.
     others_ns: u64,
     overhead_ns: u64,
     idle_ns: u64,
     stolen_ns: u64,
     slices: u64,
     digest: u64,
-    /// Last reading of thread CPU time and of the clock, to tell stolen time.
+    /// Last paired reading of thread CPU time and wall time, used to compute steal time.
     anchor_cpu_ns: u64,
     anchor_ns: u64,
 }
 
 impl Totals {
-    /// Of a slice that ended at `end_ns` after `whole_ns`, the time in which the core worked for
-    /// others; `cpu_ns` is what the thread's clock shows.
+    /// Records and returns the steal time of a slice that lasted `whole_ns` and ended at `end_ns`.
+    /// `cpu_ns` is the current thread CPU time.
     fn take_stolen_ns(&mut self, cpu_ns: u64, end_ns: u64, whole_ns: u64) -> u64 {
         let cpu_passed_ns = cpu_ns.saturating_sub(self.anchor_cpu_ns);
         let passed_ns = end_ns.saturating_sub(self.anchor_ns);
@@ -136,8 +139,8 @@ impl Totals {
         stolen_ns
     }
 
-    /// Mixes `word` into the digest of everything this cell decided (a change detector, no
-    /// signature).
+    /// Mixes `word` into the digest of scheduling decisions. The digest detects changes; it is not
+    /// cryptographic.
     fn mix(&mut self, word: u64) {
         self.digest = (self.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
@@ -163,12 +166,11 @@ impl PriceMean {
     }
 }
 
-/// Runs a cell on the calling thread until the parent stops it or goes away.
+/// Runs a cell on the calling thread until the parent stops it or disconnects.
 ///
 /// # Errors
-/// [`KernelError::Protocol`] for a first frame or message that makes no sense,
-/// [`KernelError::Engine`] and [`KernelError::Io`] when the cell cannot be set up, and
-/// [`KernelError::Bug`] when an invariant fails.
+/// [`KernelError::Protocol`] for an invalid configuration frame or message, [`KernelError::Engine`]
+/// or [`KernelError::Io`] if setup fails, and [`KernelError::Bug`] if an invariant is violated.
 pub fn run(control: UnixStream) -> Result<()> {
     let mut pipe = Pipe::new(control)?;
     let Some(config) = first_frame(&mut pipe)? else { return Ok(()) };
@@ -179,8 +181,8 @@ pub fn run(control: UnixStream) -> Result<()> {
 
 fn first_frame(pipe: &mut Pipe) -> Result<Option<CellConfig>> {
     loop {
-        // What the parent sent right after it stays in the pipe: a cell that is started again finds
-        // the processes that wait for it there.
+        // Leave later frames buffered: after a cell restart, the spawn messages for pending
+        // processes follow immediately.
         if let Some(frame) = pipe.receive_first()? {
             return rmp_serde::from_slice(&frame)
                 .map(Some)
@@ -260,7 +262,7 @@ impl Cell {
         })
     }
 
-    /// Tells the parent that this cell is ready; in deterministic mode the first barrier follows.
+    /// Notifies the parent that the cell is ready. In deterministic mode the first barrier follows.
     fn announce(&mut self) {
         self.send_report(false);
     }
@@ -286,7 +288,7 @@ impl Cell {
             }
             if now >= self.next_epoch_ns {
                 self.end_epoch(now)?;
-                // What the parent answered comes first: a run that is over sells no slice more.
+                // Handle the parent's reply first, so that no slice runs after a stop.
                 continue;
             }
             match self.auction.decide() {
@@ -299,9 +301,9 @@ impl Cell {
         }
     }
 
-    /// Nothing is eligible: the core sleeps until a timer, a message or the end of the epoch.
+    /// Sleeps until the next timer, message or end of epoch. Called when no bid is eligible.
     fn rest(&mut self) {
-        // Nobody is left: the parent need not wait for the epoch's end to end the run.
+        // Report the last exit now, so the parent can finish without waiting for the epoch to end.
         if self.alive.is_empty() && !self.events.is_empty() && !self.clock.is_virtual() {
             self.send_part();
         }
@@ -330,7 +332,7 @@ impl Cell {
     fn set_anchor(&mut self) {
         if !self.clock.is_virtual() {
             self.totals.anchor_cpu_ns = thread_cpu_ns();
-            // In this order: see `own_ns`.
+            // Read the wall clock after the CPU clock; see `own_ns`.
             self.totals.anchor_ns = self.clock.now_ns();
         }
     }
@@ -364,7 +366,7 @@ impl Cell {
                 }
                 Ok(())
             }
-            // An account without a process here gets its quality with its first one.
+            // An account unknown to this cell receives its quality with its first spawn message.
             ToCell::Quality { account, ppm } => match self.account_index.get(&account) {
                 Some(&index) => {
                     let account = &mut self.accounts[index];
@@ -411,7 +413,7 @@ impl Cell {
         }
     }
 
-    /// Deterministic mode: applies the parent's messages up to and with the next barrier.
+    /// Applies control messages up to and including the next barrier (deterministic mode only).
     fn await_barrier(&mut self) -> Result<()> {
         loop {
             let mut passed = false;
@@ -434,7 +436,8 @@ impl Cell {
             return;
         }
         if self.wheel.len() >= self.timers_max {
-            // Whoever died, or was woken by something else, left one behind, maybe for days.
+            // Processes that exited or woke early leave stale timers, which may not expire for
+            // days.
             let processes = &self.processes;
             self.wheel.retain(|timer| is_awaited(&processes[timer.owner as usize], timer));
             self.timers_max = TIMERS_MIN.max(2 * self.wheel.len());
@@ -471,7 +474,7 @@ impl Cell {
         }
     }
 
-    /// Enters an account's present bid, or takes it out of the race when nobody of it waits.
+    /// Submits an account's current bid, or withdraws it if the account has no runnable process.
     fn refresh_bid(&mut self, account: usize) -> Result<()> {
         let bidder = self.accounts[account].bidder;
         let Some(head) = self.accounts[account].head() else {
@@ -535,7 +538,7 @@ impl Cell {
         }
     }
 
-    /// A report without what belongs to one epoch.
+    /// Builds a report of the cumulative metrics, without the epoch's events and mean price.
     fn figures(&self) -> EpochReport {
         let totals = self.totals;
         EpochReport {
@@ -561,7 +564,7 @@ impl Cell {
     }
 }
 
-/// Whether a timer still means something to the process that has its owner's place.
+/// Returns whether `timer` still applies to the process now stored at its owner index.
 fn is_awaited(process: &Process, timer: &Timer) -> bool {
     let is_its_own = !process.is_dead() && process.generation == timer.generation;
     is_its_own
@@ -572,13 +575,15 @@ fn is_awaited(process: &Process, timer: &Timer) -> bool {
         }
 }
 
-/// An auction refuses only what this cell must never ask.
+/// Converts an auction error to a bug: the auction only rejects calls that the cell must never
+/// make.
 #[allow(clippy::needless_pass_by_value)]
 fn bug(error: maxwell_market::AuctionError) -> KernelError {
     KernelError::Bug(format!("the auction refused: {error}"))
 }
 
-/// Pins the calling thread; a host that refuses (a container's mask) runs it unpinned.
+/// Pins the calling thread to `core`. Runs unpinned if that fails, e.g. because of a container's
+/// CPU mask.
 fn pin(core: Option<usize>) {
     if let Some(core) = core.filter(|&core| core < rustix::thread::CpuSet::MAX_CPU) {
         let mut set = rustix::thread::CpuSet::new();

@@ -1,28 +1,28 @@
-//! A cell's clock: the machine's monotonic time, or in deterministic mode a count of paid work.
+//! The cell's clock: monotonic time or, in deterministic mode, virtual time derived from fuel.
 
 use std::time::Instant;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Time of a cell, ns since the cell began.
+/// A real or virtual nanosecond clock.
 #[derive(Debug)]
 pub enum Clock {
     /// Monotonic time of the machine.
     Wall {
-        /// When the cell began.
+        /// When the clock was created.
         start: Instant,
-        /// What the clock showed then, ns.
+        /// Clock value at `start`, in ns.
         start_ns: u64,
     },
-    /// Time that passes only when the cell says so.
+    /// Virtual time, advanced explicitly by the cell.
     Virtual {
-        /// Now, ns.
+        /// Current time, in ns.
         now_ns: u64,
     },
 }
 
 impl Clock {
-    /// A clock that shows `start_ns` now.
+    /// Creates a clock that starts at `start_ns`.
     #[must_use]
     pub fn new(deterministic: bool, start_ns: u64) -> Self {
         if deterministic {
@@ -32,7 +32,7 @@ impl Clock {
         }
     }
 
-    /// Now, ns.
+    /// Returns the current time, in ns.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         match self {
@@ -44,7 +44,7 @@ impl Clock {
         }
     }
 
-    /// Lets virtual time pass; wall time passes by itself.
+    /// Advances a virtual clock. Has no effect on a real clock.
     pub fn advance(&mut self, ns: u64) {
         if let Self::Virtual { now_ns } = self {
             *now_ns = now_ns.saturating_add(ns);
@@ -64,7 +64,7 @@ pub fn monotonic_ns() -> u64 {
     timespec_ns(clock_gettime(ClockId::Monotonic))
 }
 
-/// Time since the machine began, ms; it goes on while that sleeps.
+/// Returns the time since boot, including suspend, in ms.
 #[must_use]
 pub fn boottime_ms() -> u64 {
     timespec_ns(clock_gettime(ClockId::Boottime)) / 1_000_000

@@ -10,96 +10,96 @@ use crate::inference::InferenceTerms;
 use crate::purse::PPM;
 use crate::requests::RequestTerms;
 
-/// The first frame a cell gets: what it is.
+/// Cell configuration, sent by the parent as the first frame.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CellConfig {
     /// Number of this cell.
     pub cell: u32,
     /// Core to pin to, if any.
     pub core: Option<usize>,
-    /// Key of the auction's draws.
+    /// Seed for the auction's random draws.
     pub seed: [u8; 16],
-    /// Virtual time and barriers.
+    /// Whether to use virtual time and synchronise with the parent at barriers.
     pub deterministic: bool,
-    /// Time between two epochs, ns.
+    /// Epoch duration, in ns.
     pub epoch_ns: u64,
-    /// T = 2^-this.
+    /// Sets the auction temperature to `2^-temperature_log2`.
     pub temperature_log2: u8,
     /// Lowest accepted bid, ppm.
     pub reserve_ppm: u64,
-    /// Energy of what is counted.
+    /// Model that converts usage to energy.
     pub model: EnergyModel,
     /// Fuel between two yields.
     pub quantum_fuel: u64,
-    /// Quanta of a slice.
+    /// Maximum number of quanta per slice.
     pub slice_quanta: u32,
-    /// Guests alive at once.
+    /// Maximum number of concurrent guests.
     pub guests_max: u32,
-    /// The meters' shared file.
+    /// Path of the shared-memory slot table.
     pub slots_path: PathBuf,
-    /// Rent, credits per second and process.
+    /// Base rent per process, in credits per second.
     pub rent_per_process: u64,
-    /// Rent, credits per second and MiB.
+    /// Rent per resident MiB, in credits per second.
     pub rent_per_mib: u64,
-    /// What the cell's clock shows at first, ns: not zero in a cell that is started again.
+    /// Initial clock value, in ns. Nonzero after a cell restart.
     #[serde(default)]
     pub start_ns: u64,
-    /// On the real clock: the machine's monotonic time at which the run's clock showed `start_ns`.
+    /// `CLOCK_MONOTONIC` time that corresponds to `start_ns`. Real-time mode only.
     #[serde(default)]
     pub start_monotonic_ns: Option<u64>,
-    /// Whether it says less while nobody is there: the node stays up.
+    /// Whether to report less often while the cell has no processes. Set by the daemon.
     #[serde(default)]
     pub dozes: bool,
-    /// Whether a timer interrupts guests, whose code counts nothing.
+    /// Whether guests are preempted by a timer instead of counting fuel.
     #[serde(default)]
     pub timed: bool,
-    /// Time of a slice of theirs, ns; none: by how many there are.
+    /// Fixed duration of timed slices, in ns. `None` adapts it to the number of runnable guests.
     #[serde(default)]
     pub slice_ns: Option<u64>,
 }
 
-/// A directory that a guest sees.
+/// A host directory mounted into a guest.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Directory {
     /// Path the guest sees.
     pub guest: String,
     /// Path on this machine.
     pub host: PathBuf,
-    /// Whether the guest may change it.
+    /// Whether the guest is denied write access.
     pub read_only: bool,
 }
 
-/// A stream that a process is asked about.
+/// A symbol stream that a sponsor pays a process to predict.
 #[derive(Clone, Debug, Deserialize)]
 pub struct StreamQuestion {
-    /// Its number for the guest.
+    /// Question ID used by the guest.
     pub question: u32,
-    /// Where the stream is.
+    /// Path of the file that contains the stream.
     pub path: PathBuf,
-    /// Its symbols in the order of the outcomes; empty: all bytes.
+    /// The stream's symbols in outcome order. Empty means all 256 byte values.
     #[serde(with = "serde_bytes")]
     pub alphabet: Vec<u8>,
-    /// Symbols revealed at once.
+    /// Number of symbols revealed per `observe` call.
     pub chunk: u32,
     /// Credits per bit.
     pub kappa: u64,
-    /// No belief counts from then on, ns on the run's clock.
+    /// Time on the run's clock from which predictions are rejected, in ns.
     pub deadline_ns: Option<u64>,
     /// Whether the sponsor pays.
     pub open: bool,
 }
 
-/// What a process reads as its standard input.
+/// Source of a process's standard input.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StandardInput {
     /// A regular file.
     File(PathBuf),
-    /// What a socket at this path brings, in the same way as a relay.
+    /// A Unix socket at this path that speaks the relay protocol.
     Socket(PathBuf),
-    /// What the parent relays over the cell's own standard input (see [`crate::wasi::Relay`]).
+    /// Input relayed by the parent over the cell's own stdin (see [`crate::wasi::Relay`]).
     Relay {
-        /// Whether it comes from a terminal.
+        /// Whether the input comes from a terminal.
         terminal: bool,
     },
 }
@@ -109,7 +109,7 @@ pub enum StandardInput {
 pub struct Spawn {
     /// Process number, unique in the run.
     pub pid: u32,
-    /// Slot in the meters.
+    /// Index in the shared-memory slot table.
     pub slot: usize,
     /// Account that bids.
     pub account: u64,
@@ -117,45 +117,45 @@ pub struct Spawn {
     pub artifact: PathBuf,
     /// Arguments, the program's name first.
     pub args: Vec<String>,
-    /// Environment.
+    /// Environment variables.
     pub env: Vec<(String, String)>,
-    /// Directories.
+    /// Directories to mount.
     pub dirs: Vec<Directory>,
-    /// Standard input; empty without one.
+    /// Standard input. `None` means empty input.
     #[serde(default)]
     pub stdin: Option<StandardInput>,
-    /// Opening purse.
+    /// Initial purse balance.
     pub credits: u64,
     /// Urgency, thousandths.
     pub urgency_millis: u32,
-    /// Explicit bid instead of the proxy's.
+    /// Explicit bid in ppm. `None` selects automatic (proxy) bidding.
     pub bid_ppm: Option<u64>,
-    /// Horizon of the proxy, µJ of own consumption.
+    /// Energy over which automatic bidding spreads the budget, in µJ.
     pub horizon_uj: u64,
     /// Limit of linear memory, bytes.
     pub memory_bytes_max: u64,
-    /// When to end it, ns after its start.
+    /// Time limit measured from spawn, in ns.
     pub deadline_ns: Option<u64>,
-    /// Seed of its random numbers; `None` takes the machine's.
+    /// Seed for the guest's random numbers. `None` seeds from the operating system.
     pub random_seed: Option<[u8; 32]>,
-    /// Whether a sponsor listens to its reports.
+    /// Whether a sponsor accepts the process's result reports.
     pub rewards_open: bool,
-    /// Its outbound requests: none unless the operator grants them.
+    /// Limits and prices for outbound requests. `None` denies all requests.
     #[serde(default)]
     pub request_terms: Option<RequestTerms>,
-    /// Models that it may have run, and its orders.
+    /// Models and inference orders available to the process.
     #[serde(default)]
     pub inference_terms: Option<InferenceTerms>,
-    /// Stake of each of its reports, credits.
+    /// Credits staked on each result report.
     #[serde(default)]
     pub report_stake: u64,
-    /// Quality of its account, ppm.
+    /// Bid quality multiplier of the process's account, in ppm.
     #[serde(default = "quality_one")]
     pub quality_ppm: u64,
-    /// Streams that it is asked about.
+    /// Streams that the process is paid to predict.
     #[serde(default)]
     pub questions: Vec<StreamQuestion>,
-    /// The process tree that it is, instead of a module.
+    /// Set if the workload is a native process tree instead of a Wasm module.
     #[serde(default)]
     pub tree: Option<ForeignTerms>,
 }
@@ -164,7 +164,7 @@ fn quality_one() -> u64 {
     PPM
 }
 
-/// Parent to cell.
+/// A control message from the parent to a cell.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum ToCell {
@@ -172,127 +172,128 @@ pub enum ToCell {
     Spawn(Box<Spawn>),
     /// Add credits to a purse.
     Fund {
-        /// To whom.
+        /// Target process.
         pid: u32,
-        /// How much.
+        /// Credits to add.
         credits: u64,
     },
     /// Take credits out of a purse for a model call. A running process replies with `Withdrawn`.
     Withdraw {
         /// The paying process.
         pid: u32,
-        /// The most to take; the rent runway stays in the purse.
+        /// Maximum amount to withdraw. The rent runway stays in the purse.
         credits: u64,
     },
-    /// Open or close a process's reports.
+    /// Start or stop accepting a process's result reports.
     Rewards {
-        /// Whose.
+        /// Target process.
         pid: u32,
         /// Whether a sponsor still pays.
         open: bool,
     },
-    /// Answer what a process asked and waits for.
+    /// Deliver the response to a process's pending request.
     Answer {
-        /// Whose.
+        /// Target process.
         pid: u32,
-        /// Which one of it.
+        /// Request ID, unique within the process.
         id: u64,
-        /// 0, or an errno of WASI.
+        /// WASI errno, or 0 on success.
         errno: i32,
-        /// The answer when `errno` is 0.
+        /// Response body if `errno` is 0.
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
     /// Open or close one of a process's questions.
     Question {
-        /// Whose.
+        /// Target process.
         pid: u32,
-        /// Its number for the guest.
+        /// Question ID used by the guest.
         question: u32,
         /// Whether a sponsor still pays.
         open: bool,
     },
     /// Change the quality of an account's bids.
     Quality {
-        /// Whose.
+        /// Target account.
         account: u64,
-        /// 1/8 to 8, ppm.
+        /// Quality multiplier between 1/8 and 8, in ppm.
         ppm: u64,
     },
-    /// End a process.
+    /// Terminate a process.
     Kill {
-        /// Whom.
+        /// Target process.
         pid: u32,
-        /// Outcome to write.
+        /// Outcome to record.
         outcome: String,
-        /// Why.
+        /// Human-readable reason.
         reason: String,
-        /// Of a process tree that ended by itself.
+        /// Exit code of a process tree that exited on its own.
         #[serde(default)]
         exit_code: Option<u32>,
-        /// All CPU time of a process tree, as counted at its end: by now nobody else may know it.
+        /// Final CPU time of a process tree, whose cgroup may already have been removed.
         #[serde(default)]
         cpu_ns: Option<u64>,
     },
     /// Change how a process bids.
     Bid {
-        /// Whose.
+        /// Target process.
         pid: u32,
-        /// Explicit bid, ppm; none leaves it to the proxy.
+        /// Explicit bid in ppm. `None` selects automatic (proxy) bidding.
         bid_ppm: Option<u64>,
-        /// Urgency of the proxy, thousandths; none leaves it as it is.
+        /// Urgency for automatic bidding, in thousandths. `None` keeps the current value.
         urgency_millis: Option<u32>,
     },
-    /// Say what a process tree holds in memory.
+    /// Update the resident memory size of a process tree.
     Weigh {
-        /// Whose.
+        /// Target process.
         pid: u32,
-        /// Bytes.
+        /// Resident memory, in bytes.
         bytes: u64,
     },
-    /// Give a process back that has not run yet.
+    /// Return a process that has not started to the parent.
     Revoke {
-        /// Whom.
+        /// Target process.
         pid: u32,
     },
-    /// Keep what guests print, or let it come again: whoever reads it is slow.
+    /// Pause or resume output forwarding, to apply backpressure from a slow reader.
     Hold {
-        /// Whether to keep it.
+        /// `true` pauses forwarding.
         on: bool,
     },
-    /// Nobody reads a stream of any process here any more.
+    /// Close an output stream of all processes on the cell because its reader is gone.
     Unread {
-        /// 1 or 2.
+        /// 1 for stdout, 2 for stderr.
         stream: u8,
     },
-    /// Change the reserve.
+    /// Change the auction's reserve price.
     Reserve {
         /// Lowest accepted bid, ppm.
         ppm: u64,
     },
-    /// Go on to the next epoch (deterministic mode).
+    /// Proceed to the next epoch (deterministic mode).
     Barrier,
-    /// End all processes, send a last report and stop.
+    /// Terminate all processes, send a final report and exit.
     Stop {
-        /// Outcome of those still alive.
+        /// Outcome to record for the terminated processes.
         outcome: String,
-        /// Why.
+        /// Human-readable reason.
         reason: String,
     },
 }
 
-/// Cell to parent, once an epoch, and in real time whenever a guest's output is worth it.
+/// Metrics and events that a cell sends to the parent every epoch. In real time, partial reports
+/// may also be sent mid-epoch.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct EpochReport {
-    /// Which cell.
+    /// Cell number.
     pub cell: u32,
-    /// Which epoch of it.
+    /// Epoch number.
     pub epoch: u64,
-    /// Its clock, ns.
+    /// Current time on the cell's clock, in ns.
     pub now_ns: u64,
-    /// CPU time of its worker since it began to loop, ns.
+    /// CPU time of the cell and its process trees since the scheduler loop started, in ns.
     pub cpu_ns: u64,
-    /// CPU time of the worker before it began to loop, ns.
+    /// CPU time of the cell before the scheduler loop started, in ns.
     pub startup_cpu_ns: u64,
     /// Time inside slices, ns.
     pub slice_ns: u64,
@@ -300,17 +301,17 @@ pub struct EpochReport {
     pub overhead_ns: u64,
     /// Time asleep (virtual time skipped), ns.
     pub idle_ns: u64,
-    /// Time the machine gave to others during slices, ns.
+    /// Steal time during slices, in ns.
     pub stolen_ns: u64,
     /// Slices run.
     pub slices: u64,
     /// Mean price of this epoch weighted by energy, ppm; 0 without a slice.
     pub price_mean_ppm: u64,
-    /// Sum of the racing bidders' rates, in units of 2^32 and saturated: how loaded the cell is.
+    /// Load indicator: the saturating sum of the active bidders' rates, in units of 2^24.
     pub rate_sum: u64,
-    /// Processes that wait for a slice.
+    /// Number of runnable processes.
     pub runnable: u64,
-    /// Processes alive.
+    /// Number of live processes.
     pub alive: u64,
     /// Hash of every decision, bill and fuel count so far.
     pub digest: u64,
@@ -318,50 +319,50 @@ pub struct EpochReport {
     pub last: bool,
     /// Whether further events of the same epoch follow in another report.
     pub more: bool,
-    /// What happened, in order.
+    /// Events in chronological order.
     pub events: Vec<CellEvent>,
 }
 
-/// Something that happened on a cell.
+/// An event that a cell reports to the parent.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum CellEvent {
-    /// First slice.
+    /// A process began its first slice.
     Started {
-        /// Who.
+        /// Process ID.
         pid: u32,
-        /// When.
+        /// Start time on the cell's clock, in ns.
         t_ns: u64,
     },
     /// Output of a guest.
     Output {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// 1 or 2.
+        /// 1 for stdout, 2 for stderr.
         stream: u8,
-        /// What.
+        /// The bytes written.
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
     /// A result line for the sponsor.
     Report {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// What.
+        /// The reported result.
         #[serde(with = "serde_bytes")]
         line: Vec<u8>,
-        /// Credits that left the purse with it.
+        /// Credits debited as the stake on this result.
         staked: u64,
     },
-    /// A block of a stream in which the process believed something.
+    /// Scores for a stream block in which the process made at least one prediction.
     Beliefs {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// The question's number for the guest.
+        /// Question ID used by the guest.
         question: u32,
         /// Position of the block's first symbol.
         start: u64,
-        /// Symbols with a belief.
+        /// Number of symbols predicted.
         believed: u32,
         /// Bits won or lost, in units of 2^-32.
         bits_q32: i64,
@@ -369,31 +370,31 @@ pub enum CellEvent {
         lost: u64,
         /// The process's energy so far, µJ.
         energy_uj: u64,
-        /// Its probability of each symbol, little-endian u32; 0: no belief.
+        /// Probability that the process gave each symbol, as little-endian u32; 0 if not predicted.
         #[serde(with = "serde_bytes")]
         own: Vec<u8>,
-        /// The public probability of each symbol.
+        /// Probability that the public baseline model gave each symbol.
         #[serde(with = "serde_bytes")]
         public: Vec<u8>,
     },
-    /// Beliefs or observations that were refused since the last epoch.
+    /// `believe` or `observe` calls rejected since the last epoch.
     Disbelieved {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// The question's number, if there is one of it.
+        /// Question ID, or `None` if the guest named an unknown question.
         question: Option<u32>,
-        /// Why.
+        /// Reason for the rejection.
         why: String,
-        /// How many.
+        /// Number of rejected calls.
         count: u64,
     },
-    /// Credits on their way to another process.
+    /// A credit transfer to another process.
     Transfer {
-        /// From.
+        /// Sending process.
         pid: u32,
-        /// To.
+        /// Receiving process.
         to: u32,
-        /// How many.
+        /// Amount transferred.
         credits: u64,
     },
     /// The reply to `Withdraw`.
@@ -405,74 +406,74 @@ pub enum CellEvent {
         /// Credits that left the purse.
         credits: u64,
     },
-    /// An outbound request; its price in advance has left the purse.
+    /// An outbound request whose maximum cost has been prepaid.
     Request {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// Which one of it.
+        /// Request ID, unique within the process.
         id: u64,
-        /// Credits taken for it.
+        /// Credits prepaid.
         credits: u64,
-        /// What it asks.
+        /// Request body.
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
-    /// An order, an inference or a delivery; its price in advance has left the purse.
+    /// An `order`, `infer` or `deliver` call whose maximum cost has been prepaid.
     Inference {
-        /// Whose.
+        /// Process ID.
         pid: u32,
-        /// Which one of what it asked.
+        /// Request ID, unique within the process.
         id: u64,
-        /// Credits taken for it.
+        /// Credits prepaid.
         credits: u64,
-        /// Price of a joule when it was asked, ppm.
+        /// Energy price at the time of the call, in ppm.
         price_ppm: u64,
         /// `order`, `infer` or `deliver`.
         call: &'static str,
-        /// The reward of an order, or the order of the others; -1: none.
+        /// Reward index for `order`; otherwise the order number, or -1 for none.
         number: i32,
-        /// Tier of a run.
+        /// Verification tier for `infer`.
         tier: i32,
         /// Digest of the model to be run, or empty.
         model: String,
-        /// Input, or what is delivered.
+        /// Model input for `infer`, or the payload for `deliver`.
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
-    /// The end of a process; its slot holds the figures.
+    /// A process terminated. Its slot holds the final metrics.
     Died {
-        /// Who.
+        /// Process ID.
         pid: u32,
-        /// When.
+        /// Exit time on the cell's clock, in ns.
         t_ns: u64,
-        /// One of the outcomes.
+        /// Outcome name, such as `finished` or `bankrupt`.
         outcome: String,
-        /// Why.
+        /// Human-readable reason.
         reason: String,
-        /// Exit code of the guest, if it ended by itself.
+        /// Exit code, if the guest exited on its own.
         exit_code: Option<u32>,
-        /// Unsupported host calls it tried.
+        /// Unsupported host calls that the guest attempted.
         unsupported: Vec<String>,
     },
-    /// A process that had not run was given back.
+    /// A process that had not started was returned to the parent.
     Revoked {
-        /// Who.
+        /// Process ID.
         pid: u32,
     },
-    /// A message named a process that is not here.
+    /// A `Fund` message failed because the process is unknown or its purse would overflow.
     Unknown {
-        /// Who.
+        /// Process ID from the message.
         pid: u32,
-        /// Credits that came with it.
+        /// Credits that were not delivered.
         credits: u64,
     },
 }
 
-/// Bytes of events in one report; what is more goes into further reports of the same epoch.
+/// Maximum size of the events in one report, in bytes. Further events go into continuation reports.
 pub const REPORT_EVENT_BYTES: usize = 2 << 20;
 
 impl CellEvent {
-    /// About how many bytes it takes in a report.
+    /// Returns the approximate encoded size of the event, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         const FIXED: usize = 64;
@@ -491,15 +492,15 @@ impl CellEvent {
     }
 }
 
-/// Parses one frame: a list of messages.
+/// Decodes a frame into a list of messages.
 ///
 /// # Errors
-/// The decoder's, as text.
+/// The decoder's error message if the frame is malformed.
 pub fn parse(frame: &[u8]) -> Result<Vec<ToCell>, String> {
     rmp_serde::from_slice(frame).map_err(|error| error.to_string())
 }
 
-/// Encodes `report` as a frame with its length in front.
+/// Encodes `report` as a length-prefixed frame.
 #[must_use]
 pub fn encode(report: &EpochReport) -> Vec<u8> {
     let mut frame = vec![0; 4];

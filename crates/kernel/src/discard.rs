@@ -1,16 +1,17 @@
-//! Pages that a guest gave back with `discard` and has not touched since.
+//! Tracks pages that a guest released with `discard` and has not written since.
 //!
-//! They are zero and cost no rent. Nothing tells the kernel when a guest touches a page again, so it
-//! looks now and then: a page that holds something is resident from the look on. Until then it costs
-//! nothing, at most [`LOOK_NS`] and a quantum of running, and a look comes before every wait and every
-//! change of bid; whoever plays that game pays the erasure tax of ten seconds of rent at each round. A page that was touched but is zero still counts as given back.
+//! Discarded pages are zero and incur no rent. Writes to them raise no notification, so they are
+//! scanned periodically, and a nonzero page counts as resident from that scan on. A reused page is
+//! therefore rent-free for at most [`LOOK_NS`] plus one quantum. A scan also precedes every wait
+//! and bid change. Exploiting the delay does not pay: each discard costs as much erasure tax as ten
+//! seconds of rent. A page that was touched but is still zero remains discarded.
 
 use crate::pages::{self, PAGE_BYTES};
 
-/// Time between two looks, ns.
+/// Interval between scans, in ns.
 const LOOK_NS: u64 = 1_000_000_000;
 
-/// The pages, one bit each.
+/// Bitmap of a guest's discarded pages.
 #[derive(Debug, Default)]
 pub(crate) struct Discarded {
     bits: Vec<u64>,
@@ -18,18 +19,18 @@ pub(crate) struct Discarded {
     next_look_ns: u64,
 }
 
-/// What one `discard` did, pages.
+/// Page counts for one `discard` call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleared {
-    /// Held something before.
+    /// Pages that were nonzero.
     pub(crate) held: u64,
-    /// Were resident before.
+    /// Pages that had not already been discarded.
     pub(crate) given_back: u64,
 }
 
 impl Discarded {
-    /// Zeroes the whole pages `memory[start..end]`, which begin and end at pages of `memory`, and
-    /// returns those beyond `image_end` to the machine.
+    /// Zeroes the page-aligned range `memory[start..end]` and releases the pages beyond `image_end`
+    /// to the OS.
     pub(crate) fn clear(
         &mut self,
         memory: &mut [u8],
@@ -54,17 +55,17 @@ impl Discarded {
         cleared
     }
 
-    /// How many pages are given back.
+    /// Returns the number of discarded pages.
     pub(crate) fn pages(&self) -> u64 {
         self.pages
     }
 
-    /// Whether it is time to look.
+    /// Returns whether a scan is due.
     pub(crate) fn is_due(&self, now_ns: u64) -> bool {
         self.pages > 0 && now_ns >= self.next_look_ns
     }
 
-    /// Looks, and returns how many of the pages hold something again.
+    /// Unmarks discarded pages that are nonzero again and returns their count.
     pub(crate) fn look(&mut self, memory: &[u8], ask_machine: bool, now_ns: u64) -> u64 {
         self.next_look_ns = now_ns.saturating_add(LOOK_NS);
         let touched = pages::take_touched(memory, &mut self.bits, ask_machine);
@@ -77,8 +78,7 @@ impl Discarded {
 mod tests {
     use super::*;
 
-    /// Goal: pages count again once they hold something, and are given back once. Method: discard,
-    /// touch some, look, discard again.
+    /// A page is released only once and counts as resident again after it is written.
     #[test]
     fn pages_are_given_back_and_counted_again() {
         let mut memory = vec![7u8; 200 * PAGE_BYTES];

@@ -1,4 +1,4 @@
-//! Joules of a slice: a linear model over what the kernel counts, in integer picojoules.
+//! Linear model that converts a slice's usage counters to energy, in integer picojoules.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,24 +12,24 @@ pub const PJ_PER_UJ: u64 = 1_000_000;
 pub struct EnergyModel {
     /// α, pJ per unit of fuel.
     pub alpha_pj_per_fuel: u64,
-    /// β, pJ per nanosecond of the core.
+    /// β, pJ per nanosecond of CPU time.
     pub beta_pj_per_ns: u64,
     /// γ, pJ per byte that a host call moves.
     pub gamma_pj_per_byte: u64,
     /// δ, pJ per host call.
     pub delta_pj_per_call: u64,
-    /// pJ of entering and leaving a slice.
+    /// Context switch energy per slice, in pJ.
     pub switch_pj: u64,
     /// Femtoseconds of the virtual clock per unit of fuel (deterministic mode).
     pub femtoseconds_per_fuel: u64,
 }
 
-/// What a slice used.
+/// Resource usage of one slice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Fuel, host calls included.
     pub fuel: u64,
-    /// Time on the core, ns.
+    /// CPU time, in ns.
     pub ns: u64,
     /// Bytes moved by host calls.
     pub bytes: u64,
@@ -62,7 +62,7 @@ impl EnergyModel {
         u64::try_from(fs / 1_000_000).unwrap_or(u64::MAX)
     }
 
-    /// Estimated energy of running `fuel` that took `ns` before, in whole µJ, rounded up.
+    /// Estimates the energy of using `fuel` and `ns` of CPU time, rounded up to whole µJ.
     #[must_use]
     pub fn estimate_uj(&self, fuel: u64, ns: u64) -> u64 {
         let pj = self.slice_pj(Usage { fuel, ns, bytes: 0, calls: 0 });
@@ -77,7 +77,7 @@ pub struct Carry {
 }
 
 impl Carry {
-    /// Adds `pj` and takes the whole microjoules out.
+    /// Adds `pj` and returns the whole microjoules accumulated, keeping the remainder.
     pub fn take_uj(&mut self, pj: u64) -> u64 {
         let total = self.remainder_pj.saturating_add(pj);
         self.remainder_pj = total % PJ_PER_UJ;
@@ -91,8 +91,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Goal: carrying loses nothing. Method: the sum of what is taken out is the floor of the
-        /// sum of what went in.
+        /// The microjoules returned add up to the total input, rounded down.
         #[test]
         fn carry_conserves(parts in prop::collection::vec(0u64..10_000_000_000, 0..64)) {
             let mut carry = Carry::default();

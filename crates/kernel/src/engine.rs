@@ -1,4 +1,4 @@
-//! The engine's configuration: one function, used by the compiler's process and by the cells.
+//! Wasmtime configuration shared by the compiler process and the cells.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::error::{KernelError, Result};
 use crate::prices::operator_cost;
 use crate::signal_mask;
 
-/// Version of the engine crate, part of receipts and of the report.
+/// Wasmtime version, recorded in receipts and run reports.
 pub const ENGINE_VERSION: &str = "wasmtime 48.0.8";
 /// Native stack of a guest that Wasm frames may use, bytes.
 pub const WASM_STACK_BYTES_MAX: usize = 1 << 20;
@@ -23,26 +23,27 @@ pub const TABLE_ELEMENTS_MAX: usize = 2 << 20;
 pub const TABLES_PER_MODULE_MAX: u32 = 4;
 /// Linear memories a module may define.
 pub const MEMORIES_PER_MODULE_MAX: u32 = 1;
-/// Bytes of an instance's engine-side record (functions, globals, tables).
+/// Maximum size of wasmtime's per-instance metadata (functions, globals, tables), in bytes.
 const INSTANCE_BYTES_MAX: usize = 32 << 20;
 
-/// Whether the code counts fuel.
+/// How guest execution is metered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metering {
-    /// Every operator is priced.
+    /// Every operator consumes fuel.
     Fuel,
-    /// Plain code that a timer interrupts ([`crate::timed`]).
+    /// Code runs without fuel and is preempted by a timer ([`crate::timed`]).
     Timed,
-    /// Plain code: only to measure what metering costs.
+    /// No metering. Used only as a baseline for measuring metering overhead.
     Off,
 }
 
-/// What an engine is made for.
+/// Options for building a wasmtime engine.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions<'a> {
-    /// Count fuel or not.
+    /// Metering mode.
     pub metering: Metering,
-    /// Guests alive at once; `None` allocates on demand (compilers, single measurements).
+    /// Maximum number of concurrent guests in the instance pool. `None` allocates on demand, for
+    /// compiling and single measurements.
     pub guests_max: Option<u32>,
     /// Where compiled code is cached.
     pub cache: Option<&'a Cache>,
@@ -67,8 +68,8 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
         .wasm_gc(false)
         .wasm_function_references(false)
         .wasm_exceptions(true)
-        // Atomic operators on memories of one owner: real compilers emit them. Memories shared
-        // between threads stay impossible (docs/decisions/0003-atomics-without-threads.md).
+        // Allow atomic operators on unshared memories, because real compilers emit them. Shared
+        // memories stay disabled (docs/decisions/0003-atomics-without-threads.md).
         .wasm_threads(true)
         .shared_memory(false)
         .collector(Collector::DeferredReferenceCounting)
@@ -90,18 +91,19 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
     Engine::new(&config).map_err(KernelError::engine)
 }
 
-/// Opens (or makes) the cache of compiled code in `directory`.
+/// Opens or creates the compilation cache in `directory`.
 ///
 /// # Errors
-/// [`KernelError::Engine`] when the folder cannot be made or read.
+/// [`KernelError::Engine`] if the directory cannot be created or read.
 pub fn open_cache(directory: &Path) -> Result<Cache> {
     let mut cache = CacheConfig::new();
     cache.with_directory(directory);
     Cache::new(cache).map_err(KernelError::engine)
 }
 
-/// Slots of the pool, enough that no mix of admitted modules keeps another one from being born: a
-/// guest has one memory, a heap for its exceptions, and up to four tables. Each memory and heap
+/// Sizes the instance pool so that no mix of admitted modules can exhaust it.
+///
+/// A guest has one memory, one GC heap for exceptions and up to four tables. Each memory and heap
 /// reserves 4 GiB of address space, so 10,000 guests take 80 of 128 TiB.
 fn pool(guests_max: u32) -> PoolingAllocationConfig {
     let mut pool = PoolingAllocationConfig::new();

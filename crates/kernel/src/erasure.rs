@@ -1,26 +1,28 @@
-//! Erasure, tier T1: at admission a module's allocator learns to count the bytes it frees.
+//! Instruments a module's allocator to count freed bytes for the erasure tax (tier T1).
 //!
-//! [`rewrite`] finds `free`, `realloc` and their kin by export or by name section and makes each of
-//! them add what it frees to a mutable global that the module did not have before: no host call, no
-//! new function, no index changed. Everything else of the module is copied byte for byte.
+//! [`rewrite`] finds `free`, `realloc` and their variants through the exports or the name section,
+//! and makes each add the freed size to a new mutable global. It adds no host calls or functions
+//! and changes no indices. The rest of the module is copied byte for byte.
 //!
 //! Rules:
-//! - Where the size is an argument (Rust, canonical ABI) it is taken; else it is read from the
-//!   chunk's header if the allocator's layout is recognised; else `malloc_usable_size` is asked, if
-//!   the module has it. A module with none of these counts nothing.
-//! - A function that calls another one of its own kind is left alone: the innermost counts.
-//! - `realloc` counts what shrinks or moves, and not again what was counted inside it.
-//! - Nothing is read outside linear memory, no size above its length is believed, and a null pointer
-//!   frees nothing: the guest behaves as before, whatever it passes.
+//! - The size comes from an argument (Rust, canonical ABI), else from the chunk header of a
+//!   recognised allocator, else from `malloc_usable_size`. If none is available, nothing is
+//!   counted.
+//! - A wrapper around another function with the same role is skipped; only the innermost one
+//!   counts.
+//! - `realloc` counts bytes released by shrinking or moving, except those a nested call already
+//!   counted.
+//! - The added code reads only within linear memory and ignores null pointers and sizes larger than
+//!   the memory, so guest behaviour is unchanged for any argument.
 //!
-//! Each module with a memory also learns to say where its data lies in it: the machine maps that part
-//! without backing it, and the tax at death must look there all the same.
+//! Every module with a memory also gets globals that give the range of its data segments. Those
+//! pages are mapped lazily, but must still be scanned for the erasure tax on exit.
 //!
-//! All this is exported under reserved names, because only exports can be read from outside. A guest
-//! has no way to import them, and a module that uses the prefix itself is refused.
+//! The globals are exported under reserved names because the host can read only exports. Guests
+//! cannot import them, and a module that uses the reserved prefix is rejected.
 //!
-//! Positions in custom sections that point into the code (DWARF, branch hints) are not adjusted;
-//! branch hints are dropped, and backtraces are off (`engine.rs`).
+//! Code offsets in custom sections (DWARF, branch hints) are not adjusted. Branch hints are
+//! dropped, and backtraces are disabled (`engine.rs`).
 
 mod body;
 mod find;
@@ -32,31 +34,31 @@ mod tests;
 
 use crate::error::Result;
 
-/// Version of the rewriting. The rewritten bytes are what is compiled, so that they are part of the
-/// key of the cache of compiled code; this number is for receipts and reports.
+/// Instrumentation version, for receipts and reports. The compilation cache does not need it,
+/// because its key covers the rewritten bytes.
 pub const REWRITING_VERSION: u32 = 2;
-/// What exports of the hypervisor begin with.
+/// Name prefix reserved for exports that Maxwell adds.
 pub const RESERVED_PREFIX: &str = "maxwell:";
-/// Export of the counter of freed bytes, a mutable i64 that only grows.
+/// Export name of the freed-bytes counter, a monotonically increasing mutable i64.
 pub const FREED_EXPORT: &str = "maxwell:freed-bytes";
-/// Export of the first byte of the data that a memory begins with, an immutable i64.
+/// Export name of the start offset of the initial memory data, an immutable i64.
 pub const IMAGE_START_EXPORT: &str = "maxwell:image-start";
-/// Export of the first byte behind all of that data, an immutable i64.
+/// Export name of the exclusive end offset of the initial memory data, an immutable i64.
 pub const IMAGE_END_EXPORT: &str = "maxwell:image-end";
 
-/// A module with its allocator counted.
+/// A module whose allocator has been instrumented.
 #[derive(Clone, Debug)]
 pub struct Rewritten {
     /// The new module.
     pub wasm: Vec<u8>,
-    /// Functions that count now, in the order of their indices.
+    /// Names of the instrumented functions, in index order.
     pub counted: Vec<String>,
 }
 
-/// Rewrites `wasm`, a valid module; `None` when it has no memory.
+/// Instruments a validated module. Returns `None` if it has no memory or too many exports.
 ///
 /// # Errors
-/// [`crate::KernelError::InvalidModule`] for bytes that are no valid module.
+/// [`crate::KernelError::InvalidModule`] if `wasm` cannot be parsed.
 pub fn rewrite(wasm: &[u8]) -> Result<Option<Rewritten>> {
     let found = find::find(wasm).map_err(crate::admission::invalid)?;
     let Some(plan) = found.plan() else { return Ok(None) };

@@ -1,32 +1,32 @@
-//! The kernel's errors: one enum, each variant says its cause, what changed and what to do.
+//! The kernel's error type.
 
 use std::path::PathBuf;
 
-/// What can go wrong in the kernel. No variant leaves money moved half way.
+/// A kernel error. No variant leaves a payment partially applied.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KernelError {
-    /// The bytes are no valid WebAssembly module. Nothing changed; fix or rebuild the module.
+    /// The input is not a valid WebAssembly module. Nothing changed; fix or rebuild the module.
     #[error("not a valid WebAssembly module: {0}")]
     InvalidModule(String),
-    /// The module asks for an import that no process is given. Nothing changed.
+    /// The module requires an import that the host does not provide. Nothing changed.
     #[error("unknown import `{module}.{name}`: {why}")]
     UnknownImport {
         /// Import module name.
         module: String,
         /// Import item name.
         name: String,
-        /// What is wrong with it.
+        /// Why the import was rejected.
         why: String,
     },
-    /// The module passes a limit of admission. Nothing changed; shrink it or raise the limit.
+    /// The module exceeds an admission limit. Nothing changed; shrink it or raise the limit.
     #[error("module is over a limit: {what} is {value}, the limit is {limit}")]
     OverLimit {
-        /// Which limit.
+        /// Name of the limit.
         what: &'static str,
-        /// What the module has.
+        /// Actual value.
         value: u64,
-        /// What is allowed.
+        /// Maximum allowed value.
         limit: u64,
     },
     /// The engine could not be set up or refused a compiled module. Nothing changed.
@@ -35,11 +35,11 @@ pub enum KernelError {
     /// A file or a mapping could not be opened, read or written.
     #[error("{what} `{path}`: {source}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         what: &'static str,
-        /// On which path.
+        /// The path involved.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying OS error.
         source: std::io::Error,
     },
     /// The parent sent a message that this cell does not understand. The cell stops.
@@ -48,10 +48,10 @@ pub enum KernelError {
     /// A guest could not be prepared (arguments, directories, environment). Nothing changed.
     #[error("guest set-up: {0}")]
     Setup(String),
-    /// A guest stopped with a trap while it was measured alone.
+    /// A guest trapped during a standalone measurement.
     #[error("guest trapped: {0}")]
     Trapped(String),
-    /// An invariant does not hold: a bug. The cell stops; its slots still hold the truth.
+    /// An internal invariant was violated. The cell stops; its published slots remain valid.
     #[error("BUG: {0}; please report it with the run's seed")]
     Bug(String),
 }
@@ -62,5 +62,5 @@ impl KernelError {
     }
 }
 
-/// A result of the kernel.
+/// Result type with [`KernelError`] as the default error.
 pub type Result<T, E = KernelError> = std::result::Result<T, E>;

@@ -1,7 +1,7 @@
-//! A process tree of the machine's own as a guest of a cell: a command, with all that it starts.
+//! A native command and its descendants, scheduled by a cell as one process.
 //!
-//! It has no fuel and no quanta: it runs while nothing holds it, and its use is the CPU time
-//! that the kernel counts. Starting it, its output and its end are the parent's.
+//! A process tree has no fuel or quanta. It runs whenever it is not frozen and is billed for the
+//! CPU time that Linux reports. The parent handles its startup, output and termination.
 
 mod hold;
 
@@ -10,36 +10,36 @@ use serde::Deserialize;
 use hold::Hold;
 pub use hold::HoldTerms;
 
-/// How to hold a process tree, and what its CPU time costs.
+/// How to freeze a process tree and price its CPU time.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ForeignTerms {
-    /// What holds it.
+    /// The freezing mechanism.
     pub hold: HoldTerms,
     /// Energy of a busy core, pJ per ns.
     pub core_pj_per_ns: u64,
 }
 
-/// A process tree, and the wins that it has saved up.
+/// Freezer and CPU accounting state of a native process tree.
 #[derive(Debug)]
 pub struct Foreign {
     hold: Hold,
     core_pj_per_ns: u64,
-    /// CPU time when it was last looked at, ns.
+    /// Cumulative CPU time at the last sample, in ns.
     seen_ns: u64,
-    /// Of it, what was charged, ns.
+    /// Cumulative CPU time already charged, in ns.
     charged_ns: u64,
-    /// Whether somebody worked then, where that is known.
+    /// Whether any thread was active at the last sample, if known.
     is_busy: Option<bool>,
-    /// While it sleeps: the time between its last two looks, ns.
+    /// Current polling interval while the tree is idle, in ns.
     pub rest_ns: u64,
-    /// Whether its first block has begun.
+    /// Whether the tree's first burst has started.
     pub has_begun: bool,
-    /// Whether it stands still because the lease of its node has passed.
+    /// Whether the tree is frozen because the node's lease expired.
     pub is_put_off: bool,
 }
 
 impl Foreign {
-    /// Takes hold of a tree, which stands still until its first block.
+    /// Attaches to a process tree and freezes it until its first burst.
     #[must_use]
     pub fn new(terms: ForeignTerms) -> Self {
         let foreign = Self {
@@ -62,13 +62,13 @@ impl Foreign {
         self.core_pj_per_ns
     }
 
-    /// Lets it run, or holds it. Who has ended is not held.
+    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes.
     pub fn run(&self, on: bool) {
         self.hold.run(on);
     }
 
-    /// Looks at it; returns the CPU time that is not charged yet, ns. Nothing is lost when it cannot
-    /// be read now.
+    /// Samples the tree and returns its uncharged CPU time, in ns. After a failed read, a later
+    /// sample picks up the usage.
     pub fn look(&mut self) -> u64 {
         let look = self.hold.look();
         self.is_busy = look.is_busy;
@@ -76,28 +76,30 @@ impl Foreign {
         self.seen_ns - self.charged_ns
     }
 
-    /// Takes its CPU time since its start from somebody else who counts it, ns.
+    /// Records a reading of the tree's cumulative CPU time, in ns. Lower readings are ignored.
     pub fn know(&mut self, cpu_ns: u64) {
         self.seen_ns = self.seen_ns.max(cpu_ns);
     }
 
-    /// What the last look found and nobody was charged for, ns; it is charged now.
+    /// Returns the sampled but uncharged CPU time in ns, and marks it as charged.
     pub fn take_used_ns(&mut self) -> u64 {
         self.seen_ns - std::mem::replace(&mut self.charged_ns, self.seen_ns)
     }
 
-    /// Whether its CPU time is known to much less than a block: signals go with whole ticks.
+    /// Returns whether CPU time resolution is much finer than a burst. Without cgroups it is one
+    /// clock tick.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.is_busy.is_none()
     }
 
-    /// Whether it slept when it was last looked at, having used so much where `least_ns` is little.
+    /// Returns whether the tree was idle at the last sample. With cgroups, that means `used_ns <
+    /// least_ns` and no runnable thread.
     #[must_use]
     pub fn sleeps(&self, used_ns: u64, least_ns: u64) -> bool {
         match self.is_busy {
             Some(busy) => !busy,
-            // On a machine that is shared it may use little, and want much.
+            // Under contention, a tree may be runnable and still get little CPU time.
             None => used_ns < least_ns && !self.hold.waits_for_core(),
         }
     }

@@ -1,8 +1,8 @@
-//! A guest: the future that owns its store, and the hook that meters it.
+//! Runs a Wasm guest as a future that owns its store, metered by a call hook.
 //!
-//! The store holds 2^62 fuel and yields every quantum. The engine calls the hook around every host
-//! call and every yield; there the fuel used since the last time is booked, host calls are turned
-//! into fuel, and a process that must die is ended before it runs another instruction.
+//! The store starts with 2^62 fuel and yields after every quantum. Wasmtime invokes the hook around
+//! each host call and yield. The hook records consumed fuel, charges fuel for host calls and
+//! terminates a killed guest before it executes another instruction.
 
 use std::future::{Future, ready};
 use std::hash::{Hash, Hasher};
@@ -38,56 +38,56 @@ pub const STORE_FUEL: u64 = 1 << 62;
 /// Bytes of a table element on the host.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 const PAGE: u64 = pages::PAGE_BYTES as u64;
-/// Guests' wall clock in virtual time begins here: 2026-01-01T00:00:00Z.
+/// Start of the guests' wall clock in virtual time: 2026-01-01T00:00:00Z.
 const VIRTUAL_EPOCH_NS: u64 = 1_767_225_600_000_000_000;
 
-/// How a guest ended.
+/// The final state of a terminated guest.
 #[derive(Debug)]
 pub struct GuestEnd {
-    /// Why.
+    /// Why the guest terminated.
     pub exit: GuestExit,
-    /// Pages of 4 KiB that were not zero at the end.
+    /// Number of nonzero 4 KiB pages at exit.
     pub pages_erased: u64,
-    /// Unsupported host calls it tried.
+    /// Unsupported host calls that the guest attempted.
     pub unsupported: Vec<String>,
-    /// Hash of its memory, if it was asked for.
+    /// Hash of the guest's memory, if requested.
     pub memory_digest: Option<u64>,
 }
 
-/// Why a guest ended.
+/// Why a guest terminated.
 #[derive(Debug, PartialEq, Eq)]
 pub enum GuestExit {
-    /// It returned or called `proc_exit`.
+    /// The guest returned or called `proc_exit`.
     Exited(u32),
-    /// The slice loop ended it.
+    /// The scheduler killed the guest.
     Killed,
-    /// It trapped.
+    /// The guest trapped.
     Trapped(String),
-    /// It ran into its memory limit.
+    /// The guest aborted after reaching its memory limit.
     OutOfMemory(String),
-    /// It could not pay for its first memory.
+    /// The guest aborted because it could not afford the bond for more memory.
     CannotPayMemory(String),
 }
 
 /// The running guest.
 pub type GuestFuture = Pin<Box<dyn Future<Output = GuestEnd> + Send>>;
 
-/// The error that ends a guest from the hook.
+/// The error that the call hook returns to terminate a guest.
 #[derive(Debug, thiserror::Error)]
 #[error("ended by the cell")]
 struct Killed;
 
-/// Data of a guest's store.
+/// Host state attached to a guest's wasmtime store.
 pub struct GuestState {
     pub(crate) wasi: WasiContext,
     pub(crate) shared: Arc<GuestShared>,
     pub(crate) cell: Arc<CellShared>,
     pub(crate) pause: PauseSlot,
     quantum_fuel: u64,
-    /// Where its code lies, if a timer interrupts it: it counts nothing.
+    /// Address ranges of the compiled code. Set only under timed metering.
     pub(crate) code: Option<Arc<Code>>,
     memory_bytes_max: u64,
-    /// Fuel left at the last booking.
+    /// Fuel remaining when usage was last recorded.
     fuel_left: u64,
     /// Fuel left when this quantum began.
     quantum_start: u64,
@@ -96,29 +96,29 @@ pub struct GuestState {
     generation_seen: u64,
     host_fuel: u64,
     last_growth: u64,
-    /// Linear memory and the heap of exceptions, bytes.
+    /// Combined size of linear memory and the exception heap, in bytes.
     memory_bytes: u64,
     memory_refused: Option<Refusal>,
     memory: Option<Memory>,
     /// The memory that host calls use.
     named_memory: Option<Memory>,
-    /// Where its allocator counts what it frees, if it does.
+    /// The freed-bytes counter added by allocator instrumentation, if any.
     freed_counter: Option<Global>,
-    /// Bytes of memory that are not zeros when nobody has written to them.
+    /// Address range of the initial memory data, which can be nonzero without having been written.
     image: Range<u64>,
     /// Fuel the store begins with.
     pub(crate) store_fuel: u64,
-    /// Host calls after which the guest is ended (measurements).
+    /// Number of host calls after which the guest is killed. Used for measurements.
     pub(crate) calls_max: u64,
-    /// Whether the end of the guest carries a hash of its memory.
+    /// Whether to hash the guest's memory on exit.
     pub(crate) digest_memory: bool,
-    /// Whether and at which price it may ask for outbound requests.
+    /// Limits and prices for outbound requests. `None` denies all requests.
     pub(crate) request_terms: Option<RequestTerms>,
-    /// Which models it may have run, and what is taken in advance.
+    /// Models available to the guest and their prepayment amounts.
     pub(crate) inference_terms: Option<Arc<InferenceTerms>>,
 }
 
-/// Counts up what one thread writes, without the lock that `fetch_add` takes on the bus.
+/// Adds to a single-writer counter, avoiding the locked instruction that `fetch_add` uses.
 fn add(counter: &AtomicU64, more: u64) -> u64 {
     let sum = counter.load(Relaxed) + more;
     counter.store(sum, Relaxed);
@@ -131,24 +131,24 @@ enum Refusal {
     Money,
 }
 
-/// What a guest is made of.
+/// Arguments for [`GuestState::new`].
 pub struct GuestParts {
-    /// Its side of WASI.
+    /// The guest's WASI context.
     pub wasi: WasiContext,
-    /// What it shares with the slice loop.
+    /// Per-process state shared with the scheduler.
     pub shared: Arc<GuestShared>,
-    /// What it sees of the cell.
+    /// Cell-wide state visible to the guest.
     pub cell: Arc<CellShared>,
-    /// How it waits.
+    /// Channel through which the guest reports why it is blocked.
     pub pause: PauseSlot,
     /// Fuel between two yields.
     pub quantum_fuel: u64,
-    /// Limit of its memory, bytes.
+    /// Memory limit, in bytes.
     pub memory_bytes_max: u64,
 }
 
 impl GuestState {
-    /// The data of a fresh store.
+    /// Creates the state for a new store.
     #[must_use]
     pub fn new(parts: GuestParts) -> Self {
         Self {
@@ -179,10 +179,10 @@ impl GuestState {
         }
     }
 
-    /// The data of a store that runs nothing: what a linker is read through.
+    /// Creates placeholder state for a store that is used only to list a linker's definitions.
     ///
     /// # Errors
-    /// [`KernelError::Setup`]; only a bug leads there.
+    /// [`KernelError::Setup`], which indicates a bug.
     pub fn idle() -> Result<Self> {
         let wasi = WasiContext::new(WasiConfig::default())
             .map_err(|error| KernelError::Setup(error.to_string()))?;
@@ -198,7 +198,7 @@ impl GuestState {
         }))
     }
 
-    /// Gives the store less fuel than a lifetime's: it traps when the fuel is used up.
+    /// Limits the store's total fuel. The guest traps when it runs out.
     pub(crate) fn set_store_fuel(&mut self, fuel: u64) {
         self.store_fuel = fuel;
         self.fuel_left = fuel;
@@ -215,7 +215,7 @@ impl GuestState {
         }
     }
 
-    /// Books the fuel used since the last booking.
+    /// Records the fuel consumed since the last call.
     fn book(&mut self, fuel_left: u64) {
         let used = self.fuel_left.saturating_sub(fuel_left);
         self.fuel_left = fuel_left;
@@ -224,7 +224,7 @@ impl GuestState {
 }
 
 impl GuestState {
-    /// Counts and prices bytes that a call moves which was itself counted when it began.
+    /// Charges for bytes transferred by a host call whose base cost was already charged.
     pub(crate) fn charge_bytes(&mut self, bytes: u64) {
         add(&self.shared.bytes, bytes);
         self.host_fuel += bytes.saturating_mul(HOST_BYTE_FUEL);
@@ -253,7 +253,7 @@ impl WasiView for GuestState {
     }
 
     fn monotonic_ns(&mut self) -> u64 {
-        // The clock of a guest that is being ended stands at the end of time: nothing sleeps on.
+        // A killed guest sees the maximum time, so every pending sleep returns.
         if self.shared.kill.load(Relaxed) {
             return u64::MAX;
         }
@@ -272,11 +272,11 @@ impl WasiView for GuestState {
         self.pause.pause(pause)
     }
 
-    /// Nobody looks at discarded pages while their guest waits: what it touched since counts now.
+    /// Scans discarded pages for reuse, because no scan runs while the guest is blocked.
     fn before_wait(caller: &mut Caller<'_, Self>) {
         let pages = caller.data().shared.given_back().pages();
         if pages > 0 {
-            // A look is not free, so that short waits are no way to have many for nothing.
+            // Charge for the scan so that a guest cannot trigger free scans with short waits.
             caller.data_mut().host_fuel += pages.saturating_mul(8 * HOST_BYTE_FUEL);
             look_at_discarded(&mut caller.as_context_mut());
         }
@@ -381,7 +381,8 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
         state.generation_seen = generation;
         state.quantum_start = fuel_left;
     }
-    // What this quantum may still use: host calls shorten it, so that a flood of them yields too.
+    // Host calls count against the quantum, so a guest that floods the host with calls still
+    // yields.
     let used = state.quantum_start - fuel_left;
     let interval = state.quantum_fuel.saturating_sub(used).max(1);
     let changed = interval != state.interval || host_fuel > 0 || new_quantum;
@@ -401,7 +402,7 @@ fn note_freed(context: &mut StoreContextMut<'_, GuestState>) {
     }
 }
 
-/// Pages that were given back and hold something again are resident from now on.
+/// Resumes charging rent for discarded pages that are nonzero again.
 fn look_at_discarded(context: &mut StoreContextMut<'_, GuestState>) {
     let Some(memory) = context.data().memory else { return };
     let (bytes, state) = memory.data_and_store_mut(&mut *context);
@@ -412,7 +413,7 @@ fn look_at_discarded(context: &mut StoreContextMut<'_, GuestState>) {
     }
 }
 
-/// The hook of guests that a timer interrupts. A turn that is over ends here.
+/// Call hook for timed metering. Yields to the scheduler if the slice has expired.
 struct TimedHook;
 
 impl CallHookHandler<GuestState> for TimedHook {
@@ -457,7 +458,8 @@ impl CallHookHandler<GuestState> for TimedHook {
 
 type HookFuture<'event> = Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Send + 'event>>;
 
-/// What a hook mostly has to wait for. It has no size, so that its box takes no memory.
+/// An immediately ready future for the hook's fast path. It is zero-sized, so boxing it does not
+/// allocate.
 struct Nothing;
 
 impl Future for Nothing {
@@ -468,7 +470,7 @@ impl Future for Nothing {
     }
 }
 
-/// Unmetered guests (measurements only) end and print like others; nothing is counted.
+/// Call hook for unmetered measurements. Only checks the kill flag.
 fn unmetered_hook(state: &mut GuestState, call: CallHook) -> wasmtime::Result<()> {
     if call.entering_host() {
         return Ok(());
@@ -476,19 +478,19 @@ fn unmetered_hook(state: &mut GuestState, call: CallHook) -> wasmtime::Result<()
     if state.shared.kill.load(Relaxed) { Err(Killed.into()) } else { Ok(()) }
 }
 
-/// Makes the future of a guest; nothing runs before it is first polled.
+/// Creates a guest's future. Nothing runs until it is first polled.
 #[must_use]
 pub fn start(pre: InstancePre<GuestState>, state: GuestState) -> GuestFuture {
     Box::pin(run(pre, state))
 }
 
-/// Ends a guest that waits or yielded, and whose `kill` is set.
+/// Drives a suspended guest to termination. Its `kill` flag must already be set.
 ///
-/// It returns from its host call or yield straight into the hook, which ends it. Its clock stands at
-/// the end of time by then, so that no sleep goes on.
+/// The guest returns from its host call or yield directly into the call hook, which terminates it.
+/// Its clock reads `u64::MAX` by then, so no sleep continues.
 #[must_use]
 pub fn end(mut guest: GuestFuture) -> Option<GuestEnd> {
-    /// One is enough for every host call.
+    /// Safety margin: one poll is enough for every existing host call.
     const POLLS: u32 = 3;
     let mut context = Context::from_waker(Waker::noop());
     (0..POLLS).find_map(|_| match guest.as_mut().poll(&mut context) {
@@ -558,7 +560,7 @@ async fn call(
     start.call_async(store, ()).await
 }
 
-/// Finds what admission added to the module.
+/// Looks up the globals that allocator instrumentation added to the module.
 fn find_counters(store: &mut Store<GuestState>, instance: &Instance) {
     let counter = instance.get_global(&mut *store, FREED_EXPORT);
     let [start, end] = [IMAGE_START_EXPORT, IMAGE_END_EXPORT].map(|name| {
@@ -579,7 +581,7 @@ fn classify(error: &wasmtime::Error, state: &GuestState) -> GuestExit {
     }
     let text =
         error.downcast_ref::<Trap>().map_or_else(|| format!("{error:#}"), ToString::to_string);
-    // A program whose allocator was refused aborts: `unreachable` in every libc known to us.
+    // A program aborts when allocation fails, which every known libc implements as `unreachable`.
     let gave_up = matches!(error.downcast_ref::<Trap>(), Some(Trap::UnreachableCodeReached) | None);
     match state.memory_refused {
         Some(Refusal::Limit) if gave_up => GuestExit::OutOfMemory(text),
@@ -588,7 +590,7 @@ fn classify(error: &wasmtime::Error, state: &GuestState) -> GuestExit {
     }
 }
 
-/// A hash of the exported memory that is equal for equal contents in one build.
+/// Hashes the exported memory. The hash is stable only within one build.
 fn memory_digest(store: &Store<GuestState>) -> u64 {
     let mut hasher = std::hash::DefaultHasher::new();
     if let Some(memory) = store.data().memory {
@@ -597,17 +599,17 @@ fn memory_digest(store: &Store<GuestState>) -> u64 {
     hasher.finish()
 }
 
-/// Pages that held something. A memory that cannot be reached (not exported, or its start function
-/// trapped) counts whole: its bond was locked for exactly that.
+/// Counts nonzero pages for the erasure tax. An inaccessible memory (not exported, or the start
+/// function trapped) counts in full, which is what its bond covers.
 fn pages_erased(store: &Store<GuestState>) -> u64 {
     let Some(memory) = store.data().memory else {
         let bonded = store.data().shared.books().purse.bond / BOND_PER_KIB;
         return bonded.div_ceil(pages::PAGE_BYTES as u64 / 1024);
     };
-    // What the machine has backed so far is no function of a deterministic run's inputs.
+    // Page residency is not deterministic, so deterministic runs do not use the pagemap.
     let ask_machine = !store.data().cell.is_virtual();
     let bytes = memory.data(store.as_context());
-    // The heap of exceptions cannot be read: it counts whole, as its bond did.
+    // The exception heap cannot be read, so it counts in full, as it did for the bond.
     let heap_bytes = store.data().memory_bytes.saturating_sub(bytes.len() as u64);
     let image = ask_machine.then_some(&store.data().image);
     pages::nonzero(bytes, image) + heap_bytes.div_ceil(PAGE)

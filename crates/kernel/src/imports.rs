@@ -1,7 +1,7 @@
-//! What a guest may import: WASI preview 1 and Maxwell's own module.
+//! Host functions that guests can import: WASI preview 1 and the `maxwell` module.
 //!
-//! Results of the `maxwell` module are ≥ 0, or minus an errno of WASI. Every call costs
-//! [`crate::prices::HOST_CALL_FUEL`] plus [`crate::prices::HOST_BYTE_FUEL`] a byte.
+//! `maxwell` functions return a non-negative result or a negated WASI errno. Every call costs
+//! [`crate::prices::HOST_CALL_FUEL`] plus [`crate::prices::HOST_BYTE_FUEL`] per byte.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +17,7 @@ use crate::requests;
 use crate::shared::{REPORT_BYTES_MAX, REPORT_BYTES_QUEUED_MAX, REPORTS_MAX, TRANSFERS_MAX};
 use crate::wasi::{self, WasiView};
 
-/// Import modules that exist.
+/// Module names that guests may import from.
 pub const MODULES: [&str; 2] = ["wasi_snapshot_preview1", MAXWELL];
 const MAXWELL: &str = "maxwell";
 
@@ -31,16 +31,16 @@ pub(crate) const EMSGSIZE: i32 = 35;
 pub(crate) const ENOENT: i32 = 44;
 pub(crate) const ETIMEDOUT: i32 = 73;
 
-/// Bytes of a page that `discard` can give back.
+/// Granularity of `discard`, in bytes.
 const DISCARD_PAGE: usize = crate::pages::PAGE_BYTES;
 
-/// Bytes that one `discard` may clear, as any host call may move.
+/// Maximum bytes cleared per `discard` call, equal to the transfer limit of other host calls.
 const DISCARD_BYTES_MAX: usize = 1 << 20;
 
-/// A linker with everything a guest may import.
+/// Creates a linker that defines all host functions.
 ///
 /// # Errors
-/// [`KernelError::Engine`]; only a bug in the definitions leads there.
+/// [`KernelError::Engine`], which indicates a bug in the definitions.
 pub fn linker(engine: &Engine) -> Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     wasi::add_to_linker(&mut linker).map_err(KernelError::engine)?;
@@ -64,7 +64,7 @@ fn define_market(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     linker.func_wrap(MAXWELL, "bid", |mut caller: Caller<'_, GuestState>, ppm: i64| -> i32 {
         caller.data_mut().charge(0);
         let Ok(ppm) = u64::try_from(ppm) else { return -EINVAL };
-        // A bid below the floor waits.
+        // A bid below the floor suspends the guest, so treat it as a wait.
         GuestState::before_wait(&mut caller);
         let mut books = caller.data().shared.books();
         books.bid_ppm = (ppm > 0).then_some(ppm);
@@ -159,7 +159,7 @@ fn report(mut caller: Caller<'_, GuestState>, ptr: i32, len: i32) -> i32 {
     if books.reports.len() >= REPORTS_MAX || queued > REPORT_BYTES_QUEUED_MAX {
         return -EAGAIN;
     }
-    // What a line claims may turn out wrong: its stake is gone before anybody judges it.
+    // The result may be wrong, so debit the stake before it is verified.
     let (stake, runway) = (books.questions.report_stake, books.rent.runway());
     if !books.purse.stake_away(stake, runway) {
         return -EDQUOT;
@@ -200,10 +200,10 @@ pub(crate) fn memory(caller: &mut Caller<'_, GuestState>) -> Option<Memory> {
     known.or_else(|| caller.get_export("memory").and_then(Extern::into_memory))
 }
 
-/// Refuses an import by name before anything is compiled.
+/// Rejects unknown import names before compilation.
 ///
 /// # Errors
-/// [`KernelError::UnknownImport`], with the nearest name that exists.
+/// [`KernelError::UnknownImport`] for the first name that the linker does not define.
 pub fn check_names(engine: &Engine, linker: &Linker<GuestState>, names: &[String]) -> Result<()> {
     let known = known_names(engine, linker)?;
     for full in names {
@@ -224,7 +224,7 @@ fn known_names(engine: &Engine, linker: &Linker<GuestState>) -> Result<BTreeSet<
     Ok(linker.iter(&mut store).map(|(module, name, _)| format!("{module}.{name}")).collect())
 }
 
-/// Refuses an import whose type is not the one defined.
+/// Rejects imports whose signature differs from the host function's.
 ///
 /// # Errors
 /// [`KernelError::UnknownImport`].

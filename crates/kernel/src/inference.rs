@@ -1,8 +1,8 @@
-//! Inferences: a guest asks the host for an order, for the run of a registered model, or to be paid
-//! for a claim; the host answers as it answers an outbound request (`crate::requests`).
+//! Inference host calls: `order` fetches an order, `infer` runs a registered model and `deliver`
+//! submits a claim for payment.
 //!
-//! What a call may cost at most is computed here from the model's shapes and leaves the purse before
-//! the host hears of it, so that no work of the host is ever unpaid.
+//! The parent responds as it does to an outbound request. Each call's maximum cost is computed from
+//! the model's shapes and debited before the call is forwarded, so the host never does unpaid work.
 
 use serde::Deserialize;
 use wasmtime::{Caller, Linker};
@@ -13,80 +13,81 @@ use crate::purse::charge_credits;
 use crate::requests::{Asked, open, slice, wait};
 use crate::wasi::WasiView;
 
-/// Longest name of a model: a digest in hexadecimal.
+/// Maximum length of a model name, that of a hexadecimal digest.
 const NAME_BYTES_MAX: u64 = 64;
 
-/// What a process may have run, and what the host takes for it in advance.
+/// The models and orders available to a process, with their prepayment amounts.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct InferenceTerms {
-    /// Models that it may have run.
+    /// Models that the process may run.
     pub models: Vec<ModelTerms>,
-    /// Rewards that hand out orders.
+    /// Rewards that issue inference orders.
     pub orders: Vec<OrderTerms>,
-    /// The most that checking a claim and its proof takes, µJ.
+    /// Maximum energy for verifying a claim and its proof, in µJ.
     pub deliver_uj: u64,
-    /// Longest claim with its proof, or sums, bytes.
+    /// Maximum size of a delivery (a claim with its proof, or sums), in bytes.
     pub deliver_bytes_max: u64,
-    /// Longest wait, ns.
+    /// Response timeout, in ns.
     pub timeout_ns: u64,
 }
 
-/// One model.
+/// Limits and costs of one registered model.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct ModelTerms {
-    /// Its name in the fleet file.
+    /// Model name in the fleet file.
     pub name: String,
-    /// Its digest, 64 lower-case hexadecimal digits.
+    /// Model digest, as 64 lower-case hexadecimal digits.
     pub digest: String,
     /// Bytes of one input.
     pub input_bytes: u64,
-    /// Most inputs of one call.
+    /// Maximum number of inputs per call.
     pub batch_max: u64,
-    /// Tiers that the host can run it in.
+    /// Verification tiers that the host supports for this model.
     pub tiers: Vec<TierTerms>,
 }
 
-/// A reward that hands out orders.
+/// A reward that issues inference orders.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub struct OrderTerms {
-    /// Its place in the process's rewards.
+    /// Index in the process's list of rewards.
     pub reward: i32,
-    /// Bytes of one order: a guest without room for one cannot have it moved for nothing.
+    /// Order size, in bytes. Smaller buffers are rejected up front, so a guest cannot cause unpaid
+    /// transfers.
     pub bytes: u64,
 }
 
-/// The energy that is set apart for a run in one tier.
+/// Energy prepaid for an inference at one verification tier.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub struct TierTerms {
-    /// 0, 3 or 4.
+    /// Verification tier: 0, 3 or 4.
     pub tier: i32,
-    /// Whatever the batch, µJ.
+    /// Fixed energy per call, in µJ.
     pub fixed_uj: u64,
-    /// Of each input, µJ.
+    /// Energy per input, in µJ.
     pub item_uj: u64,
 }
 
-/// What is asked.
+/// Arguments of an `order`, `infer` or `deliver` call.
 #[derive(Debug)]
 pub struct Inference {
     /// `order`, `infer` or `deliver`.
     pub call: &'static str,
-    /// Which reward, for an order; which order, otherwise, or -1.
+    /// Reward index for `order`; otherwise the order number, or -1 for none.
     pub number: i32,
-    /// Tier of a run.
+    /// Verification tier for `infer`.
     pub tier: i32,
     /// Digest of the model to be run, or empty.
     pub model: String,
-    /// Price of the moment, by which joules are charged.
+    /// Energy price at the time of the call, in ppm.
     pub price_ppm: u64,
-    /// Input, or what is delivered.
+    /// Model input for `infer`, or the payload for `deliver`.
     pub data: Vec<u8>,
 }
 
 /// Defines `order`, `infer` and `deliver`.
 ///
 /// # Errors
-/// The linker's; only a bug leads there.
+/// A linker error, which indicates a bug.
 pub(crate) fn define(linker: &mut Linker<GuestState>, module: &str) -> wasmtime::Result<()> {
     linker.func_wrap_async(
         module,
@@ -139,7 +140,7 @@ async fn finish(
     }
 }
 
-/// Asks for an order of one of the process's rewards.
+/// Requests an order from one of the process's rewards.
 fn order(caller: &mut Caller<'_, GuestState>, reward: i32, room: (i32, i32)) -> Result<u64, i32> {
     caller.data_mut().charge(0);
     let terms = terms(caller)?;
@@ -158,7 +159,7 @@ fn order(caller: &mut Caller<'_, GuestState>, reward: i32, room: (i32, i32)) -> 
     })
 }
 
-/// Asks for the run of a model on the inputs in memory.
+/// Requests an inference on inputs in guest memory.
 fn infer(
     caller: &mut Caller<'_, GuestState>,
     name: (i32, i32),
@@ -199,7 +200,7 @@ fn infer(
     })
 }
 
-/// Asks to be paid for an order.
+/// Submits the result of an order for payment.
 fn deliver(
     caller: &mut Caller<'_, GuestState>,
     number: i32,
@@ -227,7 +228,7 @@ fn terms(caller: &Caller<'_, GuestState>) -> Result<std::sync::Arc<InferenceTerm
     caller.data().inference_terms.clone().ok_or(EACCES)
 }
 
-/// Copies bytes of the guest, at most `most`, at the price of bytes.
+/// Copies a guest buffer of at most `most` bytes and charges for the transfer.
 fn bytes(
     caller: &mut Caller<'_, GuestState>,
     (ptr, len): (i32, i32),
@@ -239,7 +240,7 @@ fn bytes(
     }
     let memory = memory(caller).ok_or(EFAULT)?;
     let data = slice(&memory, caller, ptr, len).ok_or(EFAULT)?.to_vec();
-    // The call itself was counted when it began.
+    // The call's base cost was charged on entry.
     caller.data_mut().charge_bytes(length);
     Ok(data)
 }
@@ -249,7 +250,7 @@ fn check_room(caller: &mut Caller<'_, GuestState>, (ptr, len): (i32, i32)) -> Re
     slice(&memory, caller, ptr, len).ok_or(EFAULT).map(|_| ())
 }
 
-/// Takes the price of `energy_uj` in advance and asks.
+/// Prepays `energy_uj` at the current price and queues the request.
 fn ask(
     caller: &mut Caller<'_, GuestState>,
     energy_uj: u64,

@@ -1,8 +1,9 @@
-//! Maxwell's kernel: metered sandboxes on wasmtime, slices bought at auction, purses, rent, death.
+//! Maxwell's kernel: metered wasmtime sandboxes, auction-based CPU scheduling and per-process
+//! billing.
 //!
-//! One [cell] is one operating-system process that runs guests on one core. Everything a cell
-//! decides comes from its inputs (control messages, its clock, its seed), so that in deterministic
-//! mode the same inputs give the same winners, bills and guest output.
+//! Each [cell] is an operating-system process that runs guests on one core. Its decisions depend
+//! only on its control messages, clock and seed, so in deterministic mode the same inputs give the
+//! same schedule, bills and guest output.
 
 #![deny(unsafe_code)]
 

@@ -1,27 +1,27 @@
-//! Counting the pages of a guest's memory that hold something.
+//! Counts, zeroes and releases pages of guest memory.
 
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Bytes of a page of the machine.
+/// Host page size, in bytes.
 pub const PAGE_BYTES: usize = 4096;
 /// Page-table entries read at once.
 const CHUNK_PAGES: usize = 4096;
 /// Bits of a `/proc/self/pagemap` entry: present in memory, or swapped out.
 const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
 
-/// The process's page map, and which process that was: a fork has another one. Opening it takes as
-/// long as a third of a small guest's life.
+/// Cached `/proc/self/pagemap` handle, with the PID that opened it so that a fork reopens it.
+/// Opening it takes a third of a small guest's run time.
 static PAGEMAP: Mutex<Option<(u32, Option<Arc<File>>)>> = Mutex::new(None);
 
-/// Pages of `memory` that are not all zero.
+/// Counts the pages of `memory` that are not all zero.
 ///
-/// Pages that the machine never backed are zero and are not touched: the kernel's page map tells
-/// them (`Documentation/admin-guide/mm/pagemap.rst`). Not so in the `image`, the bytes that came with
-/// the module: they are mapped from a file, and backed when they are first touched. Without a page
-/// map, and where `image` is `None`, every page is read.
+/// Pages that were never faulted in are zero and are skipped, using the Linux pagemap
+/// (`Documentation/admin-guide/mm/pagemap.rst`). Pages in `image`, the module's initial data, are
+/// file-backed and can be nonzero without being resident, so they are always read. If the pagemap
+/// is unavailable or `image` is `None`, every page is read.
 #[must_use]
 pub fn nonzero(memory: &[u8], image: Option<&Range<u64>>) -> u64 {
     match image {
@@ -62,9 +62,9 @@ fn count(memory: &[u8], image: &Range<u64>, pagemap: Option<&File>) -> u64 {
     count
 }
 
-/// Zeroes the whole pages `memory[start..end]` and returns how many held something. Pages at or
-/// behind `fresh_from` (a byte offset from which on the machine itself would supply zeros) are given
-/// back to the machine.
+/// Zeroes the page-aligned range `memory[start..end]` and returns how many pages were nonzero.
+/// Pages at or after `fresh_from`, the offset where anonymous memory begins, are released to the
+/// OS.
 pub(crate) fn clear(memory: &mut [u8], (start, end): (usize, usize), fresh_from: u64) -> u64 {
     let range = &mut memory[start..end];
     let held = range.chunks(PAGE_BYTES).filter(|page| holds_something(page)).count() as u64;
@@ -78,7 +78,8 @@ pub(crate) fn clear(memory: &mut [u8], (start, end): (usize, usize), fresh_from:
     held
 }
 
-/// Gives whole pages back to the machine: they read as zero from now on. Returns whether it did.
+/// Releases whole pages with `MADV_DONTNEED`, after which they read as zero. Returns whether it
+/// succeeded.
 #[allow(unsafe_code)]
 fn give_back(pages: &mut [u8]) -> bool {
     let whole =
@@ -87,15 +88,15 @@ fn give_back(pages: &mut [u8]) -> bool {
         return false;
     }
     let advice = rustix::mm::Advice::LinuxDontNeed;
-    // SAFETY: the range is exclusively borrowed, page-aligned and whole pages long (checked above),
-    // so that the machine changes bytes that nobody else looks at; any bytes are valid in a `u8`.
-    // The caller passes memory that is private and anonymous, whose pages then read as zero.
-    // JUSTIFICATION: rent falls only for memory that the machine really gets back, and there is no
-    // safe form of this call.
+    // SAFETY: the range is exclusively borrowed, page-aligned and a whole number of pages (checked
+    // above), so no other reference observes the change, and every byte value is a valid `u8`. The
+    // caller passes private anonymous memory, which then reads as zero.
+    // JUSTIFICATION: rent is reduced only for memory actually returned to the OS, and `madvise` has
+    // no safe wrapper.
     unsafe { rustix::mm::madvise(pages.as_mut_ptr().cast(), pages.len(), advice) }.is_ok()
 }
 
-/// Takes out of `bits` (one a page) the pages that hold something, and returns how many.
+/// Clears the bits of nonzero pages in the bitmap `bits` and returns how many were cleared.
 pub(crate) fn take_touched(memory: &[u8], bits: &mut [u64], ask_machine: bool) -> u64 {
     if !ask_machine {
         return touched(memory, bits, None);
@@ -126,7 +127,7 @@ fn touched(memory: &[u8], bits: &mut [u64], pagemap: Option<&File>) -> u64 {
     count
 }
 
-/// Reads the page map's entries of `chunk`; returns whether it could.
+/// Reads the pagemap entries for `chunk`. Returns whether the read succeeded.
 fn read_entries(pagemap: &File, chunk: &[u8], entries: &mut [u8]) -> bool {
     let first = (chunk.as_ptr() as usize / PAGE_BYTES) as u64 * 8;
     pagemap.read_exact_at(entries, first).is_ok()
@@ -138,7 +139,7 @@ fn is_backed(entries: &[u8], index: usize) -> bool {
 }
 
 fn holds_something(page: &[u8]) -> bool {
-    // Compared whole, which the compiler's memory comparison does some 30 bytes a cycle.
+    // A slice comparison compiles to `memcmp`, which handles about 30 bytes per cycle.
     page != &[0; PAGE_BYTES][..page.len()]
 }
 

@@ -1,8 +1,8 @@
-//! How a guest waits: a future that the slice loop, and nobody else, wakes.
+//! Suspends a guest inside a host call until the scheduler resumes it.
 //!
-//! A host function that must wait awaits a [`PauseFuture`]. Its first poll writes the reason into
-//! the cell shared with the slice loop and returns `Pending`; the loop polls again only when the
-//! reason is over, so the second poll returns `Ready`. There is no waker and no other thread.
+//! A blocking host function awaits a [`PauseFuture`]. The first poll stores the reason in a slot
+//! shared with the scheduler and returns `Pending`. The scheduler polls again only once the wait is
+//! over, so the second poll returns `Ready`. No waker or other thread is involved.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,30 +13,30 @@ use std::task::{Context, Poll};
 /// Why a guest waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// The guest gives the rest of its slice away (`sched_yield`).
+    /// The guest yields the rest of its slice (`sched_yield`).
     Yield,
-    /// The guest sleeps until its own monotonic clock shows this many nanoseconds.
+    /// The guest sleeps until a deadline.
     Until {
         /// Deadline on the guest's monotonic clock, ns.
         guest_ns: u64,
     },
-    /// The guest waits for its standard input, or until its clock shows `guest_ns`.
+    /// The guest waits for standard input or a deadline, whichever comes first.
     Input {
         /// Deadline on the guest's monotonic clock, ns; `u64::MAX`: none.
         guest_ns: u64,
     },
-    /// The guest has written more than was read, and waits for room.
+    /// The guest waits for space in its output queue.
     Room,
 }
 
-/// The slot through which a pausing guest tells the slice loop why it waits.
+/// Passes the reason for a pause from a guest to the scheduler.
 ///
-/// The loop looks into it after every quantum. It has atomics only because a `Store` must be `Send`;
-/// one thread reads and writes it.
+/// The scheduler checks it after every quantum. Only one thread accesses it; it uses atomics
+/// because a `Store` must be `Send`.
 #[derive(Clone, Debug, Default)]
 pub struct PauseSlot(Arc<Reason>);
 
-/// A [`Pause`] in two words; `kind` 0 is none.
+/// An encoded `Option<Pause>`. A `kind` of 0 means `None`.
 #[derive(Debug, Default)]
 struct Reason {
     kind: AtomicU8,
@@ -44,7 +44,7 @@ struct Reason {
 }
 
 impl PauseSlot {
-    /// Takes the reason out: `None` means that the guest ran out of its quantum.
+    /// Takes the pause reason. `None` means that the guest used up its quantum.
     #[must_use]
     pub fn take(&self) -> Option<Pause> {
         let kind = self.0.kind.load(Relaxed);
@@ -72,14 +72,14 @@ impl PauseSlot {
         self.0.kind.store(kind, Relaxed);
     }
 
-    /// A future that waits for `pause` when it is first polled.
+    /// Returns a future that suspends the guest with reason `pause` when first polled.
     #[must_use]
     pub fn pause(&self, pause: Pause) -> PauseFuture {
         PauseFuture { slot: self.clone(), pause: Some(pause) }
     }
 }
 
-/// Waits until the slice loop polls again. See [`PauseSlot::pause`].
+/// A future that is pending until the scheduler polls it again. See [`PauseSlot::pause`].
 #[derive(Debug)]
 pub struct PauseFuture {
     slot: PauseSlot,

@@ -1,4 +1,5 @@
-//! The control pipe: frames of a length and a body over a non-blocking socket, nothing dropped.
+//! Buffered, length-prefixed framing over the non-blocking control socket. Frames are never
+//! dropped.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -10,20 +11,20 @@ use rustix::time::Timespec;
 
 use crate::error::{KernelError, Result};
 
-/// Bytes of one frame from the parent.
+/// Maximum size of an incoming frame, in bytes.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 /// Bytes read from the socket at once.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes that may wait for a slow parent before what guests say is left in their own queues.
+/// Send backlog above which guest events stay in their per-process queues, in bytes.
 pub const BACKLOG_BYTES_MAX: usize = 8 << 20;
 
-/// A cell's end of the control pipe.
+/// A cell's end of the control socket.
 #[derive(Debug)]
 pub struct Pipe {
     stream: UnixStream,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
-    /// Where the socket is read to; kept, because clearing it costs more than an empty read.
+    /// Read buffer. Reused because zeroing a new one costs more than an empty read.
     buffer: Box<[u8]>,
     closed: bool,
 }
@@ -44,31 +45,31 @@ impl Pipe {
         })
     }
 
-    /// Whether the parent is gone.
+    /// Returns whether the parent has disconnected.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Where the parent's frames arrive.
+    /// Returns the underlying socket.
     #[must_use]
     pub fn socket(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
 
-    /// Bytes that wait for the parent.
+    /// Returns the number of unsent bytes.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.outgoing.len()
     }
 
-    /// Queues a frame and sends what the socket takes.
+    /// Queues a frame and sends as much as possible without blocking.
     pub fn send(&mut self, frame: &[u8]) {
         self.outgoing.extend_from_slice(frame);
         self.flush();
     }
 
-    /// Sends what the socket takes.
+    /// Sends as much queued data as possible without blocking.
     pub fn flush(&mut self) {
         while !self.outgoing.is_empty() && !self.closed {
             match self.stream.write(&self.outgoing) {
@@ -83,10 +84,10 @@ impl Pipe {
         }
     }
 
-    /// Reads what is there and returns the bodies of whole frames.
+    /// Reads the available data and returns the bodies of all complete frames.
     ///
     /// # Errors
-    /// [`KernelError::Protocol`] for a frame over the limit.
+    /// [`KernelError::Protocol`] if a frame exceeds the size limit.
     pub fn receive(&mut self) -> Result<Vec<Vec<u8>>> {
         self.read();
         let mut frames = Vec::new();
@@ -96,10 +97,10 @@ impl Pipe {
         Ok(frames)
     }
 
-    /// Reads what is there and returns the body of the first whole frame; the others stay.
+    /// Reads the available data and returns the first complete frame. Later frames stay buffered.
     ///
     /// # Errors
-    /// As [`Pipe::receive`].
+    /// Same as [`Pipe::receive`].
     pub fn receive_first(&mut self) -> Result<Option<Vec<u8>>> {
         self.read();
         self.take_frame()
@@ -131,8 +132,8 @@ impl Pipe {
         Ok(Some(frame))
     }
 
-    /// Waits until there is something to read here or from one of `others`, the socket takes more,
-    /// or `timeout_ns` have passed.
+    /// Blocks until this socket or one of `others` is readable, queued data can be sent, or the
+    /// timeout expires.
     pub fn wait(&mut self, timeout_ns: u64, others: &[Arc<UnixStream>]) {
         let mut flags = PollFlags::IN;
         if !self.outgoing.is_empty() {
@@ -141,7 +142,7 @@ impl Pipe {
         let seconds = i64::try_from(timeout_ns / 1_000_000_000).unwrap_or(i64::MAX);
         let nanos = i64::try_from(timeout_ns % 1_000_000_000).unwrap_or(0);
         let timeout = Timespec { tv_sec: seconds, tv_nsec: nanos };
-        // An interrupted wait is a short wait; the loop looks at its clock anyway.
+        // `EINTR` only shortens the wait; the caller rechecks its clock.
         let mut awaited = vec![PollFd::new(&self.stream, flags)];
         awaited.extend(others.iter().map(|other| PollFd::new(&**other, PollFlags::IN)));
         let _ = poll(&mut awaited, Some(&timeout));
@@ -152,8 +153,8 @@ impl Pipe {
 mod tests {
     use super::*;
 
-    /// Goal: what follows the first frame in the same read is not lost (a cell that was started
-    /// again may find its first orders there).
+    /// Frames read together with the first frame are kept. A restarted cell receives its first
+    /// messages this way.
     #[test]
     fn frames_that_arrive_together_all_arrive() {
         let (ours, theirs) = UnixStream::pair().unwrap();

@@ -1,11 +1,11 @@
-//! The operator price table: fuel per WebAssembly operator and per host call.
+//! Fuel costs of WebAssembly operators and host calls.
 //!
-//! Fuel is a deterministic count of work, not a price in joules: the energy model turns fuel,
-//! nanoseconds, bytes and calls into joules. A plain integer operator costs [`PLAIN`]; what a
-//! compiler mostly removes (locals, constants) costs less, what keeps a core busy for tens of
-//! cycles (division, square root, indirect calls) costs more. Costs are charged before the
-//! operator runs, bulk operators by the byte. Sources: instruction latencies of x86-64 server
-//! cores, rounded; the table is compiled into the code, so its version is part of every cache key.
+//! Fuel is a deterministic measure of work; the energy model converts fuel, time, bytes and calls
+//! to joules. A simple integer operator costs [`PLAIN`]. Operators that usually compile away
+//! (locals, constants) cost less, and those that take tens of cycles (division, square root,
+//! indirect calls) cost more. Fuel is charged before an operator runs, per byte for bulk operators.
+//! The costs are rounded instruction latencies of x86-64 server cores. They are compiled into guest
+//! code, so the table version is part of every cache key.
 
 use wasmtime::{OperatorCost, VariableOperatorCost};
 
@@ -22,12 +22,12 @@ const BULK_BYTE: u8 = 2;
 /// Fuel per element of a bulk table operator.
 const BULK_ELEMENT: u8 = 4;
 
-/// Fuel of any host call, besides the bytes it moves.
+/// Base fuel cost of a host call, excluding transferred bytes.
 pub const HOST_CALL_FUEL: u64 = 4_000;
-/// Fuel of each byte that a host call moves.
+/// Fuel cost per byte transferred by a host call.
 pub const HOST_BYTE_FUEL: u64 = BULK_BYTE as u64;
 
-/// The table of this version.
+/// Returns the fuel cost table for wasmtime.
 #[must_use]
 pub fn operator_cost() -> OperatorCost {
     let mut cost = scaled();
@@ -49,7 +49,7 @@ pub fn operator_cost() -> OperatorCost {
 
 macro_rules! define_scaled {
     ($(@$proposal:ident $op:ident $({ $($arg:ident: $argty:ty),* })? => $visit:ident ($($ann:tt)*))*) => {
-        /// The engine's default table (0 or 1 an operator) times [`PLAIN`].
+        /// Returns wasmtime's default costs (0 or 1 per operator), scaled by `operator_scale`.
         fn scaled() -> OperatorCost {
             let mut cost = OperatorCost::new();
             $(cost.$op *= operator_scale(stringify!($op));)*
@@ -111,7 +111,7 @@ fn slow(cost: &mut OperatorCost) {
 mod tests {
     use super::*;
 
-    /// Goal: the table says what the documentation says.
+    /// The table matches the documented costs.
     #[test]
     fn plain_operators_cost_eight() {
         let cost = operator_cost();

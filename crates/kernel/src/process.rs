@@ -1,4 +1,4 @@
-//! One process as its cell keeps it: life, meters and what it waits for.
+//! A cell's process table entry: scheduling state, usage counters and the guest.
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -14,37 +14,37 @@ use crate::timed::Code;
 use crate::wasi::OutputQueue;
 use crate::wins::Wins;
 
-/// Time of a slice before any has been seen, ns (contracts 2).
+/// Initial estimate of slice duration, in ns.
 pub const FIRST_SLICE_NS: u64 = 200_000;
 
-/// Where a process is in its life.
+/// Scheduling state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// Placed, has not run.
+    /// Created but not yet started.
     Born,
-    /// Waits for a slice.
+    /// Runnable and waiting for a slice.
     Ready,
     /// Sleeps until a time on the cell's clock.
     Blocked {
-        /// ns.
+        /// Wakeup time, in ns.
         until_ns: u64,
     },
-    /// Cannot afford a slice.
+    /// Cannot afford a slice, or bids below the floor.
     Broke,
-    /// Ended.
+    /// Terminated.
     Dead,
 }
 
-/// Counters of a process; all only grow.
+/// Monotonic usage counters of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Meters {
     /// Metered energy, µJ.
     pub energy_uj: u64,
-    /// Of it, what nobody could pay, µJ.
+    /// Metered energy that the purse could not pay for, in µJ.
     pub uncollected_uj: u64,
     /// Time in slices, ns.
     pub cpu_ns: u64,
-    /// Slices.
+    /// Number of slices run.
     pub slices: u64,
     /// Fuel already billed.
     pub fuel: u64,
@@ -54,7 +54,7 @@ pub struct Meters {
     pub bytes: u64,
     /// Wall time inside WASI calls already billed, ns.
     pub host_ns: u64,
-    /// Bits erased at its end.
+    /// Bits of memory erased on exit.
     pub erased_bits: u64,
     /// Result lines sent.
     pub reports: u64,
@@ -65,78 +65,78 @@ pub struct Meters {
 /// A module ready to be instantiated on this cell.
 #[derive(Clone)]
 pub struct Prepared {
-    /// All that is needed but a store.
+    /// The linked module, which needs only a store to be instantiated.
     pub instance: wasmtime::InstancePre<GuestState>,
-    /// Where its code lies, if a timer interrupts it.
+    /// Address ranges of the compiled code. Set only under timed metering.
     pub code: Option<Arc<Code>>,
 }
 
-/// A process.
+/// A Wasm guest or native process tree scheduled by a cell.
 pub struct Process {
-    /// Its number in the run.
+    /// Process ID, unique within the run.
     pub pid: u32,
-    /// Its slot in the meters.
+    /// Index in the shared-memory slot table.
     pub slot: usize,
-    /// Index of its account on this cell.
+    /// Index of the process's account on this cell.
     pub account: usize,
-    /// What it shares with its guest.
+    /// State shared with the guest's host calls.
     pub shared: Arc<GuestShared>,
-    /// How its guest says why it waits.
+    /// Channel through which the guest reports why it is blocked.
     pub pause: PauseSlot,
-    /// What its guest printed and nobody took yet.
+    /// Output not yet forwarded to the parent.
     pub output: OutputQueue,
-    /// Where its input comes from, where it is asked for.
+    /// Stdin relay socket, if input is relayed.
     pub relay: Option<Arc<UnixStream>>,
-    /// Which stream it waits for while it is blocked, if it does.
+    /// The stdio condition that the process is blocked on, if any.
     pub awaits: Option<Pause>,
-    /// When it was last blocked, ns.
+    /// When the process last blocked, in ns.
     pub blocked_ns: u64,
-    /// What it takes to start it, until it starts.
+    /// Data needed to start the guest. Consumed by the first slice.
     pub birth: Option<Box<(Box<Spawn>, Prepared, GuestState)>>,
-    /// The guest, once it runs.
+    /// The guest's future, once started.
     pub guest: Option<GuestFuture>,
-    /// The process tree, where that is the guest.
+    /// The process tree, if the workload is a native command.
     pub foreign: Option<Foreign>,
-    /// How many processes had this place before.
+    /// Number of times this table entry was reused. Identifies stale timers.
     pub generation: u32,
-    /// Its life.
+    /// Scheduling state.
     pub life: Life,
-    /// Its meters.
+    /// Usage counters.
     pub meters: Meters,
-    /// Energy not yet a whole µJ.
+    /// Sub-microjoule energy remainder carried to the next slice.
     pub carry: Carry,
-    /// Moving mean of the time of a slice, ns.
+    /// Moving average of slice duration, in ns.
     pub slice_ns: u64,
-    /// What it has won and not had.
+    /// CPU time won at auction but not yet used.
     pub wins: Wins,
-    /// CPU time that it may use before it is taken for one that computes on: it began, or woke, ns.
+    /// CPU time left before the process is treated as CPU-bound, in ns. Reset on start and wakeup.
     pub short_ns: u64,
-    /// Whether it made host calls since it was last asked what it said.
+    /// Whether the guest made host calls since its events were last collected.
     pub has_called: bool,
     /// Fuel charged ahead by a bulk operator that has not run yet.
     pub pending_fuel: u64,
-    /// Horizon of its proxy, µJ.
+    /// Energy over which automatic bidding spreads the budget, in µJ.
     pub horizon_uj: u64,
-    /// Its urgency by its terms, thousandths.
+    /// Configured urgency, in thousandths.
     pub usual_millis: u32,
     /// Last bid entered, ppm.
     pub bid_ppm: u64,
     /// Last price paid, ppm.
     pub price_ppm: u64,
-    /// Birth, ns.
+    /// Spawn time, in ns.
     pub born_ns: u64,
-    /// Death, ns.
+    /// Exit time, in ns.
     pub died_ns: u64,
-    /// Armed expiry of its rent, ns.
+    /// Expiry time of the armed rent timer, in ns.
     pub rent_timer_ns: u64,
-    /// When it must end, ns.
+    /// Time limit measured from spawn, in ns.
     pub deadline_ns: Option<u64>,
-    /// Spendable credits counted in its account's sum.
+    /// This process's contribution to its account's total of spendable credits.
     pub counted: u64,
 }
 
 impl Process {
-    /// A process that has not run.
+    /// Creates the entry for a Wasm guest that has not started.
     #[must_use]
     pub fn new(
         birth: (Box<Spawn>, Prepared, GuestState),
@@ -151,7 +151,7 @@ impl Process {
         process
     }
 
-    /// A process tree that stands still.
+    /// Creates the entry for a frozen process tree.
     #[must_use]
     pub fn tree(
         spawn: &Spawn,
@@ -208,13 +208,13 @@ impl Process {
         }
     }
 
-    /// Whether it has ended.
+    /// Returns whether the process has terminated.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.life == Life::Dead
     }
 
-    /// What its slot says.
+    /// Builds the record to publish in the process's shared-memory slot.
     #[must_use]
     pub fn record(&self) -> Record {
         let books = self.shared.books();

@@ -1,52 +1,52 @@
-//! A purse: the integer money of one process inside its cell, and every way it can move.
+//! A process's credit balance within its cell, and all operations on it.
 //!
-//! The invariant [`Purse::is_conserved`] is asserted after every settlement: what a purse ever
-//! received is what it holds plus what it ever paid, to the credit.
+//! The invariant [`Purse::is_conserved`] is checked after every settlement: credits received equal
+//! credits held plus credits paid, exactly.
 
 use serde::Serialize;
 
-/// Credits per KiB of the burial bond and of the erasure tax (`docs/design`, contracts 7).
+/// Erasure tax rate, and the bond locked to cover it, in credits per KiB.
 pub const BOND_PER_KIB: u64 = 4;
 /// One credit per microjoule, in ppm.
 pub const PPM: u64 = 1_000_000;
 
-/// The money of one process. All fields are credits; the last ones only ever grow.
+/// Balances and cumulative totals of one process, in credits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Purse {
-    /// Free to spend, the runway included.
+    /// Unlocked balance, including the runway (one second of rent that slices may not spend).
     pub free: u64,
-    /// Set aside for the slice that runs now.
+    /// Reserved for the current slice.
     pub escrow: u64,
-    /// Locked until death for the erasure of the process's memory.
+    /// Locked until exit to cover the erasure tax on the process's memory.
     pub bond: u64,
-    /// Locked until questions are resolved.
+    /// Locked until pending predictions are scored.
     pub stake: u64,
-    /// Ever received.
+    /// Total received.
     pub funded: u64,
-    /// Ever paid for metered joules.
+    /// Total paid for metered energy at cost price.
     pub burned: u64,
-    /// Ever paid above cost price.
+    /// Total paid above cost price.
     pub premium: u64,
-    /// Ever paid for holding memory and a place.
+    /// Total rent paid.
     pub rent: u64,
-    /// Ever paid for erasing.
+    /// Total erasure tax paid.
     pub tax: u64,
-    /// Ever sent to other processes.
+    /// Total sent as transfers, request prepayments and withdrawals.
     pub sent: u64,
-    /// Ever handed over as stakes: what was lost, and what the parent holds or paid back as funds.
+    /// Total stakes handed to the parent, whether lost, still held or since refunded as new funds.
     pub staked: u64,
-    /// Given back at the end.
+    /// Refunded on exit.
     pub returned: u64,
 }
 
-/// What a slice's settlement could collect.
+/// Amounts collected when a slice is settled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SliceBill {
     /// Credits paid for joules.
     pub burned: u64,
     /// Credits paid above cost.
     pub premium: u64,
-    /// Microjoules that nobody could pay.
+    /// Energy that the purse could not pay for, in µJ.
     pub uncollected_uj: u64,
 }
 
@@ -61,7 +61,7 @@ impl Purse {
         sum == u128::from(self.funded)
     }
 
-    /// Receives `credits`; what would overflow is refused and `false` returned.
+    /// Adds `credits`. Returns `false` and changes nothing on overflow.
     #[must_use]
     pub fn fund(&mut self, credits: u64) -> bool {
         let Some(funded) = self.funded.checked_add(credits) else { return false };
@@ -70,7 +70,7 @@ impl Purse {
         true
     }
 
-    /// Sets up to `credits` aside for a slice and returns how many there were.
+    /// Escrows up to `credits` for a slice and returns the amount escrowed.
     pub fn open_escrow(&mut self, credits: u64) -> u64 {
         debug_assert_eq!(self.escrow, 0, "one slice at a time");
         let amount = credits.min(self.free);
@@ -79,8 +79,10 @@ impl Purse {
         amount
     }
 
-    /// Closes the escrow: pays for `uj` microjoules at `price_ppm`, joules first, premium second,
-    /// out of the escrow and then the purse; the rest goes back to the purse.
+    /// Pays for `uj` microjoules at `price_ppm` and releases the remaining escrow.
+    ///
+    /// Payment draws on the escrow, then the free balance. The energy cost is paid before the
+    /// premium.
     pub fn close_escrow(&mut self, uj: u64, price_ppm: u64) -> SliceBill {
         let charge = charge_credits(uj, price_ppm);
         let available = self.escrow + self.free;
@@ -93,7 +95,7 @@ impl Purse {
         SliceBill { burned, premium, uncollected_uj: uj - burned }
     }
 
-    /// Pays rent as far as it can; returns what stays unpaid.
+    /// Pays rent from the free balance and returns the shortfall.
     pub fn pay_rent(&mut self, credits: u64) -> u64 {
         let paid = credits.min(self.free);
         self.free -= paid;
@@ -101,7 +103,7 @@ impl Purse {
         credits - paid
     }
 
-    /// Pays erasure tax of memory freed or discarded as far as it can; returns what stays unpaid.
+    /// Pays erasure tax on freed or discarded memory and returns the shortfall.
     pub fn pay_tax(&mut self, credits: u64) -> u64 {
         let paid = credits.min(self.free);
         self.free -= paid;
@@ -109,7 +111,7 @@ impl Purse {
         credits - paid
     }
 
-    /// Locks `credits` of burial bond if `runway` stays free afterwards.
+    /// Locks `credits` as erasure bond. Returns `false` if less than `runway` would remain free.
     #[must_use]
     pub fn lock_bond(&mut self, credits: u64, runway: u64) -> bool {
         let Some(needed) = credits.checked_add(runway) else { return false };
@@ -121,14 +123,15 @@ impl Purse {
         true
     }
 
-    /// Unlocks `credits` of bond that were locked for memory which never came.
+    /// Releases `credits` of bond after a failed memory allocation.
     pub fn unlock_bond(&mut self, credits: u64) {
         let amount = credits.min(self.bond);
         self.bond -= amount;
         self.free += amount;
     }
 
-    /// Pays an erasure tax of `credits` out of the bond, then the purse; returns what it paid.
+    /// Pays the final erasure tax from the bond, then the free balance, and releases the remaining
+    /// bond. Returns the amount paid.
     pub fn bury(&mut self, credits: u64) -> u64 {
         let available = self.bond + self.free;
         let paid = credits.min(available);
@@ -138,7 +141,7 @@ impl Purse {
         paid
     }
 
-    /// Sends `credits` to another process if `runway` stays free afterwards.
+    /// Debits an outgoing payment. Returns `false` if less than `runway` would remain free.
     #[must_use]
     pub fn send(&mut self, credits: u64, runway: u64) -> bool {
         let Some(needed) = credits.checked_add(runway) else { return false };
@@ -150,7 +153,7 @@ impl Purse {
         true
     }
 
-    /// Locks `credits` as a stake if `runway` stays free afterwards.
+    /// Locks `credits` as a stake. Returns `false` if less than `runway` would remain free.
     #[must_use]
     pub fn lock_stake(&mut self, credits: u64, runway: u64) -> bool {
         let Some(needed) = credits.checked_add(runway) else { return false };
@@ -169,13 +172,14 @@ impl Purse {
         self.free += amount;
     }
 
-    /// Hands `credits` over as a stake at once, if `runway` stays free afterwards.
+    /// Hands a stake to the parent immediately. Returns `false` if less than `runway` would remain
+    /// free.
     #[must_use]
     pub fn stake_away(&mut self, credits: u64, runway: u64) -> bool {
         credits == 0 || self.lock_stake(credits, runway) && self.lose_stake(credits) == credits
     }
 
-    /// Hands `credits` of the locked stake over; returns how many there were.
+    /// Forfeits up to `credits` of the locked stake and returns the amount forfeited.
     pub fn lose_stake(&mut self, credits: u64) -> u64 {
         let amount = credits.min(self.stake);
         self.stake -= amount;
@@ -183,7 +187,7 @@ impl Purse {
         amount
     }
 
-    /// Empties the purse to whoever funds it.
+    /// Refunds the free balance to the funder and returns the amount.
     pub fn give_back(&mut self) -> u64 {
         debug_assert_eq!((self.escrow, self.bond, self.stake), (0, 0, 0), "settle first");
         let rest = self.free;
@@ -203,7 +207,7 @@ pub fn charge_credits(uj: u64, price_ppm: u64) -> u64 {
     u64::try_from(charge).unwrap_or(u64::MAX)
 }
 
-/// Burial bond (and full erasure tax) of `bytes` of memory, credits.
+/// Returns the bond for `bytes` of memory, equal to the full erasure tax on it, in credits.
 #[must_use]
 pub fn bond_credits(bytes: u64) -> u64 {
     bytes.div_ceil(1024).saturating_mul(BOND_PER_KIB)
@@ -250,8 +254,8 @@ mod tests {
     }
 
     proptest! {
-        /// Goal: no order of movements makes or loses a credit. Method: random movements, the
-        /// invariant after each, and burial at the end gives everything back.
+        /// Random operations conserve credits at every step, and the final settlement empties the
+        /// purse.
         #[test]
         fn purse_conserves(moves in moves(), tax in 0u64..1 << 40) {
             let mut purse = Purse::default();

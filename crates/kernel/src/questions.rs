@@ -1,17 +1,17 @@
-//! Questions that the kernel resolves itself: streams, fed to a process symbol by symbol.
+//! Scores a process's predictions of a symbol stream (a "question") inside the cell.
 //!
-//! Before a chunk of a stream is revealed (`observe`) the process may publish what it believes of
-//! its symbols (`believe`). Each symbol then earns the logarithm of the ratio between the
-//! process's probability of it and the public one (an adaptive model of order 0), in units of
-//! 2^-32 bit: the prequential code length saved. Without a belief a symbol earns 0 bits.
+//! Before `observe` reveals a chunk of the stream, the process may call `believe` to submit a
+//! probability distribution (a "belief") over its symbols. Each symbol scores the log ratio of the
+//! process's probability to that of a public adaptive order-0 model, in units of 2^-32 bit. This is
+//! the prequential code length saved. A symbol without a belief scores 0.
 //!
-//! Sixteen κ a symbol are locked from the purse when a belief is fixed, so that no belief can make
-//! a debt. Bits are summed over blocks of [`BLOCK_SYMBOLS`] at fixed places of the stream; a block
-//! with a negative sum costs its process that stake at once, one with a positive sum is paid by
-//! the parent out of the sponsor's escrow. `docs/decisions/0012-information.md` says why.
+//! Submitting a belief locks 16κ credits per symbol, where κ is the price per bit, so a loss can
+//! never cause debt. Scores are summed over aligned blocks of [`BLOCK_SYMBOLS`]. A negative sum is
+//! deducted from the stake immediately; the parent pays a positive sum from the sponsor's escrow.
+//! See `docs/decisions/0012-information.md`.
 //!
-//! Back of the envelope, a symbol of 256 outcomes: 1 KiB read and summed 100 ns, two logarithms
-//! 120 ns, counts 5 ns: 0.2 µs, beside the 10 µs that a model takes to form its belief.
+//! Estimated cost per symbol with 256 outcomes: 100 ns to read and sum 1 KiB, 120 ns for two
+//! logarithms and 5 ns for the counts. That is 0.2 µs, against 10 µs for a model to predict.
 
 pub mod belief;
 pub mod calls;
@@ -29,35 +29,35 @@ use text::Text;
 
 use crate::purse::Purse;
 
-/// Symbols of a block: the unit of settlement and payment.
+/// Symbols per block, the unit of settlement and payment.
 pub const BLOCK_SYMBOLS: usize = 256;
-/// Symbols that one `observe` may reveal at most; at most two blocks end in it then.
+/// Maximum symbols revealed per `observe` call, so that a chunk spans at most two blocks.
 pub const CHUNK_SYMBOLS_MAX: u32 = 256;
-/// Blocks with beliefs that a process may have between two epochs: 256 × 2 KiB.
+/// Maximum scored blocks queued per process between epochs (2 KiB each).
 pub const BLOCKS_QUEUED_MAX: usize = 256;
-/// Questions of one process.
+/// Maximum number of questions per process.
 pub const QUESTIONS_MAX: usize = 64;
 
-/// Why a belief or an observation was refused.
+/// Why a `believe` or `observe` call was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No question of this number is fed to this process.
+    /// The process has no question with this ID.
     Unknown,
-    /// Not four bytes for each outcome, or a buffer smaller than a chunk.
+    /// The belief is not four bytes per outcome, or the buffer is smaller than a chunk.
     Length,
     /// The probabilities do not sum to one.
     Sum,
     /// The question's deadline has passed.
     Late,
-    /// The stream has ended: nothing is left to believe.
+    /// The stream has no symbols left to predict.
     Ended,
-    /// The sponsor pays no longer.
+    /// The sponsor has stopped paying.
     Closed,
     /// The purse cannot lock the stake.
     Stake,
     /// The bytes lie outside the guest's memory.
     Memory,
-    /// Too many blocks wait for the parent.
+    /// The queue of scored blocks is full.
     Busy,
 }
 
@@ -74,7 +74,7 @@ impl Refusal {
         Self::Busy,
     ];
 
-    /// What people read.
+    /// Returns a human-readable reason.
     #[must_use]
     pub fn why(self) -> &'static str {
         match self {
@@ -91,10 +91,10 @@ impl Refusal {
     }
 }
 
-/// What a question is fed from and what it costs.
+/// The stream and payment settings of a question.
 #[derive(Clone, Debug)]
 pub struct Terms {
-    /// Its number for the guest.
+    /// Question ID used by the guest.
     pub number: u32,
     /// The stream.
     pub text: Arc<Text>,
@@ -102,41 +102,42 @@ pub struct Terms {
     pub chunk: u32,
     /// Credits per bit.
     pub kappa: u64,
-    /// No belief counts from then on, ns on the cell's clock.
+    /// Time on the cell's clock from which beliefs are rejected, in ns.
     pub deadline_ns: Option<u64>,
     /// Whether the sponsor pays.
     pub open: bool,
 }
 
-/// A settled block for the parent.
+/// A scored block of symbols, to be reported to the parent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
-    /// The question's number for the guest.
+    /// Question ID used by the guest.
     pub question: u32,
-    /// Position of its first symbol in the stream.
+    /// Stream position of the block's first symbol.
     pub start: u64,
-    /// Symbols with a belief.
+    /// Number of symbols predicted.
     pub believed: u32,
     /// Bits won or lost, in units of 2^-32.
     pub bits_q32: i64,
     /// Stake that was lost, credits.
     pub lost: u64,
-    /// Probability that each symbol had by the process, little-endian u32 in 1/2^32; 0: no belief.
+    /// Probability that the process gave each symbol, as little-endian u32 in units of 2^-32; 0 if
+    /// not predicted.
     pub own: Vec<u8>,
-    /// Probability that each symbol had by the public belief, likewise.
+    /// Probability that the public model gave each symbol, encoded like `own`.
     pub public: Vec<u8>,
 }
 
-/// A stream as one process meets it.
+/// One process's position and scoring state in a stream.
 #[derive(Debug)]
 struct Question {
     terms: Terms,
     position: usize,
     prior: OrderZero,
     belief: Belief,
-    /// Whether `belief` is fixed for the next chunk.
+    /// Whether `belief` has been submitted for the next chunk.
     fixed: bool,
-    /// What is locked for it in the purse.
+    /// Credits locked in the purse for this question.
     stake: u64,
     block: Block,
     refused: [u64; Refusal::ALL.len()],
@@ -147,14 +148,14 @@ struct Question {
 pub struct Questions {
     questions: Vec<Question>,
     said: VecDeque<Block>,
-    /// Refusals with a question's number that is not here.
+    /// Number of calls rejected for an unknown question ID.
     unknown: u64,
-    /// Stake of each result line, credits; the parent gives back what is not lost.
+    /// Credits staked on each result report. The parent refunds stakes that are not forfeited.
     pub report_stake: u64,
 }
 
 impl Questions {
-    /// Adds a question to those of the process.
+    /// Registers a question.
     pub fn add(&mut self, terms: Terms) {
         let prior = OrderZero::new(terms.text.outcomes());
         let block = Block { question: terms.number, ..Block::default() };
@@ -170,7 +171,7 @@ impl Questions {
         });
     }
 
-    /// Opens or closes a question. A belief that is fixed already still counts.
+    /// Opens or closes a question. A belief that was already submitted is still scored.
     pub fn set_open(&mut self, number: u32, open: bool) {
         for question in &mut self.questions {
             if question.terms.number == number {
@@ -179,10 +180,10 @@ impl Questions {
         }
     }
 
-    /// Fixes a belief for the next chunk; a later one replaces it.
+    /// Submits a belief for the next chunk, replacing any earlier one.
     ///
     /// # Errors
-    /// [`Refusal`]; counted, and nothing has changed.
+    /// [`Refusal`]. The rejection is counted and has no other effect.
     pub fn believe(
         &mut self,
         number: u32,
@@ -196,10 +197,10 @@ impl Questions {
         fixed.inspect_err(|&refusal| question.count(refusal))
     }
 
-    /// Reveals the next chunk: resolves the belief that is fixed and copies the chunk.
+    /// Copies the next chunk into `buffer` and scores the submitted belief against it.
     ///
     /// # Errors
-    /// [`Refusal`]; counted, and nothing was revealed.
+    /// [`Refusal`]. The rejection is counted and nothing is revealed.
     pub fn observe(
         &mut self,
         number: u32,
@@ -213,7 +214,7 @@ impl Questions {
         let chunk = question.next_chunk();
         let refusal = match buffer {
             None => Refusal::Memory,
-            // A block at most ends in a chunk besides the one that it begins in.
+            // A chunk can complete at most two blocks.
             Some(_) if waiting + 2 > BLOCKS_QUEUED_MAX => Refusal::Busy,
             Some(buffer) if buffer.len() < chunk => Refusal::Length,
             Some(buffer) => {
@@ -226,8 +227,8 @@ impl Questions {
         Err(refusal)
     }
 
-    /// The end of the process: beliefs that were never resolved are void, blocks that were begun
-    /// are settled, and what is left of the stakes is unlocked.
+    /// Finalises all questions on process exit: drops unscored beliefs, settles partial blocks and
+    /// unlocks the remaining stakes.
     pub fn close(&mut self, purse: &mut Purse) {
         for question in &mut self.questions {
             question.fixed = false;
@@ -237,12 +238,12 @@ impl Questions {
         debug_assert_eq!(purse.stake, 0, "every stake belongs to a question");
     }
 
-    /// The blocks settled since the last call.
+    /// Drains the blocks settled since the last call.
     pub fn take_blocks(&mut self) -> impl Iterator<Item = Block> + '_ {
         self.said.drain(..)
     }
 
-    /// Refusals since the last call: question, why, how often.
+    /// Drains the rejections since the last call, as `(question, reason, count)`.
     pub fn take_refusals(&mut self) -> Vec<(Option<u32>, &'static str, u64)> {
         let mut taken = Vec::new();
         if self.unknown > 0 {
@@ -272,7 +273,8 @@ impl Questions {
 
 impl Question {
     fn count(&mut self, refusal: Refusal) {
-        // A guest meets the end by believing beyond it: no fault of its belief.
+        // Predicting past the end is how a guest discovers the end of the stream, so it is not
+        // counted.
         if refusal == Refusal::Ended {
             return;
         }
@@ -331,7 +333,7 @@ impl Question {
         self.terms.kappa.saturating_mul(SYMBOL_BITS_MAX)
     }
 
-    /// Resolves the next `chunk` symbols.
+    /// Scores the next `chunk` symbols.
     fn reveal(&mut self, chunk: usize, purse: &mut Purse, said: &mut VecDeque<Block>) {
         for _ in 0..chunk {
             let outcome = self.terms.text.outcome(self.position);
@@ -351,7 +353,7 @@ impl Question {
             }
         }
         self.fixed = false;
-        // What stays locked is what the block has lost so far; the next symbols add theirs.
+        // Keep only the block's loss so far locked. Later beliefs lock their own stakes.
         let needed = loss_credits(self.terms.kappa, self.block.bits_q32);
         debug_assert!(needed <= self.stake || self.terms.kappa == 0, "a stake covers its losses");
         let free = self.stake.saturating_sub(needed);
@@ -359,7 +361,7 @@ impl Question {
         purse.unlock_stake(free);
     }
 
-    /// Settles the block that was begun: a negative sum costs its stake now.
+    /// Settles the current block, deducting a negative score from the stake.
     fn end_block(&mut self, purse: &mut Purse, said: &mut VecDeque<Block>) {
         let next =
             Block { question: self.terms.number, start: self.position as u64, ..Block::default() };
@@ -374,10 +376,10 @@ impl Question {
     }
 }
 
-/// What `bits` cost at κ credits a bit when they are negative, rounded up.
+/// Returns the cost of a negative score at `kappa` credits per bit, rounded up.
 ///
-/// Rounding up keeps it within the stake: ceil(a + b) ≤ ceil(a) + b for whole b, and a symbol
-/// adds less than 16 bits.
+/// The rounded cost stays within the stake: ceil(a + b) ≤ ceil(a) + b for integer b, and a symbol
+/// loses less than 16 bits.
 #[must_use]
 pub fn loss_credits(kappa: u64, bits_q32: i64) -> u64 {
     if bits_q32 >= 0 {

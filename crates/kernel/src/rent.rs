@@ -1,18 +1,18 @@
-//! Rent: what holding a place and memory costs per second, in exact integers.
+//! Accrues rent, the per-second charge for a process and its resident memory, in exact integers.
 
 /// Denominator of rent: nanoseconds in a second times bytes in a MiB.
 const DENOMINATOR: u128 = 1_000_000_000 << 20;
 
-/// Rates of rent.
+/// Rent rates.
 #[derive(Clone, Copy, Debug)]
 pub struct RentRates {
-    /// Credits per second of a process.
+    /// Base rent per process, in credits per second.
     pub per_process: u64,
-    /// Credits per second of a resident MiB.
+    /// Rent per resident MiB, in credits per second.
     pub per_mib: u64,
 }
 
-/// The running rent of one process; the remainder of each accrual is carried.
+/// Accrues one process's rent, carrying fractional credits forward.
 #[derive(Clone, Copy, Debug)]
 pub struct RentMeter {
     rates: RentRates,
@@ -24,7 +24,7 @@ pub struct RentMeter {
 }
 
 impl RentMeter {
-    /// A meter of a process born at `now_ns` with nothing resident.
+    /// Creates a meter that starts at `now_ns` with no resident memory.
     #[must_use]
     pub fn new(rates: RentRates, now_ns: u64) -> Self {
         Self {
@@ -43,7 +43,7 @@ impl RentMeter {
             + u128::from(self.rates.per_mib) * u128::from(resident_bytes)
     }
 
-    /// Lets time pass to `now_ns` and returns the whole credits of rent that fell due.
+    /// Advances the meter to `now_ns` and returns the whole credits accrued.
     pub fn accrue(&mut self, now_ns: u64) -> u64 {
         let passed = u128::from(now_ns.saturating_sub(self.last_ns));
         self.last_ns = self.last_ns.max(now_ns);
@@ -57,13 +57,13 @@ impl RentMeter {
         u64::try_from(due).unwrap_or(u64::MAX)
     }
 
-    /// Changes what is resident; accrue first.
+    /// Sets the resident size. Call [`Self::accrue`] first.
     pub fn set_resident(&mut self, bytes: u64) {
         self.resident_bytes = bytes;
         self.resident_bytes_max = self.resident_bytes_max.max(bytes);
     }
 
-    /// Up to when rent has fallen due, ns.
+    /// Returns the time up to which rent has been accrued, in ns.
     #[must_use]
     pub fn paid_until_ns(&self) -> u64 {
         self.last_ns
@@ -75,7 +75,7 @@ impl RentMeter {
         self.resident_bytes
     }
 
-    /// Most resident bytes so far.
+    /// Returns the peak resident size, in bytes.
     #[must_use]
     pub fn resident_bytes_max(&self) -> u64 {
         self.resident_bytes_max
@@ -87,7 +87,7 @@ impl RentMeter {
         self.byte_ns
     }
 
-    /// One second of rent, rounded up: what slices may not spend.
+    /// Returns the runway: one second of rent, rounded up, which slices may not spend.
     #[must_use]
     pub fn runway(&self) -> u64 {
         self.runway_of(self.resident_bytes)
@@ -109,7 +109,8 @@ impl RentMeter {
         due < (u128::from(free) + 1) * DENOMINATOR
     }
 
-    /// When a purse of `free` credits can no longer pay, if nothing else changes, ns.
+    /// Returns the time at which a balance of `free` credits stops covering the current rent, in
+    /// ns.
     #[must_use]
     pub fn broke_at_ns(&self, free: u64) -> u64 {
         let rate = self.rate(self.resident_bytes);
@@ -131,8 +132,7 @@ mod tests {
     const RATES: RentRates = RentRates { per_process: 2_000, per_mib: 400 };
 
     proptest! {
-        /// Goal: rent does not depend on how often it is asked for. Method: one long accrual
-        /// against many short ones.
+        /// Many short accruals add up to the same rent as one long accrual.
         #[test]
         fn rent_is_additive(bytes in 0u64..1 << 32, steps in prop::collection::vec(0u64..1 << 33, 1..50)) {
             let mut often = RentMeter::new(RATES, 0);
@@ -149,7 +149,7 @@ mod tests {
             prop_assert_eq!(often.byte_ns(), u128::from(bytes) * u128::from(now));
         }
 
-        /// Goal: the deadline is the first ns at which the purse is short.
+        /// The projected bankruptcy time is the first nanosecond at which rent exceeds the balance.
         #[test]
         fn deadline_is_exact(bytes in 0u64..1 << 32, free in 0u64..1 << 34, start in 0u64..1 << 40) {
             let mut meter = RentMeter::new(RATES, start);

@@ -1,8 +1,8 @@
-//! Outbound requests: a guest asks, the operator's broker (the parent) answers, or does not.
+//! The `request` host call, which forwards outbound requests to the broker in the parent process.
 //!
-//! A guest has no socket. It hands a request over, pays the most that it may cost in advance, and
-//! waits as in a sleep; the slice loop wakes it when the answer is there. One request of a process
-//! is open at a time, because a guest has one thread.
+//! Guests have no sockets. A guest submits a request, prepays its maximum cost and blocks until the
+//! response arrives or the timeout expires. Guests are single-threaded, so each has at most one
+//! pending request.
 
 use serde::Deserialize;
 use wasmtime::{Caller, Linker, Memory};
@@ -13,26 +13,26 @@ use crate::inference::Inference;
 use crate::pause::Pause;
 use crate::wasi::WasiView;
 
-/// Time beyond the broker's own limit after which a guest waits no longer, ns.
+/// How long a guest keeps waiting after the broker's own timeout, in ns.
 const GRACE_NS: u64 = 5_000_000_000;
 
-/// What the operator grants a process, and at which price.
+/// Limits and prices for a process's outbound requests.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub struct RequestTerms {
-    /// Credits of each request.
+    /// Base price per request, in credits.
     pub credits_per_request: u64,
-    /// Credits of each KiB begun, request and answer together.
+    /// Price per KiB of request and response combined, with the size rounded up.
     pub credits_per_kib: u64,
-    /// Longest request, bytes.
+    /// Maximum request size, in bytes.
     pub request_bytes_max: u64,
-    /// Longest answer, bytes.
+    /// Maximum response size, in bytes.
     pub answer_bytes_max: u64,
-    /// Longest wait, ns.
+    /// Response timeout, in ns.
     pub timeout_ns: u64,
 }
 
 impl RequestTerms {
-    /// The most that a request of `bytes` may cost, credits.
+    /// Returns the maximum cost of a request of `bytes` bytes, in credits.
     #[must_use]
     pub fn credits_max(&self, bytes: u64) -> u64 {
         let kib = bytes.saturating_add(self.answer_bytes_max).div_ceil(1024);
@@ -40,43 +40,43 @@ impl RequestTerms {
     }
 }
 
-/// A request between its start and the moment its guest reads the answer.
+/// A request whose response the guest has not yet read.
 #[derive(Debug)]
 pub struct Request {
-    /// Which one of this process.
+    /// Request ID, unique within the process.
     pub id: u64,
-    /// Credits taken for it.
+    /// Credits prepaid.
     pub credits: u64,
-    /// Whether its guest still waits for it.
+    /// Whether the guest is still waiting for the response.
     pub awaited: bool,
-    /// Where it stands.
+    /// Progress of the request.
     pub state: RequestState,
 }
 
-/// What a guest may ask of the host and wait for.
+/// The payload of a request from a guest to the parent.
 #[derive(Debug)]
 pub enum Asked {
     /// An outbound request.
     Outbound(Vec<u8>),
-    /// An order, an inference, or a claim to be paid.
+    /// An `order`, `infer` or `deliver` call.
     Inference(Inference),
 }
 
-/// Where a request stands.
+/// Progress of a request.
 #[derive(Debug)]
 pub enum RequestState {
-    /// Not yet handed to the broker.
+    /// Not yet sent to the broker.
     Asked(Asked),
-    /// With the broker.
+    /// Sent to the broker and awaiting a response.
     Sent,
-    /// Answered: the answer, or minus an errno.
+    /// Completed with a response body or an errno.
     Answered(Result<Vec<u8>, i32>),
 }
 
 /// Defines `request`.
 ///
 /// # Errors
-/// The linker's; only a bug leads there.
+/// A linker error, which indicates a bug.
 pub(crate) fn define(linker: &mut Linker<GuestState>, module: &str) -> wasmtime::Result<()> {
     linker.func_wrap_async(
         module,
@@ -88,7 +88,8 @@ pub(crate) fn define(linker: &mut Linker<GuestState>, module: &str) -> wasmtime:
     Ok(())
 }
 
-/// Asks and waits; returns the length of the answer, of which at most `room` bytes are written.
+/// Submits a request and waits. Writes at most `room` bytes of the response and returns its full
+/// length.
 async fn request(
     mut caller: Caller<'_, GuestState>,
     ptr: i32,
@@ -102,8 +103,8 @@ async fn request(
     }
 }
 
-/// Waits for the answer to what was asked; returns its length, of which at most `room` bytes are
-/// written, or minus an errno.
+/// Waits for the pending request's response and writes at most `room` bytes of it. Returns its full
+/// length or a negated errno.
 pub(crate) async fn wait(
     mut caller: Caller<'_, GuestState>,
     until_ns: u64,
@@ -127,7 +128,7 @@ pub(crate) async fn wait(
     }
 }
 
-/// Checks, takes the money and queues the request; returns how long to wait.
+/// Validates, prepays and queues an outbound request. Returns the deadline on the guest's clock.
 fn ask(
     caller: &mut Caller<'_, GuestState>,
     ptr: i32,
@@ -152,10 +153,11 @@ fn ask(
     open(caller, credits, terms.timeout_ns, Asked::Outbound(data))
 }
 
-/// Takes the price in advance and queues what is asked; returns how long to wait.
+/// Prepays `credits` and queues a request. Returns the deadline on the guest's clock.
 ///
 /// # Errors
-/// EAGAIN while another one is open, EDQUOT when the purse cannot cover `credits` and its runway.
+/// `EAGAIN` if another request is pending; `EDQUOT` if the purse cannot cover `credits` plus the
+/// rent runway.
 pub(crate) fn open(
     caller: &mut Caller<'_, GuestState>,
     credits: u64,
@@ -165,7 +167,7 @@ pub(crate) fn open(
     let state = caller.data_mut();
     let until_ns = state.monotonic_ns().saturating_add(timeout_ns).saturating_add(GRACE_NS);
     let mut books = state.shared.books();
-    // An answer that came when nobody waited any more makes room.
+    // A completed request that the guest abandoned can be replaced.
     let is_open = |state: &RequestState| !matches!(state, RequestState::Answered(_));
     if books.request.as_ref().is_some_and(|request| is_open(&request.state)) {
         return Err(EAGAIN);
@@ -191,9 +193,10 @@ fn take_answer(caller: &Caller<'_, GuestState>) -> Option<Result<Vec<u8>, i32>> 
     }
 }
 
-/// Waits no longer. A request that the broker has stays open there, and its answer finds nobody;
-/// one that it has not seen yet is still handed over with its price, and the broker looks whether
-/// its process lives.
+/// Abandons the pending request and returns the errno for the guest.
+///
+/// If the request was already sent, its response will be dropped. Otherwise it is still forwarded
+/// with its prepayment, and the broker checks whether the process is alive.
 fn forget(caller: &Caller<'_, GuestState>) -> i32 {
     let mut books = caller.data().shared.books();
     match books.request.take() {

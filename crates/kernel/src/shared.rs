@@ -1,7 +1,7 @@
-//! What a running guest and the slice loop share about one process, and about the cell.
+//! Per-process and cell-wide state shared between guests' host calls and the scheduler.
 //!
-//! Both run on the same thread; the atomics and the lock (never contended) exist because an
-//! engine's store must be able to move between threads.
+//! Both run on the same thread. The atomics and uncontended locks exist only because a wasmtime
+//! store must be `Send`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,18 +16,18 @@ use crate::requests::Request;
 use crate::tax::TaxMeter;
 use crate::timed::WayOut;
 
-/// Bytes of output that a process may have on their way to the parent; one that wrote more waits.
+/// Output buffered per process before its writes block, in bytes.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
-/// Result lines a process may have between two epochs.
+/// Maximum result lines queued per process between epochs.
 pub const REPORTS_MAX: usize = 4_096;
-/// Bytes of all result lines a process may have between two epochs.
+/// Maximum total size of a process's queued result lines, in bytes.
 pub const REPORT_BYTES_QUEUED_MAX: usize = 256 << 10;
-/// Bytes of a result line.
+/// Maximum size of one result line, in bytes.
 pub const REPORT_BYTES_MAX: usize = 4_096;
-/// Transfers a process may have between two epochs.
+/// Maximum transfers queued per process between epochs.
 pub const TRANSFERS_MAX: usize = 1_024;
 
-/// What all guests of a cell see of it.
+/// The cell's clock and energy price, visible to all of its guests.
 #[derive(Debug)]
 pub struct CellShared {
     /// The cell's clock at the start of the current slice, ns.
@@ -40,7 +40,7 @@ pub struct CellShared {
 }
 
 impl CellShared {
-    /// A cell whose guests see the machine's time, or virtual time at the given rate.
+    /// Creates the shared state. Guests see virtual time if a rate is given, otherwise real time.
     #[must_use]
     pub fn new(virtual_fs_per_fuel: Option<u64>, reserve_ppm: u64) -> Self {
         Self {
@@ -51,7 +51,7 @@ impl CellShared {
         }
     }
 
-    /// The cell's clock, as the slice loop last set it.
+    /// Returns the cell's clock as last set by the scheduler, in ns.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         self.now_ns.load(Ordering::Relaxed)
@@ -79,7 +79,8 @@ impl CellShared {
         self.virtual_fs_per_fuel.is_some()
     }
 
-    /// A guest's monotonic clock: in virtual time its own fuel and sleeps, else the machine's.
+    /// Returns a guest's monotonic time, in ns. Virtual time is derived from the guest's own fuel
+    /// and sleeps.
     #[must_use]
     pub fn guest_ns(&self, guest: &GuestShared) -> u64 {
         match self.virtual_fs_per_fuel {
@@ -94,7 +95,7 @@ impl CellShared {
     }
 }
 
-/// What a running guest and the slice loop share about one process.
+/// Per-process state shared between the guest's host calls and the scheduler.
 #[derive(Debug)]
 pub struct GuestShared {
     /// Fuel used so far, host calls included.
@@ -103,32 +104,32 @@ pub struct GuestShared {
     pub calls: AtomicU64,
     /// Bytes moved by host calls so far.
     pub bytes: AtomicU64,
-    /// Bytes that its allocator freed so far, as last read from its counter.
+    /// Last reading of the allocator's freed-bytes counter.
     pub freed: AtomicU64,
-    /// Bytes that it discarded so far and that held something.
+    /// Total size of the nonzero pages discarded, in bytes.
     pub discarded: AtomicU64,
     /// Wall time spent inside WASI calls so far, ns.
     pub host_ns: AtomicU64,
-    /// Number of the current quantum; the slice loop counts it up before it polls.
+    /// Quantum sequence number, incremented by the scheduler before each poll.
     pub generation: AtomicU64,
-    /// Set by the slice loop: the guest ends at its next return from the host.
+    /// Set by the scheduler to terminate the guest on its next return from the host.
     pub kill: AtomicBool,
     /// Virtual time slept so far, ns.
     pub slept_ns: AtomicU64,
-    /// Whether a sponsor listens.
+    /// Whether a sponsor accepts the process's result reports.
     pub rewards_open: AtomicBool,
-    /// How it is interrupted in the middle of its code, once a timer may.
+    /// Trampoline used to preempt the guest. Set after instantiation under timed metering.
     pub way_out: OnceLock<WayOut>,
     given_back: Mutex<Discarded>,
     books: Mutex<Books>,
 }
 
-/// The money of a process and what it has said since the last epoch.
+/// A process's billing state, bid settings and events queued since the last epoch.
 #[derive(Debug)]
 pub struct Books {
-    /// The money.
+    /// Credit balances.
     pub purse: Purse,
-    /// The rent.
+    /// Rent accrual state.
     pub rent: RentMeter,
     /// Rent that could not be paid so far, credits.
     pub rent_unpaid: u64,
@@ -138,26 +139,26 @@ pub struct Books {
     pub tax_unpaid: u64,
     /// Urgency, thousandths.
     pub urgency_millis: u32,
-    /// The guest's or the operator's own bid.
+    /// Explicit bid set by the guest or the operator, in ppm.
     pub bid_ppm: Option<u64>,
     /// Set when a guest changed its bid or urgency.
     pub bid_changed: bool,
-    /// Result lines, each with the stake that came with it.
+    /// Queued result lines, each with its stake.
     pub reports: VecDeque<(Vec<u8>, u64)>,
-    /// Bytes of them.
+    /// Total size of the queued result lines, in bytes.
     pub report_bytes: usize,
-    /// Credits on their way: process and amount.
+    /// Queued transfers, as `(recipient, credits)`.
     pub transfers: VecDeque<(u32, u64)>,
-    /// The outbound request that is open, if any.
+    /// The pending request, if any.
     pub request: Option<Request>,
     /// Outbound requests so far.
     pub requests: u64,
-    /// What sponsors ask it, and what it has said to that.
+    /// Prediction questions and their scores.
     pub questions: Questions,
 }
 
 impl GuestShared {
-    /// A process with an opening purse, already in `purse`.
+    /// Creates the state for a process with an already funded purse.
     #[must_use]
     pub fn new(purse: Purse, rent: RentMeter, urgency_millis: u32, bid_ppm: Option<u64>) -> Self {
         Self {
@@ -192,8 +193,8 @@ impl GuestShared {
         }
     }
 
-    /// Lets the tax of what was freed and discarded fall due and pays it; returns whether all of it
-    /// could be paid.
+    /// Accrues and pays the erasure tax on freed and discarded memory. Returns whether it is fully
+    /// paid.
     pub fn pay_tax(&self, books: &mut Books) -> bool {
         let freed = self.freed.load(Ordering::Relaxed);
         let discarded = self.discarded.load(Ordering::Relaxed);
@@ -204,19 +205,19 @@ impl GuestShared {
         books.tax_unpaid == 0
     }
 
-    /// The pages that it gave back.
+    /// Locks the bitmap of discarded pages.
     pub(crate) fn given_back(&self) -> MutexGuard<'_, Discarded> {
         self.given_back.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The books; a panic while they were held (a bug) does not hide the money.
+    /// Locks the billing state. Ignores poisoning so that balances stay readable after a panic.
     pub fn books(&self) -> MutexGuard<'_, Books> {
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Books {
-    /// Lets rent fall due up to `now_ns` and pays it; returns whether all of it could be paid.
+    /// Accrues and pays rent up to `now_ns`. Returns whether it is fully paid.
     pub fn pay_rent(&mut self, now_ns: u64) -> bool {
         let due = self.rent.accrue(now_ns);
         if due == 0 {
@@ -226,7 +227,8 @@ impl Books {
         self.rent_unpaid == 0
     }
 
-    /// Pays for memory that grows from the resident size by `bytes`: bond, and room for the runway.
+    /// Accounts for `bytes` of memory growth. Returns `false` if the purse cannot cover the bond
+    /// and the larger rent runway.
     #[must_use]
     pub fn grow(&mut self, bytes: u64, bonded: bool, now_ns: u64) -> bool {
         self.pay_rent(now_ns);
@@ -239,7 +241,7 @@ impl Books {
         true
     }
 
-    /// Takes back a growth that the machine refused.
+    /// Rolls back [`Self::grow`] after the allocation failed.
     pub fn shrink(&mut self, bytes: u64, bonded: bool) {
         let resident = self.rent.resident_bytes().saturating_sub(bytes);
         self.rent.set_resident(resident);
@@ -248,14 +250,14 @@ impl Books {
         }
     }
 
-    /// Changes what is resident by pages given back or touched again.
+    /// Adjusts the resident size for discarded or reused pages.
     pub fn resize(&mut self, less_bytes: u64, more_bytes: u64, now_ns: u64) {
         self.pay_rent(now_ns);
         let resident = self.rent.resident_bytes().saturating_sub(less_bytes);
         self.rent.set_resident(resident.saturating_add(more_bytes));
     }
 
-    /// What a slice may spend: the purse without the runway.
+    /// Returns the credits available for slices: the free balance minus the rent runway.
     #[must_use]
     pub fn spendable(&self) -> u64 {
         self.purse.free.saturating_sub(self.rent.runway())

@@ -1,11 +1,9 @@
-//! Purses and meters in shared memory: one slot a process, written by one cell, read by the parent.
+//! Shared-memory table of purses and usage counters. Each process has one slot, which its cell
+//! writes and the parent reads.
 //!
-//! A cell may be killed between any two instructions. Each slot therefore holds two copies of its
-//! record and a sequence number: the writer fills the copy that nobody reads and then turns the
-//! sequence over with one aligned store, so that the parent always finds a whole record, at most
-//! one slice old. This is the only module of the kernel that touches memory by address, and the one
-//! that hints at addresses (`prefetch`); see also
-//! `artifact.rs` for the loading of compiled code.
+//! A cell can be killed at any instruction, so each slot is double-buffered with a sequence number.
+//! The writer fills the inactive copy and then increments the sequence with one aligned store. The
+//! parent therefore always reads a consistent record that is at most one slice old.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -23,16 +21,16 @@ const HEADER_WORDS: usize = 64;
 const RECORD_WORDS: usize = 39;
 /// Words of a slot: the sequence number, then two records, padded to cache lines.
 const SLOT_WORDS: usize = 80;
-/// The node's lease, in the header.
+/// Header offset of the node's cluster lease, in words.
 const LEASE_WORD: usize = 3;
-/// The epoch under which a slot's process may run: its last word.
+/// Offset of a job's lease epoch within its slot, in words.
 const EPOCH_WORD: usize = SLOT_WORDS - 1;
-/// Bits of an epoch; with the rest, a lease is good for centuries.
+/// Bits of the lease word used for the epoch. The remaining bits hold centuries of milliseconds.
 const EPOCH_BITS: u32 = 20;
 /// Slots a mapping may hold: 64 MiB of shared memory.
 pub const SLOTS_MAX: usize = 100_000;
 
-/// A record's words; that they fit is checked when this is compiled.
+/// Zero-pads `words` to the record size. The size is checked at compile time.
 fn padded<const WORDS: usize>(words: [u64; WORDS]) -> [u64; RECORD_WORDS] {
     const { assert!(WORDS <= RECORD_WORDS) }
     let mut record = [0; RECORD_WORDS];
@@ -42,11 +40,11 @@ fn padded<const WORDS: usize>(words: [u64; WORDS]) -> [u64; RECORD_WORDS] {
 
 macro_rules! record {
     ($($(#[$doc:meta])* $field:ident,)*) => {
-        /// What a slot says about its process; every field is a plain 64-bit number.
+        /// The published state of one process. Every value is stored as a 64-bit word.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub struct Record {
-            /// The money.
+            /// Credit balances.
             pub purse: Purse,
             $($(#[$doc])* pub $field: u64,)*
         }
@@ -94,11 +92,11 @@ record! {
     memory_bytes_max,
     memory_byte_ns_low,
     memory_byte_ns_high,
-    /// At its end.
+    /// Bits of memory erased on exit.
     erased_bits,
-    /// By its allocator.
+    /// Bytes freed by the guest's allocator.
     freed_bytes,
-    /// By `discard`.
+    /// Bytes released with `discard`.
     discarded_bytes,
     tax_unpaid,
     bid_ppm,
@@ -108,7 +106,8 @@ record! {
     stdout_bytes,
     lost_bytes,
     reports,
-    /// When rent will have eaten the purse, ns on the cell's clock; 0: not known.
+    /// Time of the next rent check or projected bankruptcy on the cell's clock, in ns; 0 if
+    /// unknown.
     bankrupt_ns,
 }
 
@@ -116,7 +115,7 @@ record! {
 pub mod state {
     /// The slot is free.
     pub const FREE: u64 = 0;
-    /// Placed, not yet run.
+    /// Created but not yet started.
     pub const BORN: u64 = 1;
     /// Waiting for a slice.
     pub const READY: u64 = 2;
@@ -124,22 +123,22 @@ pub mod state {
     pub const RUNNING: u64 = 3;
     /// Sleeping.
     pub const BLOCKED: u64 = 4;
-    /// Ended; its money is settled.
+    /// Terminated and fully settled.
     pub const DEAD: u64 = 5;
-    /// Cannot afford a slice; lives on its runway.
+    /// Cannot afford a slice and pays rent from its runway.
     pub const BROKE: u64 = 6;
 }
 
-/// Until when a node's jobs may run.
+/// The lease under which a node may run cluster jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Jobs of another one may not.
+    /// Lease epoch. Jobs from any other epoch may not run.
     pub epoch: u64,
-    /// Time since the machine began, ms.
+    /// Expiry time on `CLOCK_BOOTTIME`, in ms.
     pub until_ms: u64,
 }
 
-/// The mapping.
+/// The memory-mapped slot table.
 #[derive(Debug)]
 pub struct Slots {
     map: MmapRaw,
@@ -164,7 +163,8 @@ impl Slots {
             .create_new(true)
             .open(path)
             .map_err(io("cannot create the meters"))?;
-        // A page that the file system cannot back would end a cell with SIGBUS: reserve them all.
+        // Preallocate the file: touching a page that the file system cannot back would raise
+        // SIGBUS.
         rustix::fs::fallocate(
             &file,
             rustix::fs::FallocateFlags::empty(),
@@ -179,11 +179,11 @@ impl Slots {
         Ok(slots)
     }
 
-    /// Opens a mapping that the parent created.
+    /// Opens a table that the parent created.
     ///
     /// # Errors
-    /// [`KernelError::Io`] when it cannot be opened, [`KernelError::Protocol`] when it is torn or of
-    /// another version.
+    /// [`KernelError::Io`] if it cannot be opened; [`KernelError::Protocol`] if it is corrupt or
+    /// has a different version.
     pub fn open(path: &Path) -> Result<Self> {
         let io = |what| move |source| KernelError::Io { what, path: path.to_owned(), source };
         let file = OpenOptions::new()
@@ -216,13 +216,13 @@ impl Slots {
         Ok(Self { map, capacity, path: path.to_owned() })
     }
 
-    /// Slots in the mapping.
+    /// Returns the number of slots.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Where it is.
+    /// Returns the path of the backing file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -238,7 +238,7 @@ impl Slots {
         unsafe { AtomicU64::from_ptr(self.map.as_mut_ptr().cast::<u64>().add(index)) }
     }
 
-    /// Asks the core to bring `slot` into its caches; nothing changes.
+    /// Prefetches `slot` into the CPU cache.
     pub(crate) fn prefetch(&self, slot: usize) {
         if slot < self.capacity {
             let base = HEADER_WORDS + slot * SLOT_WORDS;
@@ -246,7 +246,7 @@ impl Slots {
         }
     }
 
-    /// Until when jobs may run; `None` where there are none.
+    /// Returns the node's cluster lease, or `None` if none was set.
     #[must_use]
     pub fn lease(&self) -> Option<Lease> {
         let word = self.word(LEASE_WORD).load(Ordering::Relaxed);
@@ -254,18 +254,18 @@ impl Slots {
         (word != 0).then_some(Lease { epoch, until_ms: word >> EPOCH_BITS })
     }
 
-    /// Changes it; only the parent may. An epoch is one of 1,048,575.
+    /// Sets the node's lease. Only the parent may call this. Epochs wrap modulo 1,048,575.
     pub fn set_lease(&self, epoch: u64, until_ms: u64) {
         self.word(LEASE_WORD).store(until_ms << EPOCH_BITS | short(epoch), Ordering::Relaxed);
     }
 
-    /// The epoch under which the process in `slot` may run; 0 where it is no job.
+    /// Returns the lease epoch of the process in `slot`, or 0 if it is not a cluster job.
     #[must_use]
     pub fn epoch(&self, slot: usize) -> u64 {
         self.word(HEADER_WORDS + slot * SLOT_WORDS + EPOCH_WORD).load(Ordering::Relaxed)
     }
 
-    /// Changes it; only the parent may.
+    /// Sets the lease epoch of the process in `slot`. Only the parent may call this.
     pub fn set_epoch(&self, slot: usize, epoch: u64) {
         let word = if epoch == 0 { 0 } else { short(epoch) };
         self.word(HEADER_WORDS + slot * SLOT_WORDS + EPOCH_WORD).store(word, Ordering::Relaxed);
@@ -276,8 +276,8 @@ impl Slots {
         let base = HEADER_WORDS + slot * SLOT_WORDS;
         let sequence = self.word(base);
         let next = sequence.load(Ordering::Relaxed).wrapping_add(1);
-        // No word below may be seen before the sequence number of the last publication: a reader
-        // that sees one sees (after its own fence) that number too, and reads again.
+        // Order the stores below after the previous sequence update. A reader that sees any of them
+        // then also sees that update after its own fence, and retries.
         fence(Ordering::Release);
         let copy = base + copy_offset(next);
         for (offset, word) in record.to_words().into_iter().enumerate() {
@@ -286,7 +286,7 @@ impl Slots {
         sequence.store(next, Ordering::Release);
     }
 
-    /// The last whole record of `slot`; `None` for a slot outside the mapping.
+    /// Returns the latest consistent record in `slot`, or `None` if the slot is out of range.
     #[must_use]
     pub fn read(&self, slot: usize) -> Option<Record> {
         if slot >= self.capacity {
@@ -311,7 +311,7 @@ impl Slots {
     }
 }
 
-/// Asks the core to bring every cache line of `thing` into its caches, and does not wait.
+/// Prefetches every cache line of `thing` without blocking.
 #[allow(unsafe_code)]
 pub(crate) fn prefetch<T>(thing: &T) {
     #[cfg(target_arch = "x86_64")]
@@ -327,7 +327,7 @@ pub(crate) fn prefetch<T>(thing: &T) {
     let _ = thing;
 }
 
-/// An epoch as it is kept: never 0.
+/// Maps an epoch to its stored form, which is never 0.
 fn short(epoch: u64) -> u64 {
     epoch % ((1 << EPOCH_BITS) - 1) + 1
 }
@@ -363,8 +363,7 @@ mod tests {
         assert_eq!(other.read(3), None);
     }
 
-    /// Goal: a reader never sees half a record. Method: one thread publishes records whose fields
-    /// are all equal, another reads them.
+    /// A reader never sees a partial record while another thread publishes continuously.
     #[test]
     fn a_record_is_never_torn() {
         let folder = tempfile::tempdir().unwrap();

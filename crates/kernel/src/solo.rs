@@ -1,4 +1,4 @@
-//! One guest alone, without a market: what calibration, overhead and replay are measured with.
+//! Runs a single guest without an auction, for calibration, overhead measurements and replay.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Barrier};
@@ -20,10 +20,10 @@ use crate::rent::{RentMeter, RentRates};
 use crate::shared::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use crate::wasi::{OutputQueue, RandomSource, Stream, WasiConfig, WasiContext};
 
-/// How a guest is measured.
+/// Options for a standalone measurement.
 #[derive(Clone, Debug)]
 pub struct SoloOptions {
-    /// What it sees of the world. Sleeps pass at once.
+    /// The guest's WASI configuration. Sleeps return immediately.
     pub wasi: WasiConfig,
     /// Fuel between two yields; 0 for unmetered code.
     pub quantum_fuel: u64,
@@ -31,13 +31,13 @@ pub struct SoloOptions {
     pub fuel_max: u64,
     /// Trap when exactly this much fuel is used up.
     pub store_fuel: Option<u64>,
-    /// Stop at this host call.
+    /// Stop after this many host calls.
     pub calls_max: u64,
     /// Stop at the first yield after this much time.
     pub wall_ns_max: u64,
-    /// Limit of its memory, bytes.
+    /// Memory limit, in bytes.
     pub memory_bytes_max: u64,
-    /// Hash its memory at the end.
+    /// Whether to hash the guest's memory on exit.
     pub digest_memory: bool,
 }
 
@@ -56,39 +56,40 @@ impl Default for SoloOptions {
     }
 }
 
-/// What a guest used.
+/// Resource usage and output of a standalone run.
 #[derive(Clone, Debug, Default)]
 pub struct Measurement {
     /// Fuel; 0 for unmetered code.
     pub fuel: u64,
     /// Time from the first instruction to the end, ns.
     pub wall_ns: u64,
-    /// CPU time of it, ns.
+    /// CPU time, in ns.
     pub cpu_ns: u64,
     /// Host calls.
     pub calls: u64,
-    /// Bytes moved by them.
+    /// Bytes transferred by host calls.
     pub bytes: u64,
-    /// Most resident bytes.
+    /// Peak resident memory, in bytes.
     pub memory_bytes_max: u64,
-    /// How it ended: `exited N`, `stopped`, or the trap.
+    /// Exit description: `exited N`, `stopped` or the trap message.
     pub exit: String,
-    /// Whether it ended by itself.
+    /// Whether the guest exited on its own.
     pub completed: bool,
-    /// Standard output, the first part.
+    /// Standard output, truncated to the output limit.
     pub stdout: Vec<u8>,
-    /// Standard error, the first part.
+    /// Standard error, truncated to the output limit.
     pub stderr: Vec<u8>,
-    /// Bytes that its allocator freed, if it counts.
+    /// Bytes freed by the allocator, if it is instrumented.
     pub freed_bytes: u64,
-    /// Hash of its memory.
+    /// Hash of the guest's memory, if requested.
     pub memory_digest: Option<u64>,
 }
 
-/// Compiles `wasm` for a measurement, its allocator `counted` as admission does or as it is.
+/// Compiles `wasm` for measurement. If `counted` is set, instruments its allocator as admission
+/// does.
 ///
 /// # Errors
-/// [`KernelError::InvalidModule`] and [`KernelError::Engine`].
+/// [`KernelError::InvalidModule`] or [`KernelError::Engine`].
 pub fn compile(wasm: &[u8], metering: Metering, counted: bool) -> Result<(Engine, Module)> {
     let rewritten = if counted { erasure::rewrite(wasm)? } else { None };
     let wasm = rewritten.as_ref().map_or(wasm, |rewritten| &rewritten.wasm);
@@ -98,11 +99,11 @@ pub fn compile(wasm: &[u8], metering: Metering, counted: bool) -> Result<(Engine
     Ok((engine, module))
 }
 
-/// Runs a compiled module alone on this thread.
+/// Runs and measures a compiled module on this thread.
 ///
 /// # Errors
-/// [`KernelError::Engine`] when it cannot be linked, [`KernelError::Setup`] when its world cannot
-/// be made.
+/// [`KernelError::Engine`] if linking fails; [`KernelError::Setup`] if the WASI context cannot be
+/// created.
 pub fn measure(engine: &Engine, module: &Module, options: &SoloOptions) -> Result<Measurement> {
     let linker = imports::linker(engine)?;
     let prepared = linker.instantiate_pre(module).map_err(KernelError::engine)?;
@@ -145,10 +146,10 @@ pub fn measure(engine: &Engine, module: &Module, options: &SoloOptions) -> Resul
     Ok(measured)
 }
 
-/// Runs a compiled module `times` at once, each on a thread of its own.
+/// Measures `times` instances of a module concurrently, one per thread.
 ///
 /// # Errors
-/// As [`measure`].
+/// Same as [`measure`].
 pub fn measure_at_once(
     engine: &Engine,
     module: &Module,
@@ -214,7 +215,7 @@ fn describe(measured: &mut Measurement, end: GuestEnd, shared: &GuestShared) {
     measured.memory_bytes_max = shared.books().rent.resident_bytes_max();
 }
 
-/// Takes what the guest wrote, and keeps the first part of each stream.
+/// Drains the guest's output, keeping up to `OUTPUT_BYTES_MAX` bytes per stream.
 fn keep(measured: &mut Measurement, output: &OutputQueue) {
     for piece in output.take() {
         let kept = match piece.stream {

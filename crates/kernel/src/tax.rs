@@ -1,14 +1,13 @@
-//! Erasure tax: what memory costs that a guest erases while it lives, in exact integers.
+//! Accrues the erasure tax on memory that a running guest frees or discards, in exact integers.
 //!
-//! At death the tax is due on pages that are not zero (`Purse::bury`); here it is due on what the
-//! counted allocator freed and on what `discard` zeroed.
+//! The tax on pages that are still nonzero at exit is paid separately, by `Purse::bury`.
 
 use crate::purse::BOND_PER_KIB;
 
 /// Bytes that cost one credit.
 const BYTES_PER_CREDIT: u64 = 1024 / BOND_PER_KIB;
 
-/// The running tax of one process; the remainder of each look is carried.
+/// Accrues one process's erasure tax, carrying fractional credits forward.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TaxMeter {
     freed_bytes: u64,
@@ -17,8 +16,8 @@ pub struct TaxMeter {
 }
 
 impl TaxMeter {
-    /// Takes the counters as they stand and returns the whole credits that fell due. A counter that
-    /// went back (it cannot) counts as unchanged.
+    /// Takes the cumulative byte counters and returns the whole credits accrued since the last
+    /// call. A counter should never decrease; if it does, it is treated as unchanged.
     pub fn accrue(&mut self, freed_bytes: u64, discarded_bytes: u64) -> u64 {
         let freed = freed_bytes.saturating_sub(self.freed_bytes);
         let discarded = discarded_bytes.saturating_sub(self.discarded_bytes);
@@ -38,7 +37,7 @@ impl TaxMeter {
         self.freed_bytes
     }
 
-    /// Bytes that `discard` zeroed and that held something.
+    /// Returns the total size of the nonzero pages discarded, in bytes.
     #[must_use]
     pub fn discarded_bytes(&self) -> u64 {
         self.discarded_bytes
@@ -51,8 +50,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Goal: the tax does not depend on how often it is asked for. Method: many small looks
-        /// against the sum.
+        /// Many small accruals add up to the tax on the total.
         #[test]
         fn tax_is_additive(steps in prop::collection::vec((0u64..1 << 40, 0u64..1 << 40), 0..64)) {
             let mut meter = TaxMeter::default();

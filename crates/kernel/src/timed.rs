@@ -1,9 +1,9 @@
-//! Guests at native speed: code that counts nothing, interrupted by a timer.
+//! Timed metering: guests run at native speed without fuel and are preempted by a timer signal.
 //!
-//! A guest is a future, as a counted one is, and the cell's loop polls it. The timer's signal makes
-//! the guest call the host from wherever it is in its code; the call ends its turn as any call that
-//! waits does. `docs/decisions/0030-guests-at-native-speed.md` says what this takes for granted of the
-//! engine, and how to check it.
+//! As with counted metering, a guest is a future that the scheduler polls. The signal handler
+//! injects a host call at the interrupted instruction, and that call yields like any blocking host
+//! call. `docs/decisions/0030-guests-at-native-speed.md` lists the assumptions this makes about
+//! wasmtime and how to verify them.
 
 mod bulk;
 mod code;

@@ -1,29 +1,29 @@
-//! A hierarchical timer wheel: sleeping guests, rents and deadlines expire without being scanned.
+//! A hierarchical timer wheel for guest sleeps, rent checks and deadlines.
 //!
-//! Six levels of 64 slots over ticks of 2^20 ns (about 1 ms), after Varghese and Lauck (1987):
-//! insertion is O(1), each entry moves down at most five times. Entries are not removed one by one;
-//! the owner checks on expiry whether an entry still means something (`generation`), and drops many
-//! that do not at once.
+//! Six levels of 64 slots with ticks of 2^20 ns (about 1 ms), after Varghese and Lauck (1987).
+//! Insertion is O(1), and each entry cascades at most five times. Timers are not cancelled
+//! individually: the owner detects stale ones on expiry by their `generation` and purges them in
+//! bulk.
 
 const TICK_SHIFT: u32 = 20;
 const SLOT_BITS: u32 = 6;
 const SLOTS: usize = 1 << SLOT_BITS;
 const LEVELS: u32 = 6;
 
-/// One expiry: whom it concerns and which of the owner's generations armed it.
+/// An entry in the timer wheel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timer {
-    /// When, ns on the cell's clock.
+    /// Expiry time on the cell's clock, in ns.
     pub at_ns: u64,
     /// The owner's index.
     pub owner: u32,
-    /// What for; the owner's code.
+    /// Owner-defined timer type.
     pub kind: u8,
     /// The owner's generation when it was armed.
     pub generation: u32,
 }
 
-/// The wheel.
+/// A hierarchical timer wheel.
 #[derive(Debug)]
 pub struct TimerWheel {
     now_tick: u64,
@@ -61,13 +61,13 @@ impl TimerWheel {
         self.levels[level as usize][slot].push(timer);
     }
 
-    /// No timer is due before this time, ns.
+    /// Returns a lower bound on the next expiry time, in ns.
     #[must_use]
     pub fn next_ns(&self) -> u64 {
         self.next_ns
     }
 
-    /// Timers that are armed, those that mean nothing any more included.
+    /// Returns the number of armed timers, including stale ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -108,7 +108,7 @@ impl TimerWheel {
         self.next_ns = self.lower_bound();
     }
 
-    /// Goes to the next tick at which something can move, `target` at most.
+    /// Advances to the next occupied tick, or to `target` if earlier, and cascades its timers.
     fn step(&mut self, target: u64) {
         let next = self.next_boundary().min(target);
         self.now_tick = next;
@@ -158,8 +158,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Goal: the wheel expires exactly what a sorted list would. Method: random timers and
-        /// random steps of the clock against a list.
+        /// The wheel behaves like a sorted list under random timers and clock steps.
         #[test]
         fn wheel_equals_list(
             timers in prop::collection::vec(0u64..1 << 44, 1..64),

@@ -1,35 +1,33 @@
-//! WASI preview 1 for guests: a shim of our own over `cap-std`, charged by call and by byte.
+//! A WASI preview 1 implementation on top of `cap-std`, charged per call and per byte.
 //!
-//! A guest gets arguments, an environment, a standard input, two output streams, two clocks, random
-//! bytes and the directories that its configuration names, with regular files and directories in
-//! them and nothing else. No call waits for the host: those that let a guest wait (`poll_oneoff`,
-//! `sched_yield`, and reading or writing a stream whose other end is slow) hand a [`Pause`] to the
-//! slice loop. The one exception is a deterministic guest that reads what its parent relays: time
-//! stands still for it until the bytes are there.
+//! A guest gets arguments, environment variables, stdio, two clocks, random bytes and its
+//! configured directories, in which it can open only regular files and directories. Blocking calls
+//! (`poll_oneoff`, `sched_yield` and stdio with a slow peer) return a [`Pause`] to the scheduler
+//! instead of blocking the thread. The exception is relayed stdin in deterministic mode, where
+//! virtual time stops until the data arrives.
 //!
-//! # What a hostile guest meets
-//! Every pointer is checked against the guest's own memory (`EFAULT`; alignment does not matter),
-//! every path is resolved beneath its preopen by `cap-std` (`EPERM` when it leads out), and every
-//! number that a guest chooses has a bound: see [`limits`]. A call moves at most
-//! [`limits::CALL_BYTES_MAX`] and the host allocates no more for it than the bounds say.
+//! # Isolation
+//! Every pointer is checked against the guest's memory (`EFAULT`; no alignment is required).
+//! `cap-std` resolves every path beneath its preopen (`EPERM` on escape). Every guest-supplied size
+//! is bounded by [`limits`], which also bounds host allocations. One call transfers at most
+//! [`limits::CALL_BYTES_MAX`].
 //!
 //! # Deterministic mode
-//! With [`WasiConfig::deterministic`] and [`RandomSource::Seeded`] everything that a guest sees is
-//! a function of its inputs: file times, device ids and link counts are constants, inode numbers
-//! are hashes of guest paths, directories list in order of names (always), sizes of directories
-//! are 0.
+//! With [`WasiConfig::deterministic`] and [`RandomSource::Seeded`], everything a guest observes
+//! depends only on its inputs. File times, device IDs and link counts are constants, inode numbers
+//! are hashes of guest paths, and directory sizes are 0. Listings are sorted by name in every mode.
 //!
-//! # What differs from other hosts
-//! - Reads, writes and `random_get` above 1 MiB are short (reads, writes) or `EINVAL` (random).
-//! - `fd_sync` and `fd_datasync` succeed without waiting for the disk, which would stop a cell.
-//! - Rights are reported and not kept: `fd_fdstat_set_rights` is `ENOTSUP`. Read-only preopens
-//!   are enforced (`EROFS`).
-//! - A closed standard stream's number is not given to the next file; `fd_renumber` may fill it.
-//!   Onto any other closed number it is `EBADF`.
-//! - There are no sockets: `sock_*` is `EBADF` for a closed descriptor and `ENOTSOCK` for an open
-//!   one, and `proc_raise` is `ENOSYS`; all are named by [`WasiContext::unsupported`].
-//! - A guest may create symbolic links with relative targets. They never lead a guest out of its
-//!   preopen, but a host program that follows them may be led anywhere: do not follow them.
+//! # Differences from other runtimes
+//! - Above 1 MiB, reads and writes are short and `random_get` returns `EINVAL`.
+//! - `fd_sync` and `fd_datasync` succeed without flushing, which would stall the cell.
+//! - Rights are reported but not stored, so `fd_fdstat_set_rights` returns `ENOTSUP`. Read-only
+//!   preopens are enforced (`EROFS`).
+//! - A closed stdio descriptor is not reused by the next open, but can be the target of
+//!   `fd_renumber`. Any other closed target gives `EBADF`.
+//! - There are no sockets: `sock_*` returns `EBADF` for a closed descriptor and `ENOTSOCK` for an
+//!   open one. `proc_raise` returns `ENOSYS`. [`WasiContext::unsupported`] lists such calls.
+//! - A guest can create relative symbolic links. It cannot escape its preopen through them, but
+//!   they can point anywhere on the host, so host programs must not follow them.
 
 mod args;
 mod clocks;
@@ -64,17 +62,17 @@ pub use linker::add_to_linker;
 pub use output::{OutputQueue, Piece, Stream};
 pub use process::Exit;
 
-/// What the shim needs from the process whose host call it serves; the store's data implements it.
+/// Per-process services that WASI calls need. Implemented by the store's data.
 pub trait WasiView: Send + 'static {
     /// The process's files, arguments, environment, output and randomness.
     fn wasi(&mut self) -> &mut WasiContext;
     /// Charges one host call that moved `bytes` between guest and host.
     fn charge(&mut self, bytes: u64);
-    /// The memory that the guest exports as `memory`, where it is known without looking for it.
+    /// Returns the cached `memory` export, if available, to avoid a lookup by name.
     fn known_memory(&self) -> Option<Memory> {
         None
     }
-    /// Notes wall time of a host call, which may have waited for a disk.
+    /// Records the wall time of a host call that may have waited for disk I/O.
     fn host_time(&mut self, ns: u64) {
         let _ = ns;
     }
@@ -82,7 +80,7 @@ pub trait WasiView: Send + 'static {
     fn monotonic_ns(&mut self) -> u64;
     /// The guest's wall clock, ns since 1970-01-01.
     fn realtime_ns(&mut self) -> u64;
-    /// A future that waits; it must be awaited without holding the store.
+    /// Returns a future that suspends the guest. It must be awaited without borrowing the store.
     fn pause(&mut self, pause: Pause) -> PauseFuture;
     /// Called before a guest waits for longer than the rest of its slice.
     fn before_wait(caller: &mut Caller<'_, Self>)
@@ -93,29 +91,29 @@ pub trait WasiView: Send + 'static {
     }
 }
 
-/// What a process's [`WasiContext`] is made of.
+/// Configuration for a [`WasiContext`].
 #[derive(Clone, Debug)]
 pub struct WasiConfig {
     /// Arguments; the first is the program's name.
     pub args: Vec<String>,
     /// Environment variables, in the order in which the guest sees them.
     pub env: Vec<(String, String)>,
-    /// Directories that the guest finds open, as descriptors 3, 4, ….
+    /// Preopened directories, assigned descriptors 3, 4, ….
     pub preopens: Vec<Preopen>,
-    /// What the guest reads on descriptor 0.
+    /// Source of standard input.
     pub stdin: Input,
-    /// Where `random_get` takes its bytes.
+    /// Source of bytes for `random_get`.
     pub random: RandomSource,
-    /// Bytes of output that may wait to be taken; a guest that wrote more waits.
+    /// Output buffered before the guest's writes block, in bytes.
     pub output_bytes_max: usize,
-    /// Bytes that the process may write to files over its life, counting
-    /// [`limits::ENTRY_BYTES`] for each entry it creates; past it, `EDQUOT`.
+    /// Lifetime quota for file writes in bytes, counting [`limits::ENTRY_BYTES`] per created entry.
+    /// Exceeding it gives `EDQUOT`.
     pub disk_bytes_max: u64,
     /// Descriptors that may be open at once, stdio and preopens included; at most
     /// [`limits::OPEN_FILES_MAX`].
     pub open_files_max: usize,
-    /// Hides whatever of the host's files is not a function of the inputs: times, inode numbers,
-    /// device ids, link counts.
+    /// Whether to mask host-dependent file metadata: times, inode numbers, device IDs and link
+    /// counts.
     pub deterministic: bool,
 }
 
@@ -136,21 +134,21 @@ impl Default for WasiConfig {
     }
 }
 
-/// A host directory that a guest finds open under a name of its own.
+/// A host directory preopened for a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preopen {
-    /// The guest's name for it, such as `/` or `/data`.
+    /// Path inside the guest, such as `/` or `/data`.
     pub guest_path: String,
     /// The directory on the host; it must exist.
     pub host_path: PathBuf,
-    /// Refuses every change beneath it with `EROFS`.
+    /// Whether modifications beneath the directory fail with `EROFS`.
     pub read_only: bool,
 }
 
 /// Where a guest's random bytes come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RandomSource {
-    /// A ChaCha20 stream of this key, for deterministic mode.
+    /// ChaCha20 with a fixed key, for deterministic mode.
     Seeded([u8; 32]),
     /// A ChaCha20 stream keyed once by the operating system.
     Os,

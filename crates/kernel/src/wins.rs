@@ -1,67 +1,67 @@
-//! Time that a process won at auction and has not had, and how much of it makes a slice.
+//! Accumulates CPU time won at auction and decides how much of it to run as one slice.
 
-/// Wins are saved up for slices of up to so long, since each change costs a guest what the core's
-/// caches held for it, ns,
+/// Maximum slice duration, in ns. Wins are batched because each context switch costs a guest its
+/// CPU cache contents.
 const SLICE_NS_MAX: u64 = 100_000_000;
-/// or of what the guest wins in a second, ns,
+/// Averaging window for recent CPU usage, which sets the target slice duration, in ns.
 const SECOND_NS: u64 = 1_000_000_000;
-/// and for so long at most, ns.
+/// Maximum time that a process spends accumulating wins before it runs, in ns.
 const SAVING_NS_MAX: u64 = 2 * SECOND_NS;
 
-/// What a process has won.
+/// CPU time that a process has won but not yet used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wins {
-    /// Less what it took beyond its time, ns.
+    /// Time won minus time used, in ns. Negative after an overrun.
     balance_ns: i64,
-    /// Of this, what was won since a price was last taken, ns,
+    /// Time won since the mean price was last taken, in ns.
     priced_ns: u64,
-    /// and the sum over it of price times time.
+    /// Sum of price × time over the wins in `priced_ns`.
     ppm_ns: u128,
-    /// CPU time that it used in a second lately, since it woke, ns.
+    /// Recent CPU time per second, in ns. Reset on wakeup.
     usual_ns: u64,
-    /// What a timer or a message cut off its last slice, ns.
+    /// Unused part of the last slice if a timer or message cut it short, in ns.
     cut_ns: u64,
-    /// End of its last slice, or of its sleep, ns.
+    /// When the last slice or sleep ended, in ns.
     ran_ns: u64,
 }
 
 impl Wins {
-    /// Keeps a win: so much time at such a price.
+    /// Credits `ns` of CPU time won at `price_ppm`.
     pub fn save(&mut self, ns: u64, price_ppm: u64) {
         self.balance_ns = self.balance_ns.saturating_add(signed(ns));
         self.priced_ns = self.priced_ns.saturating_add(ns);
         self.ppm_ns += u128::from(ns) * u128::from(price_ppm);
     }
 
-    /// Time that it may have, ns.
+    /// Returns the available CPU time, in ns.
     #[must_use]
     pub fn saved_ns(&self) -> u64 {
         u64::try_from(self.balance_ns).unwrap_or(0)
     }
 
-    /// Takes off time that it has, or had already, and leaves so much at most.
+    /// Debits `ns` and caps the remaining balance at `left_ns_max`.
     pub fn spend(&mut self, ns: u64, left_ns_max: u64) {
         self.balance_ns = self.balance_ns.saturating_sub(signed(ns)).min(signed(left_ns_max));
     }
 
-    /// The mean price of what was won since this was last asked, ppm.
+    /// Returns the time-weighted mean price of the wins since the last call, in ppm.
     pub fn take_price_ppm(&mut self) -> u64 {
         let mean = self.ppm_ns.checked_div(u128::from(self.priced_ns)).unwrap_or(0);
         (self.priced_ns, self.ppm_ns) = (0, 0);
         u64::try_from(mean).unwrap_or(u64::MAX)
     }
 
-    /// The process began, or woke: nobody knows how long it will compute.
+    /// Resets the usage history when the process starts or wakes.
     pub fn begin(&mut self, now_ns: u64) {
         (self.usual_ns, self.cut_ns, self.ran_ns) = (0, 0, now_ns);
     }
 
-    /// How long a slice it has now, ns, if it has saved enough for one.
+    /// Returns the duration of the next slice in ns, or `None` if the balance is too low.
     ///
-    /// That is as much as it used in the last second, or since it woke, but a win at least: a short
-    /// task need not save up, and none waits for twice as many wins as it needs. What was cut off a
-    /// slice is had with the next win. Who took more time than it had, because it is hard to
-    /// interrupt, has to win that first.
+    /// The target is the CPU time used in the last second or since waking, and at least one win.
+    /// Short tasks therefore run immediately, and no task waits for twice as many wins as it needs.
+    /// An interrupted slice resumes with the next win. A process that overran its slice must first
+    /// win back the excess.
     #[must_use]
     pub fn slice_ns(&self, win_ns: u64, longest_ns: u64, now_ns: u64) -> Option<u64> {
         let wanted_ns = if self.cut_ns < win_ns { self.usual_ns } else { self.cut_ns };
@@ -71,12 +71,12 @@ impl Wins {
         (self.saved_ns() >= least_ns).then_some(wanted_ns.min(self.saved_ns()))
     }
 
-    /// Notes what it had of a slice, and what of it was cut off.
+    /// Records a slice that used `cpu_ns` and was cut short by `cut_ns`.
     pub fn end_slice(&mut self, end_ns: u64, cpu_ns: u64, cut_ns: u64) {
-        // Messages end slices, too: what it has not had stays its own.
+        // Control messages also end slices, so the process keeps its unused time.
         self.spend(cpu_ns, SLICE_NS_MAX);
         self.cut_ns = cut_ns;
-        // A mean over about a second, in which the past fades.
+        // Decaying average over about one second.
         let passed_ns = end_ns.saturating_sub(self.ran_ns);
         let sum_ns = u128::from(self.usual_ns) + u128::from(cpu_ns);
         let usual_ns = sum_ns * u128::from(SECOND_NS) / u128::from(SECOND_NS + passed_ns);
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(wins.saved_ns(), 300);
     }
 
-    /// Slices of one that wins a millisecond in every `round_ms`, from its beginning.
+    /// Returns the slice durations of a process that wins 1 ms every `round_ms`.
     fn slices(wins: &mut Wins, round_ms: u64, rounds: u64, longest_ns: u64) -> Vec<u64> {
         let mut had = Vec::new();
         for now_ns in (1..=rounds).map(|round| round * round_ms * MS) {

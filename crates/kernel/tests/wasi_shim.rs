@@ -1,8 +1,8 @@
-//! WASI preview 1 as a guest meets it.
+//! Tests WASI preview 1 from the guest's side.
 //!
-//! Method: one generated module re-exports every imported function, so that a test lays out the
-//! guest's memory, makes one call and looks at the memory, the charges and the host's files. An
-//! executor of ten lines polls the calls that wait and moves a fake clock.
+//! A generated module re-exports every WASI function. Each test prepares guest memory, makes a call
+//! and checks the memory, the charges and the host's files. A minimal executor polls blocking calls
+//! and advances a fake clock.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Admission for Python.
+//! Python bindings for module validation and compilation.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 
 use crate::errors::guarded;
 
-/// What admission learnt about a module.
+/// Module metadata collected during admission.
 #[pyclass(frozen, get_all, module = "maxwell._native")]
 pub(crate) struct ModuleInfo {
     module_bytes: u64,

@@ -1,4 +1,4 @@
-//! A cell's main loop for Python.
+//! Python binding for the cell's scheduler loop.
 
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 
 use crate::errors::guarded;
 
-/// Runs a cell on the socket `fd` (owned from now on) until the parent stops it or goes away.
+/// Runs a cell until the parent stops it or disconnects. Takes ownership of the socket `fd`.
 #[pyfunction]
 #[allow(unsafe_code)]
 pub(crate) fn run_cell(py: Python<'_>, fd: RawFd) -> PyResult<()> {

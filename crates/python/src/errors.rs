@@ -1,4 +1,4 @@
-//! The one place where the kernel's errors become Python exceptions, and where panics stop.
+//! Converts kernel errors and panics to Python exceptions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -33,7 +33,7 @@ pub(crate) fn to_py(error: &Kernel) -> PyErr {
     KernelError::new_err((kind(error), error.to_string()))
 }
 
-/// Runs `work` without the GIL and stops its panics: `Err` is what the panic said.
+/// Runs `work` without the GIL. A panic is caught and its message returned as `Err`.
 pub(crate) fn detached<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> T + Send,
@@ -47,7 +47,7 @@ pub(crate) fn detached<T: Send>(
     })
 }
 
-/// Runs `work` without the GIL; its errors become exceptions, and so does a panic, as a bug.
+/// Runs `work` without the GIL and raises errors as `KernelError`. A panic has kind `bug`.
 pub(crate) fn guarded<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T, Kernel> + Send,

@@ -1,4 +1,4 @@
-//! Proofs that hide their input, for Python: proving, verifying, and the commitment to an input.
+//! Python bindings for proofs with a private input: proving, verification and input commitments.
 
 use maxwell_proofs::{Header, ProofError, Seed, Statement, commit_input, merkle::Digest, verifier};
 use pyo3::prelude::*;

@@ -1,4 +1,5 @@
-//! `maxwell._native`: the kernel for Python. It converts types and errors and holds no policy.
+//! `maxwell._native`: Python bindings for the kernel and proofs crates. Only converts types and
+//! errors.
 
 mod admission;
 mod cell;

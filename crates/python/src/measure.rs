@@ -1,4 +1,5 @@
-//! Measurements of one guest alone, for calibration, overhead and replay tests.
+//! Python bindings for standalone guest measurements, used by calibration, overhead and replay
+//! tests.
 
 use maxwell_kernel::engine::Metering;
 use maxwell_kernel::solo::{self, SoloOptions};
@@ -9,7 +10,7 @@ use pyo3::types::PyBytes;
 
 use crate::errors::guarded;
 
-/// What a guest used when it ran alone.
+/// Resource usage and output of a standalone guest run.
 #[pyclass(frozen, module = "maxwell._native")]
 pub(crate) struct Measurement(solo::Measurement);
 
@@ -65,7 +66,7 @@ impl Measurement {
     }
 }
 
-/// Compiles `wasm` once and runs it `repeat` times alone on this thread, or `at_once` on as many.
+/// Compiles `wasm` once and measures `repeat` rounds of `at_once` concurrent runs.
 #[pyfunction]
 #[pyo3(signature = (wasm, *, args, metered = true, dirs = vec![], env = vec![], quantum_fuel = 800_000,
     fuel_max = None, store_fuel = None, calls_max = None, wall_ns_max = None, repeat = 1,
@@ -128,9 +129,10 @@ fn world(
     WasiConfig { args, env, preopens: preopens.collect(), random, ..WasiConfig::default() }
 }
 
-/// Runs `wasm` as a timed guest and ends it at random places, `kills` times; returns how many were
-/// ended, how many of them in the middle of their code, how many had ended by themselves, and how
-/// those ended that were left alone.
+/// Stress-tests preemption by killing `kills` timed guests at random points.
+///
+/// Returns the numbers of kills, preemptions and early exits, and the distinct `(exit, output)`
+/// pairs of the guests that ran to completion.
 #[pyfunction]
 #[pyo3(signature = (wasm, *, args, dirs = vec![], env = vec![], kills, life_ns_max, whole_every = 0,
     seed = 1, cache_dir = None))]

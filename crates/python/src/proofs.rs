@@ -1,4 +1,4 @@
-//! Proof of inference for Python. Tensors cross as little-endian int16, batch first, row-major.
+//! Python bindings for proof of inference. Tensors are little-endian int16, batch first, row-major.
 
 use maxwell_proofs::params::Security;
 use maxwell_proofs::{Header, Prepared, Profile, ProofError, Seed, Statement, model, verifier};
@@ -16,7 +16,8 @@ create_exception!(
     "An error of the proof system; `args` is `(kind, message)`."
 );
 
-/// The stable name of an error's kind; `maxwell.errors` turns it into a typed exception.
+/// Converts an error to `ProofFailure` with a stable kind, which `maxwell.errors` maps to a typed
+/// exception.
 fn to_py(error: &ProofError) -> PyErr {
     let kind = match error {
         ProofError::InvalidModel(_) => "invalid_model",
@@ -28,7 +29,7 @@ fn to_py(error: &ProofError) -> PyErr {
     ProofFailure::new_err((kind, error.to_string()))
 }
 
-/// Runs `work` without the GIL; its errors become exceptions, and so does a panic, as a bug.
+/// Runs `work` without the GIL and raises errors as `ProofFailure`. A panic has kind `bug`.
 pub(crate) fn guarded<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T, ProofError> + Send,

@@ -1,4 +1,4 @@
-//! The secret-vector check (tier 1) for Python.
+//! Python bindings for the secret-vector check of matrix products (tier 1).
 
 use maxwell_proofs::ProofError;
 use maxwell_proofs::freivalds::Secret;
@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 
 use crate::proofs::{guarded, integers};
 
-/// A secret for one matrix of weights; immutable, so that checks run without the GIL.
+/// The secret check vector for one weight matrix. Immutable, so checks can run without the GIL.
 #[pyclass(frozen, module = "maxwell._native")]
 pub(crate) struct SecretVector {
     secret: Secret,

@@ -1,4 +1,4 @@
-//! Purses and meters for Python: whole records, read in batches.
+//! Python bindings for the shared-memory table of purses and usage counters.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::errors::{guarded, to_py};
 
 macro_rules! slot {
     ($($field:ident),* $(,)?) => {
-        /// One process's slot, as last published by its cell.
+        /// A process's purse and usage counters, as last published by its cell.
         #[pyclass(frozen, get_all, module = "maxwell._native")]
         pub(crate) struct Slot {
             purse: u64,
@@ -81,7 +81,7 @@ slot!(
     bankrupt_ns,
 );
 
-/// The mapping with all slots of a run.
+/// The shared-memory table that holds all slots of a run.
 #[pyclass(frozen, module = "maxwell._native")]
 pub(crate) struct Slots(slots::Slots);
 

@@ -1,4 +1,4 @@
-//! A whole cell on one end of a socket pair: what a slice costs beside the guest.
+//! Measures per-slice scheduler overhead by driving a complete cell over a socket pair.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::guests;
 use crate::output::{Cost, print};
 
-/// What the parent sends first; the kernel's own record only reads.
+/// Serialisable copy of `CellConfig`, which only implements `Deserialize`.
 #[derive(Serialize)]
 struct Config<'a> {
     cell: u32,
@@ -31,7 +31,7 @@ struct Config<'a> {
     rent_per_mib: u64,
 }
 
-/// Five watts a core, as without a sensor.
+/// Serialisable energy model. The benchmark uses the sensorless default of 5 W per core.
 #[derive(Serialize)]
 struct Model {
     alpha_pj_per_fuel: u64,
@@ -92,7 +92,7 @@ fn receive(parent: &mut UnixStream) -> Report {
     rmp_serde::from_slice(&body).expect("a report")
 }
 
-/// What `benches/market_cost.py` measures from outside, on a thread and without the parent's work.
+/// Measures the same overhead as `benches/market_cost.py`, but in-process and excluding the parent.
 pub fn bench(smoke: bool) {
     let (processes, epochs) = if smoke { (8, 2) } else { (1_000, 30) };
     let folder = tempfile::tempdir().expect("a folder for the run");
@@ -156,7 +156,7 @@ fn spawn(pid: u32, artifact: &Path) -> Message<'_> {
     }
 }
 
-/// The best ten epochs after the first slices (births are `spawn_drop`'s business).
+/// Reports the best window of ten epochs after warm-up. The `spawn_drop` benchmarks cover startup.
 fn report(reports: &[Report], smoke: bool) {
     let window = if smoke { 1 } else { 10 };
     let steady = &reports[reports.len().min(10)..];

@@ -1,4 +1,4 @@
-//! Guests as a cell makes them, without the cell around them.
+//! Benchmark guests, created the same way as in a cell.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,28 +14,28 @@ use maxwell_kernel::rent::{RentMeter, RentRates};
 use maxwell_kernel::shared::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use maxwell_kernel::wasi::{RandomSource, WasiConfig, WasiContext};
 
-/// Never ends: counts in its one page of memory. A turn of the loop is seven operators, 40 fuel.
+/// Increments a counter in memory forever. One iteration is seven operators, or 40 fuel.
 pub const SPIN: &str = r#"(module (memory (export "memory") 1) (func (export "_start")
     (loop (i32.store (i32.const 64) (i32.add (i32.load (i32.const 64)) (i32.const 1)))
           (br 0))))"#;
-/// Ends at once.
+/// Exits immediately.
 pub const EMPTY: &str = r#"(module (func (export "_start")))"#;
-/// Ends at once, with a page that it never touches.
+/// Exits immediately without touching its one page of memory.
 pub const ONE_PAGE: &str = r#"(module (memory (export "memory") 1) (func (export "_start")))"#;
-/// Writes one byte of its page and ends.
+/// Writes one byte to its one page of memory and exits.
 pub const ONE_PAGE_WRITTEN: &str = r#"(module (memory (export "memory") 1) (func (export "_start")
     (i32.store8 (i32.const 0) (i32.const 1))))"#;
-/// 1 MiB with data in it, as small C programs have; writes one byte and ends.
+/// Has 1 MiB of memory with a data segment, like a small C program. Writes one byte and exits.
 pub const SIXTEEN_PAGES: &str = r#"(module (memory (export "memory") 16)
     (data (i32.const 1024) "some data of the program")
     (func (export "_start") (i32.store8 (i32.const 70000) (i32.const 1))))"#;
 
-/// Two turns of `SPIN`'s loop: the least that a quantum can hold and still go on.
+/// The smallest quantum that makes progress: two iterations of `SPIN`.
 pub const SHORT_QUANTUM: u64 = 80;
 /// The default quantum.
 const QUANTUM: u64 = 800_000;
 
-/// A module on an engine with a pool, linked once.
+/// A pre-linked module on an engine with the pooling allocator.
 pub struct Module {
     prepared: Prepared,
     cell: Arc<CellShared>,
@@ -55,7 +55,7 @@ impl Module {
         Self { prepared, cell: Arc::new(CellShared::new(None, 1_000_000)) }
     }
 
-    /// What `Cell::spawn` and `Cell::be_born` make of a message.
+    /// Creates a guest as `Cell::spawn` and `Cell::be_born` do.
     fn start(&self, quantum_fuel: u64) -> Parked {
         let mut purse = Purse::default();
         assert!(purse.fund(1 << 40), "an empty purse takes 2^40 credits");
@@ -79,14 +79,14 @@ impl Module {
         Parked { future: guest::start(self.prepared.instance.clone(), state), shared, pause }
     }
 
-    /// A guest in the middle of its loop.
+    /// Starts a guest and runs it until its first yield.
     pub fn park(&self, quantum_fuel: u64) -> Parked {
         let mut guest = self.start(quantum_fuel);
         guest.resume();
         guest
     }
 
-    /// A whole life in one slice.
+    /// Runs a guest to completion in one quantum.
     pub fn live(&self) -> GuestEnd {
         let mut guest = self.start(QUANTUM);
         let end = guest.poll().expect("it ends in its first quantum");
@@ -111,14 +111,14 @@ impl Parked {
         }
     }
 
-    /// One quantum, as in `Cell::run_quanta`: resume, yield, the reason of the pause, the fuel.
+    /// Runs one quantum, then reads the pause reason and fuel, as `Cell::run_quanta` does.
     pub fn resume(&mut self) -> u64 {
         assert!(self.poll().is_none(), "it loops for ever");
         assert!(self.pause.take().is_none(), "it makes no calls");
         self.shared.fuel.load(Relaxed)
     }
 
-    /// Ends it as `Cell::end` does.
+    /// Kills the guest as `Cell::end` does.
     pub fn kill(mut self) {
         self.shared.kill.store(true, Relaxed);
         let end = self.poll().expect("the hook ends it");

@@ -1,10 +1,10 @@
-//! Measuring a block of operations, and the format of a result line.
+//! Times batches of operations and prints the results.
 
 use std::time::Instant;
 
 use maxwell_kernel::clock::thread_cpu_ns;
 
-/// Nanoseconds of one operation; what was not measured is infinite.
+/// Time per operation, in ns. Infinite if not measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     pub wall: f64,
@@ -25,11 +25,11 @@ impl Cost {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub blocks: u32,
-    /// Operations of one block.
+    /// Operations per batch.
     pub operations: u32,
 }
 
-/// The best block, per operation.
+/// Returns the time per operation in the fastest batch.
 pub fn measure(plan: &Plan, mut operation: impl FnMut()) -> Cost {
     let mut best = Cost::worst();
     for _ in 0..plan.blocks {
@@ -49,15 +49,15 @@ fn number(value: f64) -> String {
     if value.is_finite() { format!("{value:.1}") } else { "null".to_owned() }
 }
 
-/// What the operating system takes for the nearest thing that it does.
+/// The cost of the closest equivalent operating-system operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
     pub name: &'static str,
     pub cost: Cost,
 }
 
-/// Prints a cost in nanoseconds, `what` in words beside its name; with `bound` it is to take at most
-/// so many times what the peer takes, without it is only reported.
+/// Prints one result as JSON, with `what` as its description. `bound` is the optional target, as a
+/// multiple of the baseline.
 pub fn print(bench: &str, what: &str, ours: Cost, peer: Option<Peer>, bound: Option<f64>) {
     let target = bound.zip(peer).map(|(bound, peer)| bound * peer.cost.wall);
     println!(

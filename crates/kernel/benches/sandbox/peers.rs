@@ -1,4 +1,4 @@
-//! What the machine's operating system takes for the nearest thing that it does.
+//! Linux baselines for the sandbox benchmarks.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 use crate::output::{Cost, Peer, Plan, measure};
 
-/// Half a round trip of a byte between two threads on one core: a switch and two system calls.
+/// Measures half a one-byte round trip between two threads on one core: one context switch and two
+/// system calls.
 pub fn thread_switch(plan: &Plan) -> Peer {
     let (here, there) = UnixStream::pair().expect("a socket pair");
     let allowed = rustix::thread::sched_getaffinity(None).expect("an affinity");
@@ -36,7 +37,7 @@ pub fn thread_switch(plan: &Plan) -> Peer {
     }
 }
 
-/// A process that does nothing, from its start to its end.
+/// Measures spawning and waiting for `/bin/true`.
 pub fn process(plan: &Plan) -> Peer {
     let cost = measure(plan, || {
         let mut command = Command::new("/bin/true");

@@ -1,4 +1,4 @@
-//! How processes come: their place, their account, and what their guest is given.
+//! Process creation: sets up the process table entry, account and guest state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,17 +20,18 @@ use crate::timed::Code;
 use crate::wasi::limits::OPEN_FILES_MAX;
 use crate::wasi::{Preopen, RandomSource, WasiConfig, WasiContext};
 
-/// Descriptors that a cell keeps for itself.
+/// File descriptors reserved for the cell itself.
 const CELL_FILES: usize = 64;
-/// Fewer descriptors than these (standard streams, some folders and files) run no real program.
+/// Minimum file descriptor limit per guest. Real programs need stdio and a few directories and
+/// files.
 const OPEN_FILES_MIN: usize = 16;
-/// Modules that a cell keeps for processes to come.
+/// Capacity of the cell's module cache.
 const MODULES_MAX: usize = 256;
 /// Bytes a process may write to its directories.
 const DISK_BYTES_MAX: u64 = 1 << 30;
 
 impl Cell {
-    /// Places a process; it runs when its account first wins.
+    /// Creates a process. It starts running when its account next wins the auction.
     pub(super) fn spawn(&mut self, spawn: Box<Spawn>) -> Result<()> {
         let now = self.clock.now_ns();
         if self.by_pid.contains_key(&spawn.pid) || spawn.slot >= self.slots.capacity() {
@@ -64,11 +65,12 @@ impl Cell {
         self.take_in(process, now)
     }
 
-    /// Gives a process a place, that of one that has ended where there is any, and lets it bid.
+    /// Inserts a process into the process table, reusing a free entry if possible, and submits its
+    /// bid.
     pub(super) fn take_in(&mut self, mut process: Process, now: u64) -> Result<()> {
         let pid = process.pid;
         let deadline = process.deadline_ns.map(|after_ns| now.saturating_add(after_ns));
-        // A cell that dozed reports as often as others again.
+        // Restore the normal report interval if the cell was idle.
         self.next_epoch_ns = self.next_epoch_ns.min(process.born_ns + self.config.epoch_ns);
         let index = if let Some(index) = self.free.pop() {
             process.generation = self.processes[index].generation.wrapping_add(1);
@@ -87,7 +89,7 @@ impl Cell {
         self.make_ready(index, now)
     }
 
-    /// A process that cannot be set up gives its money back and says why.
+    /// Refunds the purse of a process whose setup failed and reports the error as its exit reason.
     fn stillborn(
         &mut self,
         spawn: &Spawn,
@@ -125,13 +127,13 @@ impl Cell {
         let index = self.accounts.len();
         self.accounts.push(Account::new(bidder, quality_ppm));
         self.account_index.insert(account, index);
-        // Bidders are never removed, so that their indices are those of the accounts.
+        // Bidders are never removed, so bidder indices equal account indices.
         assert_eq!(bidder.index() as usize, self.bidder_account.len(), "BUG: a bidder left");
         self.bidder_account.push(index);
         Ok(index)
     }
 
-    /// Gives a process its questions.
+    /// Loads the streams for a process's prediction questions and registers the questions.
     fn ask(&mut self, spawn: &Spawn, shared: &GuestShared) -> Result<()> {
         if spawn.questions.len() > QUESTIONS_MAX {
             return Err(KernelError::Protocol(format!("{} questions", spawn.questions.len())));
@@ -165,7 +167,8 @@ impl Cell {
             return Ok(prepared.clone());
         }
         if self.modules.len() >= MODULES_MAX {
-            // Who runs has its own; the others are mapped again when they are wanted.
+            // Running processes hold their own references. Other modules are mapped again on
+            // demand.
             self.modules.clear();
         }
         let module = artifact::load(&self.engine, &spawn.artifact)?;
@@ -212,7 +215,7 @@ impl Cell {
         Ok(state)
     }
 
-    /// Descriptors of one guest: its part of what this process may open.
+    /// Returns the per-guest file descriptor limit: an equal share of the cell's `RLIMIT_NOFILE`.
     fn open_files_max(&self) -> usize {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let ours = usize::try_from(limit.unwrap_or(1 << 20)).unwrap_or(usize::MAX);

@@ -1,9 +1,9 @@
-//! Process trees among the guests of a cell: wins are saved up, and had in one block.
+//! Schedules native process trees by batching their auction wins into bursts.
 //!
-//! A tree bids like everybody. A win gives it no slice but the time of one, at the price of that
-//! decision; when a block is full, the cell's thread sleeps and the tree has the core. Shares and
-//! prices are those of the auction; only the grain is coarser. A tree that sleeps is left thawed, so
-//! that it hears what it waits for, and is looked at now and then.
+//! A tree bids like any other process. Each win earns it one slice's worth of CPU time at that
+//! auction's price. Once it has earned a full burst, the cell thaws it and sleeps while it uses the
+//! core. CPU shares and prices follow the auction; only the granularity is coarser. An idle tree
+//! stays thawed so that it can receive the events it is blocked on, and is polled periodically.
 
 use std::time::Duration;
 
@@ -19,29 +19,29 @@ use crate::purse::{Purse, charge_credits};
 use crate::rent::{RentMeter, RentRates};
 use crate::shared::GuestShared;
 
-/// Time that a tree gets at once, ns.
+/// CPU time that a process tree receives per burst, in ns.
 const BLOCK_NS: u64 = 10_000_000;
-/// A block is looked at so often: a tree that sleeps gives the core back, ns.
+/// Polling interval during a burst, in ns. The burst ends early if the tree is idle.
 const LOOK_NS: u64 = 1_000_000;
-/// A rest of a block that is worth no more sleep of the cell's, ns.
+/// A burst ends when less than this much of it remains, in ns.
 const LEFT_NS_MIN: u64 = LOOK_NS / 16;
-/// A tree may take so many times its block where the machine gives the core to others, too.
+/// Maximum wall time of a burst on a contended core, as a multiple of its CPU time.
 const BLOCK_STRETCH_MAX: u64 = 4;
-/// Who used less than one part in so many of a look sleeps.
+/// A tree counts as idle if it used less than 1/N of the polling interval.
 const SLEEPS_BELOW: u64 = 8;
-/// Looking at a tree takes at most one part in so many of its block.
+/// Polling may take at most 1/N of a burst.
 const BLOCK_LOOK_SHARE: u64 = 8;
-/// A tree that fell asleep is looked at after so long, ns,
+/// Initial polling interval for an idle tree, in ns.
 const REST_NS: u64 = 4_000_000;
-/// and whenever it slept on after twice the time, up to this, ns.
+/// Upper limit of the exponential backoff for polling an idle tree, in ns.
 const REST_NS_MAX: u64 = 64_000_000;
-/// Who used at most one part in so many of a rest slept on.
+/// The polling interval doubles if an idle tree used at most 1/N of it.
 const SLEPT_ON_BELOW: u64 = 64;
-/// Looking at all trees that sleep takes at most one part in so many of the core's time.
+/// Polling all idle trees may take at most 1/N of the core's time.
 const REST_LOOK_SHARE: u64 = 32;
 
 impl Cell {
-    /// Places a process tree that the parent has started and holds still.
+    /// Registers a process tree that the parent has started and frozen.
     pub(super) fn spawn_tree(&mut self, spawn: &Spawn, foreign: Foreign) -> Result<()> {
         let now = self.clock.now_ns();
         let account = self.account(spawn.account, spawn.quality_ppm)?;
@@ -59,7 +59,7 @@ impl Cell {
         self.take_in(process, now)
     }
 
-    /// Keeps a tree's win, and lets it have its block when that is full.
+    /// Credits an auction win to a process tree and runs the tree once it has earned a full burst.
     pub(super) fn win_block(&mut self, index: usize, decision: &Decision) -> Result<()> {
         let win_ns = self.win_ns();
         let pid = u64::from(self.processes[index].pid);
@@ -77,7 +77,7 @@ impl Cell {
             let t_ns = self.clock.now_ns();
             self.events.push(CellEvent::Started { pid: self.processes[index].pid, t_ns });
         }
-        // Paid in advance, as far as the purse reaches without the runway.
+        // Escrow the cost up front, limited to the balance above the rent runway.
         let mut books = self.processes[index].shared.books();
         let whole = charge_credits(energy_uj(wanted_ns, core_pj), price_ppm).max(1);
         let escrow = whole.min(books.spendable());
@@ -94,7 +94,7 @@ impl Cell {
         self.settle_tree(index, price_ppm, now, sleeps)
     }
 
-    /// The core is the tree's for so long, or until it sleeps; returns whether it does.
+    /// Thaws a tree for one burst. Returns `true` if the tree went idle before the burst ended.
     fn run_block(&mut self, index: usize, block_ns: u64) -> bool {
         let Some(foreign) = self.processes[index].foreign.as_mut() else { return true };
         foreign.run(true);
@@ -116,12 +116,13 @@ impl Cell {
                 foreign.look();
                 return false;
             }
-            // Each of its processes or threads may have been looked at.
+            // A poll may scan every process or thread of the tree, so scale the interval to its
+            // cost.
             pause_ns = LOOK_NS.max((thread_cpu_ns() - looked) * BLOCK_LOOK_SHARE);
         }
     }
 
-    /// Charges what a tree used, and decides what comes next for it.
+    /// Bills a tree's CPU time, then requeues the tree, marks it idle or terminates it as bankrupt.
     fn settle_tree(&mut self, index: usize, price_ppm: u64, now: u64, sleeps: bool) -> Result<()> {
         let process = &mut self.processes[index];
         let Some(foreign) = process.foreign.as_mut() else { return Ok(()) };
@@ -160,7 +161,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Leaves a tree thawed, and looks at it again later.
+    /// Marks a tree as blocked without freezing it and schedules its next poll.
     fn let_sleep(&mut self, index: usize, now: u64, rest_ns: u64) {
         let until_ns = now.saturating_add(rest_ns).max(self.next_look_ns);
         let process = &mut self.processes[index];
@@ -173,7 +174,7 @@ impl Cell {
         self.arm_rent(index, now);
     }
 
-    /// Looks at a tree that slept: who works again bids again.
+    /// Polls an idle tree. If it has become active, freezes it and resumes its bidding.
     pub(super) fn look_at_tree(&mut self, index: usize) -> Result<()> {
         if self.put_tree_off(index)? {
             return Ok(());
@@ -197,7 +198,7 @@ impl Cell {
         Ok(())
     }
 
-    /// What a tree holds in memory changed.
+    /// Updates the resident memory size on which a tree pays rent.
     pub(super) fn weigh_tree(&mut self, pid: u32, bytes: u64) {
         let now = self.clock.now_ns();
         if let Some(&index) = self.by_pid.get(&pid) {
@@ -208,8 +209,10 @@ impl Cell {
     }
 }
 
-/// What is left of a block after so much time: CPU time that a tree has not had, where that is known
-/// well enough. A slice of a module is a measure of work, and no shorter on a machine that is shared.
+/// Returns the time remaining in a burst, in ns.
+///
+/// Uses CPU time when a precise reading is available, so that contention does not shorten a burst.
+/// This matches Wasm slices, which also measure work done.
 fn left_of_block(block_ns: u64, used_ns: Option<u64>, passed_ns: u64) -> u64 {
     match used_ns {
         None => block_ns.saturating_sub(passed_ns),

@@ -1,4 +1,4 @@
-//! How processes end: the last slice is billed, the purse closed, and what was said passed on.
+//! Process exit: bills final usage, closes the purse and flushes pending events and output.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -41,7 +41,7 @@ impl Cell {
         self.end(index, "bankrupt", reason, None)
     }
 
-    /// Ends a process: no instruction of it runs any more.
+    /// Terminates a process. The guest executes no further instructions.
     pub(super) fn end(
         &mut self,
         index: usize,
@@ -65,7 +65,7 @@ impl Cell {
         self.settle_death(index, pages, outcome, reason, exit_code, unsupported)
     }
 
-    /// The guest ended by itself.
+    /// Handles a guest that exited or trapped on its own.
     pub(super) fn finish(&mut self, index: usize, end: GuestEnd) -> Result<()> {
         let (outcome, reason, code) = match end.exit {
             GuestExit::Exited(0) => ("finished", "it exited with code 0".to_owned(), Some(0)),
@@ -89,7 +89,8 @@ impl Cell {
         self.settle_death(index, Some(end.pages_erased), outcome, reason, code, end.unsupported)
     }
 
-    /// The last settlement: rent, erasure tax, the rest of the bond and of the purse.
+    /// Charges the final rent and erasure tax, refunds the remaining bond and balance, and reports
+    /// the exit.
     fn settle_death(
         &mut self,
         index: usize,
@@ -141,8 +142,8 @@ impl Cell {
         Ok(())
     }
 
-    /// What the guest used after its last settlement (unwinding) is booked with the next one; at
-    /// the end there is none, so it is counted but costs nothing.
+    /// Records usage since the last settlement, such as unwinding. No settlement follows, so it is
+    /// not charged.
     fn bill_last_fuel(&mut self, index: usize) {
         let process = &mut self.processes[index];
         process.meters.fuel = process.shared.fuel.load(Relaxed);
@@ -150,7 +151,7 @@ impl Cell {
         process.meters.bytes = process.shared.bytes.load(Relaxed);
     }
 
-    /// What a process tree used since its last settlement is paid as far as its purse goes.
+    /// Charges a process tree for CPU time since its last settlement, up to its balance.
     fn bill_last_time(&mut self, index: usize) {
         let process = &mut self.processes[index];
         let Some(foreign) = process.foreign.as_mut() else { return };
@@ -165,13 +166,13 @@ impl Cell {
         self.totals.others_ns += ns;
     }
 
-    /// A process has ended: its place is another one's from now on.
+    /// Publishes an exited process's final record and frees its process table entry.
     pub(super) fn bury(&mut self, index: usize) {
         self.set_short(index, 0);
         self.publish(index);
         self.alive.retain(|&other| other != index);
         let process = &mut self.processes[index];
-        // Its files and its socket are open until then.
+        // Close its files and socket now instead of when the entry is reused.
         (process.foreign, process.relay, process.awaits) = (None, None, None);
         self.by_pid.remove(&process.pid);
         self.free.push(index);
@@ -233,7 +234,7 @@ impl Cell {
     }
 }
 
-/// A number with its thousands apart, for people.
+/// Formats a number with thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);

@@ -1,19 +1,19 @@
-//! The end of an epoch and the end of a cell.
+//! Epoch reports and cell shutdown.
 
 use super::Cell;
 use crate::control::{EpochReport, REPORT_EVENT_BYTES, encode};
 use crate::error::Result;
 use crate::pipe::BACKLOG_BYTES_MAX;
 
-/// Time between two reports of a cell on which nobody is, on a node that stays up, ns.
+/// Report interval of a daemon's cell while it has no processes, in ns.
 const DOZE_NS: u64 = 1_000_000_000;
 
 impl Cell {
-    /// Sends what happened in this epoch; in deterministic mode waits for the parent's answer.
+    /// Sends the epoch report. In deterministic mode, also waits for the parent's barrier.
     pub(super) fn end_epoch(&mut self, now: u64) -> Result<()> {
         self.epoch += 1;
         self.next_epoch_ns = match now.saturating_sub(self.next_epoch_ns) {
-            // A late epoch does not make the next ones late; missed ones are left out.
+            // Keep epochs on a fixed schedule and skip any that were missed.
             late if !self.clock.is_virtual() => {
                 let missed = late / self.config.epoch_ns;
                 self.next_epoch_ns + (missed + 1) * self.config.epoch_ns
@@ -21,7 +21,7 @@ impl Cell {
             _ => self.next_epoch_ns + self.config.epoch_ns,
         };
         if self.config.dozes && self.alive.is_empty() && self.events.is_empty() {
-            // Nobody is here: whoever comes is placed at once, whenever the next epoch ends.
+            // A longer epoch does not delay new processes: spawn messages are handled immediately.
             self.next_epoch_ns = self.next_epoch_ns.max(now.saturating_add(DOZE_NS));
         }
         self.gather();
@@ -37,14 +37,14 @@ impl Cell {
 
     fn gather(&mut self) {
         let mut callers = std::mem::take(&mut self.callers);
-        // In the order of their births, whoever ran first.
+        // Report in spawn order, regardless of which process ran first.
         callers.sort_unstable_by_key(|&index| self.processes[index].pid);
         callers.dedup();
-        // A parent that does not keep up: what guests say stays in their bounded queues, which
-        // then refuse results and hold back who prints; deaths and money still go.
+        // If the parent falls behind, leave guest data in its bounded queues, which then reject
+        // results and block writers. Exit and payment events are still sent.
         let (keeps_up, is_heard) = (self.pipe.backlog() <= BACKLOG_BYTES_MAX, self.is_heard());
         callers.retain(|&index| {
-            // The last words of the dead were taken at their deaths.
+            // An exited process was already flushed on exit.
             if self.processes[index].is_dead() {
                 return false;
             }
@@ -71,7 +71,7 @@ impl Cell {
 
     pub(super) fn send_in_parts(&mut self, mut report: EpochReport) {
         let (is_last, goes_on) = (report.last, report.more);
-        // A report stays small however many guests print: what is more follows in further ones.
+        // Split the events across several reports to bound the frame size.
         let mut rest = std::mem::take(&mut report.events).into_iter().peekable();
         loop {
             let mut bytes = 0;
@@ -92,7 +92,7 @@ impl Cell {
         }
     }
 
-    /// Ends every process and sends the last report.
+    /// Terminates all processes and sends the final report.
     pub(super) fn stop(&mut self, outcome: &str, reason: &str) -> Result<()> {
         for index in self.alive.clone() {
             self.end(index, outcome, reason.to_owned(), None)?;
@@ -101,8 +101,7 @@ impl Cell {
         let now = self.clock.now_ns();
         self.book_overhead(now);
         self.send_report(true);
-        // However long that takes: a parent that was stopped goes on some time, and one that ended
-        // closes the pipe.
+        // No timeout: a suspended parent eventually resumes, and one that exits closes the socket.
         while self.pipe.backlog() > 0 && !self.pipe.is_closed() {
             self.pipe.wait(1_000_000_000, &[]);
             self.pipe.flush();

@@ -1,9 +1,9 @@
-//! Jobs of a cluster run as long as their node's lease lasts, and stand still afterwards.
+//! Pauses cluster jobs when their node's lease expires.
 //!
-//! The parent writes into the meters until when it lasts, on the clock that goes on while the machine
-//! sleeps, and under which epoch each job may run. The cell looks there before it sells a job a slice,
-//! so that a node that stood still needs nobody to tell it. A node that is in no cluster has no lease,
-//! and its cells look at one word.
+//! The parent writes the lease expiry and each job's lease epoch to shared memory. The expiry uses
+//! `CLOCK_BOOTTIME`, which advances during suspend. The cell checks both before every slice of a
+//! job, so a node that was suspended fences its jobs without needing a message. Outside a cluster
+//! there is no lease and the check costs one load.
 
 use maxwell_market::Decision;
 
@@ -12,25 +12,25 @@ use crate::clock::boottime_ms;
 use crate::error::Result;
 use crate::process::Life;
 
-/// Who may not run is looked at again after so long, ns.
+/// Interval at which a paused job's lease is rechecked, in ns.
 const LOOK_NS: u64 = 50_000_000;
 
 impl Cell {
-    /// Returns the process that won, when it is a job whose lease has passed.
+    /// Returns the auction winner's process index if it is a job with an expired lease.
     pub(super) fn lapsed_winner(&self, decision: &Decision) -> Option<usize> {
         self.slots.lease()?;
         let account = self.bidder_account.get(decision.winner.index() as usize)?;
         self.accounts[*account].head().filter(|&index| self.has_lapsed(index))
     }
 
-    /// Whether a process is a job whose lease has passed.
+    /// Returns whether a process is a cluster job with an expired lease.
     fn has_lapsed(&self, index: usize) -> bool {
         let Some(lease) = self.slots.lease() else { return false };
         let epoch = self.slots.epoch(self.processes[index].slot);
         epoch != 0 && (epoch != lease.epoch || boottime_ms() >= lease.until_ms)
     }
 
-    /// Lets a process that won stand still, and looks at its lease again later.
+    /// Pauses a job with an expired lease and schedules a recheck.
     pub(super) fn put_off(&mut self, index: usize) -> Result<()> {
         self.leave_queue(index);
         self.refresh_bid(self.processes[index].account)?;
@@ -41,8 +41,8 @@ impl Cell {
         Ok(())
     }
 
-    /// Holds a tree that slept when its lease has passed, and lets one go on whose lease is back;
-    /// returns whether it did either.
+    /// Freezes an idle tree whose lease expired, or resumes one whose lease was renewed. Returns
+    /// whether either case applied.
     pub(super) fn put_tree_off(&mut self, index: usize) -> Result<bool> {
         let has_lapsed = self.has_lapsed(index);
         let Some(foreign) = self.processes[index].foreign.as_mut() else { return Ok(false) };
@@ -58,7 +58,8 @@ impl Cell {
         Ok(has_lapsed || was_put_off)
     }
 
-    /// Holds all trees that sleep, as soon as their lease has passed: any of them may wake by itself.
+    /// Freezes idle trees as soon as their lease expires. They are thawed and could wake at any
+    /// time.
     pub(super) fn attend_lease(&mut self) -> Result<()> {
         let Some(lease) = self.slots.lease() else { return Ok(()) };
         let is_over = boottime_ms() >= lease.until_ms;

@@ -1,4 +1,4 @@
-//! What happens to processes that live: sleep, rent, income and bids.
+//! State transitions of live processes: blocking, waking, rent collection, funding and bid changes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,13 +9,14 @@ use crate::process::Life;
 use crate::purse::charge_credits;
 use crate::requests::RequestState;
 
-/// Rent is collected and published at least this often, ns, so that a killed cell forgets little.
+/// Maximum interval between rent collections, in ns. Bounds the rent lost if the cell is killed.
 const RENT_NS_MAX: u64 = 1_000_000_000;
-/// Looks at rents that are not yet short are put together this coarsely, ns.
+/// Granularity to which routine rent checks are coalesced, in ns.
 const RENT_LOOK_NS: u64 = 1 << 24;
 
 impl Cell {
-    /// The process wants a slice, if it can afford one (contracts 6); else it lives on its runway.
+    /// Enqueues a process if it can afford a quantum. Otherwise it waits, paying rent from its
+    /// runway.
     pub(super) fn make_ready(&mut self, index: usize, now: u64) -> Result<()> {
         let account = self.processes[index].account;
         let floor_ppm = self.auction.floor_ppm(self.accounts[account].bidder).map_err(bug)?;
@@ -23,7 +24,8 @@ impl Cell {
         let process = &mut self.processes[index];
         let books = process.shared.books();
         let spendable = books.spendable();
-        // An explicit bid below the floor waits (contracts 6), and holds up nobody of its account.
+        // An explicit bid below the floor stays out of the queue so that it cannot block the
+        // account's other processes.
         let bids = books.bid_ppm.is_none_or(|ppm| ppm >= floor_ppm);
         drop(books);
         process.counted = spendable;
@@ -43,7 +45,7 @@ impl Cell {
         Ok(())
     }
 
-    /// The reserve changed: who waited for it may bid now, and who bids may have to wait.
+    /// Re-evaluates which processes are eligible to bid after the reserve price changes.
     pub(super) fn reconsider(&mut self) -> Result<()> {
         let now = self.clock.now_ns();
         for index in self.alive.clone() {
@@ -55,7 +57,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Takes a waiting process out of its account's queue.
+    /// Removes a process from its account's run queue.
     pub(super) fn leave_queue(&mut self, index: usize) {
         let process = &self.processes[index];
         let (account, energy, counted) =
@@ -63,14 +65,14 @@ impl Cell {
         self.accounts[account].leave(index, energy, counted);
     }
 
-    /// The process sleeps until its own clock shows `guest_ns`.
+    /// Blocks a process until its guest clock reaches `guest_ns`.
     pub(super) fn block(&mut self, index: usize, guest_ns: u64, now: u64) -> Result<()> {
         let process = &mut self.processes[index];
         let wait = guest_ns.saturating_sub(self.shared.guest_ns(&process.shared));
         if wait == 0 {
             return self.make_ready(index, now);
         }
-        // A sleep without an end is booked when somebody ends it.
+        // An indefinite sleep is added to the virtual clock on wakeup instead.
         let is_endless = guest_ns == u64::MAX;
         if self.shared.is_virtual() && !is_endless {
             process.shared.slept_ns.fetch_add(wait, Relaxed);
@@ -93,7 +95,7 @@ impl Cell {
         self.make_ready(index, now)
     }
 
-    /// Hands a guest the answer to its request and wakes it; late answers find nobody.
+    /// Delivers a response to a guest and wakes it. Late responses are dropped.
     pub(super) fn answer(&mut self, pid: u32, id: u64, errno: i32, data: Vec<u8>) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
         let process = &self.processes[index];
@@ -107,7 +109,7 @@ impl Cell {
         if awaited { self.wake_early(index) } else { Ok(()) }
     }
 
-    /// Wakes a process that would sleep on; any other one goes on as it does.
+    /// Wakes a blocked process before its deadline. Does nothing if it is not blocked.
     pub(super) fn wake_early(&mut self, index: usize) -> Result<()> {
         let process = &self.processes[index];
         let Life::Blocked { until_ns } = process.life else { return Ok(()) };
@@ -123,14 +125,16 @@ impl Cell {
         self.wake(index)
     }
 
-    /// Arms the moment at which the process can no longer pay its rent.
+    /// Arms the rent timer for the next routine check or the projected bankruptcy, whichever is
+    /// first.
     pub(super) fn arm_rent(&mut self, index: usize, now: u64) {
         let process = &self.processes[index];
         let books = process.shared.books();
         let armed = process.rent_timer_ns;
         let latest =
             self.rent_look_ns(books.rent.paid_until_ns().max(now.saturating_sub(RENT_NS_MAX)));
-        // An earlier look finds the purse still good and arms again; a later one would be late.
+        // Keep an existing timer that fires early enough; it re-arms itself if the process is still
+        // solvent.
         let pays = |ns| books.rent.is_payable_until(ns, books.purse.free);
         if armed > now && armed <= latest && pays(armed - 1) {
             return;
@@ -141,9 +145,11 @@ impl Cell {
         self.arm(index, timer_kind::RENT, at_ns);
     }
 
-    /// When to look at a rent again that was last paid at `paid_ns`: after `RENT_NS_MAX`, but together
-    /// with others, because each expiry of the wheel costs more than the looks that it brings. It
-    /// would also end a timed slice, which the end of an epoch does in any case.
+    /// Returns the time of the next routine check for rent last paid at `paid_ns`.
+    ///
+    /// The check is due after `RENT_NS_MAX`, rounded up so that checks coalesce: advancing the
+    /// timer wheel costs more than the checks do. A timer also cuts a timed slice short, so timed
+    /// cells round up to the end of an epoch, which ends the slice anyway.
     fn rent_look_ns(&self, paid_ns: u64) -> u64 {
         let due_ns = paid_ns.saturating_add(RENT_NS_MAX);
         if self.config.timed {
@@ -175,8 +181,8 @@ impl Cell {
         }
     }
 
-    /// Whether a process that waits for its turn paid, bid and was published not long ago: after
-    /// its last slice.
+    /// Returns whether a runnable process is solvent and paid rent recently. If so, its last slice
+    /// already refreshed its bid and slot.
     fn paid_rent_lately(&self, index: usize, now: u64) -> bool {
         let process = &self.processes[index];
         let books = process.shared.books();
@@ -234,7 +240,7 @@ impl Cell {
         }
     }
 
-    /// Gives a process back that has not run: another cell is idle.
+    /// Returns a process that has not started to the parent, for placement on an idle cell.
     pub(super) fn revoke(&mut self, pid: u32) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
         if self.processes[index].birth.is_none() {
@@ -246,7 +252,7 @@ impl Cell {
         process.birth = None;
         process.life = Life::Dead;
         process.died_ns = now;
-        // It has not run: it owes nothing, and the credits go on with it.
+        // The process never ran, so it owes nothing and its whole balance moves with it.
         process.shared.books().purse.give_back();
         let account = process.account;
         self.bury(index);
@@ -254,7 +260,7 @@ impl Cell {
         self.refresh_bid(account)
     }
 
-    /// Changes how a process bids, from its next decision on.
+    /// Changes a process's bid or urgency, effective from the next auction.
     pub(super) fn change_bid(
         &mut self,
         pid: u32,
@@ -275,7 +281,8 @@ impl Cell {
             let now = self.clock.now_ns();
             return self.make_ready(index, now);
         }
-        // A tree that sleeps is thawed, and works a little now and then without a bid.
+        // An idle tree is thawed and can use a little CPU without winning, so freeze it if its bid
+        // is below the reserve.
         if let Some(foreign) = &process.foreign
             && bid_ppm.is_some_and(|ppm| ppm < self.config.reserve_ppm)
         {

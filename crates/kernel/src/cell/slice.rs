@@ -1,4 +1,4 @@
-//! One slice: escrow, quanta, settlement.
+//! Runs one slice: escrows its cost, polls the guest and settles the bill.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
@@ -16,42 +16,42 @@ use crate::process::Life;
 use crate::purse::charge_credits;
 use crate::slots::prefetch;
 
-/// A slice shorter than this was not preempted: schedulers take a core away for longer.
+/// Slices shorter than this are assumed not to include OS preemption, which lasts longer.
 pub(super) const SUSPICIOUS_NS_MIN: u64 = 300_000;
-/// A slice longer than this pays for the look at CPU time (250 ns) whatever was expected of it.
+/// Slices longer than this always read thread CPU time; the 250 ns cost is then negligible.
 const SUSPICIOUS_NS_MAX: u64 = 1_000_000;
 /// Host calls that took longer than this in a slice may have waited for a disk.
 const WAITING_NS_MIN: u64 = 20_000;
 
 /// Why a slice ended.
 pub(super) enum SliceEnd {
-    /// The guest ended.
+    /// The guest terminated.
     Ended(GuestEnd),
-    /// The guest waits or gave way.
+    /// The guest blocked or yielded.
     Paused(Pause),
-    /// Its quanta or its escrow are used up.
+    /// The slice's quanta or escrow ran out.
     Spent,
 }
 
-/// What a slice did.
+/// Outcome and timing of a slice.
 pub(super) struct Slice {
     pub(super) end: SliceEnd,
     pub(super) start_ns: u64,
     pub(super) end_ns: u64,
     pub(super) quanta: u64,
-    /// CPU time of it, where it is known, ns.
+    /// CPU time of the slice in ns, if already measured.
     pub(super) cpu_ns: Option<u64>,
 }
 
 impl Cell {
-    /// Sells the core to the winner for one slice.
+    /// Runs and bills one slice for the auction winner.
     pub(super) fn run_slice(&mut self, mut decision: Decision) -> Result<()> {
         let bidder = decision.winner.index() as usize;
         let Some(&account) = self.bidder_account.get(bidder) else {
             return Err(KernelError::Bug("the winner has no account".to_owned()));
         };
         let Some(index) = self.accounts[account].head() else {
-            // Nobody of this account waits: its bid should have been taken out.
+            // The account has no runnable process, so withdraw its stale bid.
             return self.auction.sleep(decision.winner).map_err(bug);
         };
         if self.processes[index].foreign.is_some() {
@@ -83,8 +83,8 @@ impl Cell {
         let spendable = books.spendable();
         let mut amount = estimate;
         if estimate > spendable / 2 {
-            // A guest whose quanta take long would have its whole purse held for the slice, and
-            // could buy no memory in it: half stays with it, as long as the rest pays for a quantum.
+            // With slow quanta the estimate could lock the whole purse, leaving nothing for memory
+            // growth. Escrow only half, or the cost of one quantum if that is more.
             let quantum = charge_credits(self.quantum_uj(index), price_ppm);
             amount = estimate.min((spendable / 2).max(quantum).min(spendable));
         }
@@ -143,9 +143,10 @@ impl Cell {
         }
     }
 
-    /// While a guest runs, brings in what the next decision will need, which is most often for the
-    /// bidder that just lost: with a thousand processes it has left the core's caches since its
-    /// last slice, and fetching it then, piece after piece, would take longer than to decide.
+    /// Prefetches the state of the auction's runner-up, the most likely next winner.
+    ///
+    /// With a thousand processes, that state has left the CPU caches since its last slice, and the
+    /// serial cache misses would cost more than the auction itself.
     pub(super) fn fetch_ahead(&self, next: Option<BidderId>, quanta: u64) {
         if quanta > 2 {
             return;
@@ -155,7 +156,7 @@ impl Cell {
         let process = &self.processes[head];
         if quanta == 1 {
             prefetch(process);
-            // Reads the bidder's record, and nobody waits for the answer.
+            // Load the bidder's record into the cache; the result is unused.
             let _ = std::hint::black_box(next.map(|bidder| self.auction.floor_ppm(bidder)));
         } else {
             prefetch(&*process.shared);
@@ -163,7 +164,7 @@ impl Cell {
         }
     }
 
-    /// First slice: the guest's future is made of its parts.
+    /// Creates the guest's future on its first slice.
     pub(super) fn be_born(&mut self, index: usize, now: u64) {
         let process = &mut self.processes[index];
         if let Some(birth) = process.birth.take() {
@@ -175,10 +176,11 @@ impl Cell {
         }
     }
 
-    /// Charges what was metered, gives the rest of the escrow back, and decides what comes next.
+    /// Charges the metered usage, refunds the unused escrow and moves the process to its next
+    /// state.
     fn settle(&mut self, index: usize, decision: &Decision, slice: Slice) -> Result<()> {
         let usage = self.meter(index, &slice);
-        // Settled as of the slice's end; in virtual time `meter` has only now moved the clock.
+        // Settle as of the end of the slice. In virtual time, `meter` has just advanced the clock.
         let now = if self.clock.is_virtual() { self.clock.now_ns() } else { slice.end_ns };
         self.boundary_ns = now;
         let before = self.processes[index].meters.energy_uj;
@@ -232,7 +234,7 @@ impl Cell {
         }
     }
 
-    /// Reads the meters of a slice and updates what the next one is expected to take.
+    /// Returns a slice's usage and updates the duration estimate for the next slice.
     fn meter(&mut self, index: usize, slice: &Slice) -> Usage {
         let process = &mut self.processes[index];
         let fuel = process.shared.fuel.load(Relaxed);
@@ -269,11 +271,11 @@ impl Cell {
         usage
     }
 
-    /// Time of a slice in which its core worked for it.
+    /// Returns the duration of a slice excluding steal time, in ns.
     ///
-    /// A slice that took long, or much longer than expected, was perhaps preempted, and one with
-    /// long host calls perhaps waited for a disk: neither draws what work does. Thread CPU time (a
-    /// system call) tells; a short slice of pure computing can hide nothing and is not asked.
+    /// A long or unexpectedly slow slice may have been preempted, and one with slow host calls may
+    /// have waited for disk I/O. Neither uses as much energy as computing, so these slices are
+    /// checked against thread CPU time. Short compute-only slices skip that system call.
     fn own_ns(&mut self, index: usize, slice: &Slice) -> u64 {
         let ns = slice.end_ns - slice.start_ns;
         let process = &mut self.processes[index];
@@ -287,7 +289,8 @@ impl Cell {
         let cpu = thread_cpu_ns();
         let stolen = self.totals.take_stolen_ns(cpu, slice.end_ns, ns);
         self.totals.anchor_cpu_ns = cpu;
-        // If others want the core, they often get it when the system is asked: that is no slice's time.
+        // Reread the clock: the OS often preempts on a system call, and that time belongs to no
+        // slice.
         self.totals.anchor_ns = self.clock.now_ns();
         ns - stolen
     }

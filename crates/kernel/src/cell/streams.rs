@@ -1,8 +1,8 @@
-//! Standard streams of guests: output leaves when it is read, input wakes who waits for it.
+//! Guest stdio: forwards output to the parent and wakes guests that are blocked on I/O.
 //!
-//! In real time output is sent as soon as there is a good piece of it, or its guest waits; in
-//! deterministic mode once an epoch, which the parent ends when it has read everything. Nothing is
-//! dropped: a guest whose queue is full sleeps until its output was taken.
+//! In real time, output is sent once enough has accumulated or the guest blocks. In deterministic
+//! mode it is sent once per epoch, and the parent ends the epoch after reading all of it. Output is
+//! never dropped: a guest whose queue is full blocks until the queue is drained.
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -19,26 +19,26 @@ use crate::pause::Pause;
 use crate::process::Life;
 use crate::wasi::{Input, Relay, Stream};
 
-/// Output that is worth a report of its own, bytes.
+/// Amount of buffered output that triggers an immediate report, in bytes.
 const PASS_BYTES: usize = 64 << 10;
-/// Bytes that may wait for the parent before output is left with its guests.
+/// Control socket backlog above which output stays in the guests' queues, in bytes.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
-/// What a cell knows of its guests' streams.
+/// The cell's stdio flow-control state.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
-    /// Whether the parent asked not to be sent output.
+    /// Whether the parent has paused output forwarding.
     pub(super) is_held: bool,
-    /// Processes that wait for room.
+    /// Processes blocked on a full output queue.
     full: Vec<usize>,
-    /// Whoever waits for input that is asked for.
+    /// Processes blocked on relayed stdin.
     readers: Vec<usize>,
-    /// The input of the process that is being placed, if it has to ask for it.
+    /// Stdin relay socket of the process currently being spawned, if any.
     pub(super) opened: Option<Arc<UnixStream>>,
 }
 
 impl Cell {
-    /// The standard input of a new process.
+    /// Opens the standard input of a new process.
     pub(super) fn input(&mut self, spawn: &Spawn) -> Result<Input> {
         Ok(match &spawn.stdin {
             None => Input::default(),
@@ -64,20 +64,21 @@ impl Cell {
         Ok(Input::Relay(Relay { socket, terminal }))
     }
 
-    /// What a resting cell wakes for besides its pipe.
+    /// Returns the stdin sockets that an idle cell must poll in addition to its control socket.
     pub(super) fn awaited(&self) -> Vec<Arc<UnixStream>> {
         let readers = self.streams.readers.iter();
         readers.filter_map(|&index| self.processes[index].relay.clone()).collect()
     }
 
-    /// Whether output may leave: the parent reads it, and keeps up.
+    /// Returns whether output can be sent: forwarding is not paused and the backlog is within its
+    /// limit.
     pub(super) fn is_heard(&self) -> bool {
         // A deterministic cell has an empty pipe at the end of each epoch.
         self.clock.is_virtual()
             || (!self.streams.is_held && self.pipe.backlog() <= BACKLOG_BYTES_MAX)
     }
 
-    /// The process sleeps until its stream moves.
+    /// Blocks a process until stdin is readable or its output queue has space.
     pub(super) fn await_stream(&mut self, index: usize, pause: Pause, now: u64) -> Result<()> {
         let guest_ns = match pause {
             Pause::Input { guest_ns } => {
@@ -97,7 +98,7 @@ impl Cell {
         Ok(())
     }
 
-    /// After a slice: output leaves at once when there is much of it or its guest waits.
+    /// Flushes output after a slice if enough has accumulated or the guest is blocked on stdio.
     pub(super) fn pass_output(&mut self, index: usize) -> Result<()> {
         let process = &self.processes[index];
         if self.clock.is_virtual() || !process.has_called {
@@ -113,19 +114,19 @@ impl Cell {
         Ok(())
     }
 
-    /// Sends what happened so far in an epoch that goes on.
+    /// Sends the pending events as a partial report, without ending the epoch.
     pub(super) fn send_part(&mut self) {
         let events = std::mem::take(&mut self.events);
         let report = EpochReport { events, more: true, ..self.figures() };
         self.send_in_parts(report);
     }
 
-    /// Whether somebody waits for input, or for room.
+    /// Returns whether any process is blocked on stdio.
     pub(super) fn is_awaited(&self) -> bool {
         !self.streams.full.is_empty() || !self.streams.readers.is_empty()
     }
 
-    /// Moves what a process printed into the next report.
+    /// Moves a process's buffered output into the next report.
     pub(super) fn take_output(&mut self, index: usize) {
         let process = &mut self.processes[index];
         for piece in process.output.take() {
@@ -135,7 +136,7 @@ impl Cell {
         }
     }
 
-    /// Wakes who waited for room that is there now, or for input that came.
+    /// Wakes processes whose output queue has space again or whose stdin is readable.
     pub(super) fn attend_streams(&mut self) -> Result<()> {
         let is_heard = self.is_heard();
         let mut has_taken = false;
@@ -170,7 +171,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Writing to `stream` fails from now on, for all that live here.
+    /// Closes stdout (1) or stderr (2) for all processes on this cell, so that further writes fail.
     pub(super) fn close_stream(&mut self, number: u8) {
         let stream = if number == 1 { Stream::Stdout } else { Stream::Stderr };
         self.processes.iter().for_each(|process| process.output.close(stream));
@@ -184,6 +185,6 @@ fn setup(error: impl std::fmt::Display) -> KernelError {
 
 fn is_readable(socket: &UnixStream) -> bool {
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    // What fails is read, and says there what is wrong.
+    // Treat a poll error as readable, so that the read handles it.
     poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&at_once)) != Ok(0)
 }

@@ -1,6 +1,6 @@
-//! What a cell keeps of those who lived on it, and what sleeping process trees cost it.
+//! Tests for cleanup after process exit and for the cost and billing of idle process trees.
 //!
-//! A tree is two plain files: what "freezes" it, and its CPU time.
+//! Two regular files stand in for a tree's cgroup freezer and CPU usage counter.
 
 use std::fs::{remove_file, write};
 use std::os::unix::net::UnixStream;
@@ -65,7 +65,7 @@ impl Trees {
         self.folder.path().join(name)
     }
 
-    /// A tree that has used no time.
+    /// Spawns a process tree with no CPU usage.
     fn spawn(&mut self, pid: u32, deadline_ns: Option<u64>) {
         let hold = HoldTerms::Group {
             freezer: self.path("freezer"),
@@ -102,7 +102,7 @@ impl Trees {
         self.cell.spawn(Box::new(spawn)).unwrap();
     }
 
-    /// Lets the only tree have its first block, in which it sleeps.
+    /// Runs the only tree's first burst, during which it is detected as idle.
     fn fall_asleep(&mut self) {
         while !matches!(self.cell.processes[0].life, Life::Blocked { .. }) {
             let decision = self.cell.auction.decide().unwrap();
@@ -117,7 +117,7 @@ impl Trees {
     }
 }
 
-/// Goal: whoever waits for hours for an answer costs its cell next to nothing, and pays its rent.
+/// A tree that blocks for a long time is polled rarely and still pays rent.
 #[test]
 fn a_tree_that_sleeps_is_looked_at_less_and_less() {
     let mut trees = Trees::new(true);
@@ -136,7 +136,7 @@ fn a_tree_that_sleeps_is_looked_at_less_and_less() {
     assert!((18_000..=20_000).contains(&rent), "{rent} credits of rent for 10 s");
 }
 
-/// Goal: a cell keeps nothing of the dead, though their deadlines are far.
+/// Exited processes leak no timers, table entries or files, even with distant deadlines.
 #[test]
 fn nothing_is_kept_of_the_dead() {
     let mut trees = Trees::new(true);
@@ -151,8 +151,7 @@ fn nothing_is_kept_of_the_dead() {
     assert_eq!(trees.cell.slots.read(1).unwrap().state, state::DEAD);
 }
 
-/// Goal: a command pays for all that it used, though its control group is gone when its cell hears
-/// of its end.
+/// A command is billed in full even if its cgroup is removed before the cell learns of its exit.
 #[test]
 fn the_last_block_of_a_tree_is_paid() {
     let mut trees = Trees::new(true);
@@ -166,7 +165,7 @@ fn the_last_block_of_a_tree_is_paid() {
     assert_eq!(record.purse.burned, 35_000);
 }
 
-/// Goal: what a cell does around its slices is seen beside what commands use: it is the system's.
+/// The reported CPU time includes process trees, so cell overhead is the excess over slice time.
 #[test]
 fn a_cells_cpu_time_has_that_of_its_trees() {
     let mut trees = Trees::new(false);

@@ -1,4 +1,4 @@
-//! A slice by time: a guest runs until it waits, or a timer interrupts it.
+//! Slices under timed metering: a guest runs until it blocks or a timer preempts it.
 
 use std::task::Poll;
 
@@ -11,34 +11,35 @@ use crate::error::Result;
 use crate::purse::charge_credits;
 use crate::timed::Interrupter;
 
-/// Each runnable guest wins once within about so long, ns,
+/// Target period within which every runnable guest wins once, in ns.
 const ROUND_NS: u64 = 100_000_000;
-/// so much time at least, ns,
+/// Minimum CPU time per auction win, in ns.
 const WIN_NS_MIN: u64 = 100_000;
-/// more while nobody waits who has a short task, ns,
+/// Minimum CPU time per auction win while no short task is runnable, in ns.
 const CALM_WIN_NS_MIN: u64 = 250_000;
-/// and so much at most, ns.
+/// Maximum CPU time per auction win, in ns.
 const WIN_NS_MAX: u64 = 1_000_000;
-/// Who has used less than so many wins since it began, or woke, may have a short task.
+/// A process counts as a short task until it has used this many wins since starting or waking.
 const SHORT_WINS: u64 = 5;
-/// What it waits for its wins may grow by one part in so many because others save up theirs.
+/// Other processes batching their wins may increase a short task's wait by at most 1/N.
 const SHORT_WAIT_SHARE: u64 = 10;
-/// What a purse must pay for to be let run, ns.
+/// Shortest slice that a process must be able to afford in order to run, in ns.
 const TURN_NS_MIN: u64 = 20_000;
-/// A guest may use so much more than its time until it stands, ns.
+/// Allowance for preemption latency at the end of a slice, in ns.
 const OVERRUN_NS: u64 = 10_000;
-/// How often a busy cell looks at its control pipe that is told when something arrives, ns.
+/// Control socket polling interval of a busy cell when `SIGIO` is enabled, in ns.
 const RUNG_CONTROL_NS: u64 = 20_000_000;
-/// More wall time than this between two slices may not be CPU time, ns.
+/// A longer gap between two slices may include steal time, in ns.
 const BETWEEN_NS_MAX: u64 = 30_000;
 
 impl Cell {
-    /// Energy of the shortest slice that is worth its change, µJ.
+    /// Returns the energy of the shortest slice that justifies a context switch, in µJ.
     pub(super) fn turn_uj(&self) -> u64 {
         self.config.model.estimate_uj(0, TURN_NS_MIN + OVERRUN_NS)
     }
 
-    /// Time that one win gives, ns; where instructions are counted, that of a slice.
+    /// Returns the CPU time earned per auction win, in ns. Under counted metering this is the mean
+    /// slice duration.
     pub(super) fn win_ns(&self) -> u64 {
         if !self.config.timed {
             return self.mean_slice_ns;
@@ -48,8 +49,10 @@ impl Cell {
         self.config.slice_ns.unwrap_or((ROUND_NS / racing).clamp(least_ns, WIN_NS_MAX))
     }
 
-    /// Keeps a win; returns how long the guest may run now, if it may, and puts the mean price of its
-    /// wins into the decision. Shares and prices are those of the auction, however long slices are.
+    /// Credits an auction win and returns the slice duration if the guest has earned enough to run.
+    ///
+    /// In that case the decision's price is replaced by the mean price of the accumulated wins, so
+    /// CPU shares and prices do not depend on slice duration.
     fn win_turn(&mut self, index: usize, decision: &mut Decision) -> Option<u64> {
         let win_ns = self.win_ns();
         let longest_ns = if self.config.slice_ns.is_some() {
@@ -66,19 +69,20 @@ impl Cell {
         Some(slice_ns)
     }
 
-    /// A process began, or woke.
+    /// Resets short-task tracking and slice sizing for a process that started or woke.
     pub(super) fn begin_task(&mut self, index: usize) {
         self.set_short(index, SHORT_WINS * self.win_ns());
         self.processes[index].wins.begin(self.boundary_ns);
     }
 
-    /// Notes how much a process may use before it is taken for one that computes on.
+    /// Sets how much CPU time a process may use before it is treated as CPU-bound.
     pub(super) fn set_short(&mut self, index: usize, ns: u64) {
         let before_ns = std::mem::replace(&mut self.processes[index].short_ns, ns);
         self.short = self.short + usize::from(ns > 0) - usize::from(before_ns > 0);
     }
 
-    /// Lets a guest run for one slice, paid for in advance, if it has won enough for that.
+    /// Runs one prepaid slice. Returns `None` if the guest has not earned enough time or cannot
+    /// start.
     pub(super) fn run_turn(
         &mut self,
         index: usize,
@@ -102,7 +106,7 @@ impl Cell {
             self.set_anchor();
             start_ns = self.clock.now_ns();
         }
-        // Whoever sleeps wakes on time.
+        // End the slice at the next timer so that sleeping processes wake on time.
         let next_ns = self.wheel.next_ns().min(self.next_epoch_ns).saturating_sub(start_ns);
         let until_next_ns = wanted_ns.min(next_ns.max(TURN_NS_MIN));
         let paid_ns = self.pay_turn(index, decision.price_ppm, until_next_ns);
@@ -130,17 +134,17 @@ impl Cell {
         Ok(Some(Slice { end, start_ns, end_ns, quanta, cpu_ns: Some(cpu_ns) }))
     }
 
-    /// When to look at the control pipe if nothing is heard of it, ns from now.
+    /// Returns the current polling interval for the control socket, in ns.
     pub(super) fn control_ns(&self) -> u64 {
         if self.is_rung && !self.is_awaited() { RUNG_CONTROL_NS } else { CONTROL_NS }
     }
 
-    /// Whether the parent's messages have arrived.
+    /// Returns whether `SIGIO` has signalled a control message since the last call.
     pub(super) fn has_heard(&self) -> bool {
         self.interrupter.as_ref().is_some_and(Interrupter::has_heard)
     }
 
-    /// The end of a slice, and its part in which the core worked for it.
+    /// Returns a slice's end time and its duration excluding steal time, in ns.
     fn own_part(&mut self, start_ns: u64, paid_ns: u64) -> (u64, u64) {
         if paid_ns < SUSPICIOUS_NS_MIN {
             let end_ns = self.clock.now_ns();
@@ -148,7 +152,7 @@ impl Cell {
                 return (end_ns, end_ns - start_ns);
             }
         }
-        // In this order: if others want the core, they often get it when the system is asked.
+        // Read the CPU clock first: the OS often preempts on that system call.
         let cpu_ns = thread_cpu_ns();
         let end_ns = self.clock.now_ns();
         let whole_ns = end_ns - start_ns;
@@ -157,14 +161,14 @@ impl Cell {
         (end_ns, whole_ns - stolen_ns)
     }
 
-    /// Takes the price of a slice out of the purse; returns the time that it pays for, ns.
+    /// Escrows the cost of a slice and returns the duration that the escrow covers, in ns.
     fn pay_turn(&self, index: usize, price_ppm: u64, wanted_ns: u64) -> u64 {
         let model = &self.config.model;
         let price = |ns| charge_credits(model.estimate_uj(0, ns), price_ppm);
         let whole = price(wanted_ns + OVERRUN_NS);
         let mut books = self.processes[index].shared.books();
         let spendable = books.spendable();
-        // What it may need to buy memory in this slice stays with it, as in counted slices.
+        // Leave half of the balance for memory growth during the slice, as counted metering does.
         let least = price(TURN_NS_MIN + OVERRUN_NS);
         let escrow = whole.min((spendable / 2).max(least)).min(spendable);
         let escrow = books.purse.open_escrow(escrow);

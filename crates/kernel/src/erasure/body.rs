@@ -1,4 +1,4 @@
-//! One function that frees: its new body.
+//! Rewrites the body of a `free` or `realloc` function to count freed bytes.
 
 use wasm_encoder::{BlockType, Encode, InstructionSink, ValType};
 use wasmparser::{BinaryReaderError, FunctionBody, Operator};
@@ -12,16 +12,16 @@ type Result<T> = std::result::Result<T, BinaryReaderError>;
 const LOCALS_MAX: u32 = 49_000;
 const ADDED_I32: u32 = 6;
 
-/// What the code of all counting functions has in common.
+/// Module-wide parameters of the instrumentation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shared {
-    /// The counter's index.
+    /// Global index of the freed-bytes counter.
     pub(super) counter: u32,
-    /// How blocks keep their sizes.
+    /// How the allocator stores block sizes.
     pub(super) layout: Option<Layout>,
 }
 
-/// The new body, without its length in front; `None` for one that must stay as it is.
+/// Returns the instrumented body without its length prefix, or `None` if it cannot be instrumented.
 pub(super) fn rewrite(
     body: &FunctionBody<'_>,
     role: Role,
@@ -80,13 +80,13 @@ fn emit_size(code: &mut InstructionSink<'_>, source: Source, layout: Option<Layo
     }
 }
 
-/// `counter += size(pointer)`, before anything else.
+/// Emits the prologue `counter += size(pointer)`.
 fn count_free(new: &mut Vec<u8>, source: Source, fresh: u32, shared: Shared) {
     let size = fresh;
     let mut code = InstructionSink::new(new);
     emit_size(&mut code, source, shared.layout, Locals { pointer: 0, size, scratch: fresh + 1 });
     if let Source::Parameter(_) = source {
-        // A dangling pointer of an empty block frees nothing; its size is 0. Null is no block.
+        // Count nothing for null. The dangling pointer of an empty allocation already has size 0.
         code.local_get(size).i32_const(0).local_get(0).select().local_set(size);
     }
     code.global_get(shared.counter).local_get(size).i64_extend_i32_u().i64_add();
@@ -101,7 +101,8 @@ struct Realloc {
 }
 
 impl Realloc {
-    /// Keeps what the body may change, and opens the block that every way out leads through.
+    /// Emits the prologue: saves values that the body may overwrite and opens a block that catches
+    /// every return.
     fn before(&self, new: &mut Vec<u8>) {
         let [pointer, size, new_size, _, _, scratch] = self.locals();
         let mut code = InstructionSink::new(new);
@@ -112,7 +113,7 @@ impl Realloc {
         code.block(BlockType::Result(ValType::I32));
     }
 
-    /// Raises the counter to where the call began plus what it freed, if it is not there yet.
+    /// Emits the epilogue: `counter = max(counter, counter at entry + bytes freed)`.
     fn after(&self, new: &mut Vec<u8>) {
         let [pointer, size, new_size, result, left, scratch] = self.locals();
         let mut code = InstructionSink::new(new);
@@ -120,8 +121,8 @@ impl Realloc {
         code.local_get(pointer).i32_eqz().local_get(size).i32_eqz().i32_or().i32_eqz();
         code.if_(BlockType::Empty);
         {
-            // What is still allocated of the old block: what the same place holds now; nothing
-            // after a move or after freeing; all of it after a refusal.
+            // Compute how much of the old block is still allocated: the new size if resized in
+            // place, nothing if moved or freed, and all of it if the call failed.
             code.local_get(result).local_get(pointer).i32_eq().if_(BlockType::Empty);
             match self.old_size {
                 Source::Parameter(_) => {
@@ -151,15 +152,16 @@ impl Realloc {
         std::array::from_fn(|offset| self.fresh + u32::try_from(offset).unwrap_or(0))
     }
 
-    /// The counter at the start, i64.
+    /// Returns the i64 local that holds the counter's value at function entry.
     fn start(&self) -> u32 {
         self.fresh + ADDED_I32
     }
 }
 
-/// Copies a body into the block that [`Realloc::before`] opened: branches to the function's own
-/// label reach that block as they are, returns become branches to it, and the function's `end`
-/// closes it. Returns `false` for a body that uses what this cannot do.
+/// Copies a body into the block opened by [`Realloc::before`].
+///
+/// Branches to the function's label now target that block, returns become branches to it, and the
+/// function's `end` closes it. Returns `false` if the body uses an unsupported operator.
 fn copy_without_returns(body: &FunctionBody<'_>, new: &mut Vec<u8>) -> Result<bool> {
     let (whole, start) = (body.as_bytes(), body.range().start);
     let mut reader = body.get_operators_reader()?;

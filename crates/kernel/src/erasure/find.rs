@@ -1,4 +1,4 @@
-//! Which functions of a module free memory, and what is known about their allocator.
+//! Detects a module's allocator and its deallocation functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,11 +20,11 @@ const EXPORTS_MAX: u32 = 999_000;
 pub(super) enum Source {
     /// A parameter of the function.
     Parameter(u32),
-    /// The block itself.
+    /// The allocator's metadata for the block.
     Block,
 }
 
-/// What a function does.
+/// The role of an allocator function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// Frees the block at its first parameter.
@@ -42,7 +42,7 @@ impl Role {
         matches!(self, Self::Free(Source::Block) | Self::Realloc { old_size: Source::Block, .. })
     }
 
-    /// Parameters of a function that plays the role.
+    /// Returns the parameter count of a function with this role.
     pub(super) fn params(self) -> u32 {
         match self {
             Self::Free(Source::Block) => 1,
@@ -52,7 +52,7 @@ impl Role {
         }
     }
 
-    /// Whether a function of this type can play the role.
+    /// Returns whether `ty` is the right signature for this role.
     fn fits(self, ty: &FuncType) -> bool {
         let all = ty.params().iter().chain(ty.results());
         ty.params().len() == self.params() as usize
@@ -66,14 +66,14 @@ const REALLOC: Role = Role::Realloc { old_size: Source::Block, new_size: 1 };
 const SIZED_FREE: Role = Role::Free(Source::Parameter(1));
 const SIZED_REALLOC: Role = Role::Realloc { old_size: Source::Parameter(1), new_size: 3 };
 
-/// What a name says: the role, and the allocator's layout where only one uses the name.
+/// Maps a function name to its role, and to a header layout if the name is unique to one allocator.
 fn role_of(name: &str) -> Option<(Role, Option<Layout>)> {
     let known = match name {
         "free" | "dlfree" | "__libc_free" | "emscripten_builtin_free" => (FREE, None),
         "realloc" | "dlrealloc" | "__libc_realloc" | "emscripten_builtin_realloc" => {
             (REALLOC, None)
         }
-        // The names that Zig's own C library gives them.
+        // Symbol names in Zig's libc.
         "c.malloc.free" => (FREE, Some(Layout::Zig)),
         "c.malloc.realloc" => (REALLOC, Some(Layout::Zig)),
         "emmalloc_free" => (FREE, Some(Layout::Emmalloc)),
@@ -101,7 +101,7 @@ fn rust_name(name: &str) -> Option<&str> {
     name.get(at..)
 }
 
-/// What a module says about its allocator.
+/// Allocator information gathered from a module.
 #[derive(Debug, Default)]
 pub(super) struct Found<'a> {
     types: Vec<FuncType>,
@@ -113,7 +113,7 @@ pub(super) struct Found<'a> {
     pub(super) globals: u32,
     has_memory: bool,
     exports: u32,
-    /// From the first data segment to behind the last; `None` when that is not plain.
+    /// Address range spanned by the active data segments. `None` if an offset is not a constant.
     image: Option<Range<u64>>,
     roles: BTreeMap<u32, (Role, String)>,
     named_layouts: BTreeMap<u32, Layout>,
@@ -121,25 +121,25 @@ pub(super) struct Found<'a> {
     bodies: BTreeMap<u32, FunctionBody<'a>>,
 }
 
-/// What to rewrite, and how.
+/// The instrumentation to apply to a module.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// Roles of the functions that count, by index.
+    /// Roles of the functions to instrument, by function index.
     pub(super) counted: BTreeMap<u32, Role>,
-    /// Where sizes come from that are no argument.
+    /// How to find a block's size when it is not passed as an argument.
     pub(super) layout: Option<Layout>,
-    /// Values of the other globals.
+    /// Address range of the initial memory data.
     pub(super) image: Range<u64>,
 }
 
-/// Reads `wasm`.
+/// Scans a module for allocator functions and data segments.
 pub(super) fn find(wasm: &[u8]) -> Result<Found<'_>> {
     let mut found = Found { image: Some(0..0), ..Found::default() };
     let mut next_body = 0;
     for payload in Parser::new(0).parse_all(wasm) {
         match payload? {
             Payload::CodeSectionEntry(body) => {
-                // Which of them matter is known only at the end: names come last.
+                // Keep all bodies for now, because the name section comes last.
                 found.bodies.insert(found.imported + next_body, body);
                 next_body += 1;
             }
@@ -211,7 +211,8 @@ impl<'a> Found<'a> {
         });
     }
 
-    /// A torn name section names nothing more: names are no part of a module's validity.
+    /// Reads function names, stopping at the first error. A corrupt name section does not
+    /// invalidate a module.
     fn read_names(&mut self, names: wasmparser::NameSectionReader<'_>) {
         for subsection in names {
             let Ok(subsection) = subsection else { return };
@@ -240,7 +241,7 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// What to do; `None` when the module stays as it is.
+    /// Returns the instrumentation plan, or `None` to leave the module unchanged.
     pub(super) fn plan(&self) -> Option<Plan> {
         if !self.has_memory || self.exports > EXPORTS_MAX {
             return None;
@@ -253,7 +254,7 @@ impl<'a> Found<'a> {
                 counted.insert(index, *role);
             }
         }
-        // Without plain segments nothing of the memory is known to be fresh.
+        // With non-constant segment offsets, any page may contain initial data.
         let image = self.image.clone().unwrap_or(0..u64::MAX);
         Some(Plan { counted, layout, image })
     }
@@ -269,7 +270,8 @@ impl<'a> Found<'a> {
         named.or_else(shaped).or(self.usable_size.map(Layout::UsableSize))
     }
 
-    /// Whether a function calls another one of its kind, which then counts for it.
+    /// Returns whether a function delegates to another with the same role, which is instrumented
+    /// instead.
     fn calls_its_kind(&self, index: u32, role: Role) -> bool {
         let Some(body) = self.bodies.get(&index) else { return true };
         callees(body).is_ok_and(|callees| {
@@ -280,12 +282,12 @@ impl<'a> Found<'a> {
         })
     }
 
-    /// The name that gave a function its role.
+    /// Returns the name by which an allocator function was recognised.
     pub(super) fn name_of(&self, index: u32) -> String {
         self.roles.get(&index).map(|(_, name)| name.clone()).unwrap_or_default()
     }
 
-    /// The body of a function that has a role.
+    /// Returns the body of a recognised allocator function.
     pub(super) fn body(&self, index: u32) -> Option<&FunctionBody<'a>> {
         self.bodies.get(&index)
     }

@@ -1,4 +1,4 @@
-//! Putting a module together again: all sections as they were, but globals, exports and some code.
+//! Reassembles a module with the added globals, exports and instrumented function bodies.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ const CUSTOM: u8 = 0;
 const GLOBAL: u8 = 6;
 const EXPORT: u8 = 7;
 const CODE: u8 = 10;
-/// Sections in the order that a module must have them in.
+/// Section IDs in the order that the Wasm specification requires.
 const ORDER: [u8; 13] = [1, 2, 3, 4, 5, 13, GLOBAL, EXPORT, 8, 9, 12, CODE, 11];
-/// Its positions are offsets into bodies that change.
+/// Custom section that is dropped because instrumentation invalidates its code offsets.
 const BRANCH_HINTS: &str = "metadata.code.branch_hint";
 const I64: u8 = 0x7e;
 const KIND_GLOBAL: u8 = 3;
@@ -66,7 +66,7 @@ fn push(module: &mut Module, id: u8, data: &[u8]) {
     module.section(&RawSection { id, data });
 }
 
-/// A vector section with three items more.
+/// Appends the three added entries to a global or export section.
 fn extended(id: u8, data: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Vec<u8>> {
     let mut reader = BinaryReader::new(data, 0);
     let count = reader.read_var_u32()?;
@@ -89,7 +89,7 @@ fn extended(id: u8, data: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Vec<u
     Ok(new)
 }
 
-/// New bodies of the functions that count, by index.
+/// Returns the instrumented bodies, by function index.
 fn rewrite_bodies(found: &Found<'_>, plan: &Plan) -> Result<BTreeMap<u32, Vec<u8>>> {
     let shared = Shared { counter: found.globals, layout: plan.layout };
     let mut bodies = BTreeMap::new();
@@ -102,7 +102,7 @@ fn rewrite_bodies(found: &Found<'_>, plan: &Plan) -> Result<BTreeMap<u32, Vec<u8
     Ok(bodies)
 }
 
-/// The code section with the bodies of `new` in their places.
+/// Rebuilds the code section, substituting the bodies in `new`.
 fn code(data: &[u8], imported: u32, new: &BTreeMap<u32, Vec<u8>>) -> Result<Vec<u8>> {
     let mut reader = BinaryReader::new(data, 0);
     let count = reader.read_var_u32()?;

@@ -1,9 +1,9 @@
-//! The size of an allocated block: how known allocators write it down, and the code that reads it.
+//! Header layouts of known allocators, and code generation for reading a block's size.
 
 use wasm_encoder::{BlockType, InstructionSink, MemArg};
 use wasmparser::{FunctionBody, Operator};
 
-/// How an allocator keeps the size of a block at `pointer`.
+/// How an allocator stores the size of the block at `pointer`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     /// dlmalloc (wasi-libc, emscripten): the chunk's `head` at `pointer - 4` is its size with flags
@@ -24,26 +24,26 @@ pub(super) enum Layout {
     UsableSize(u32),
 }
 
-/// Locals that reading a size needs.
+/// Indices of the Wasm locals used to read a block's size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Locals {
-    /// The pointer.
+    /// Holds the block's address.
     pub(super) pointer: u32,
-    /// Receives the size; 0 when there is none to believe.
+    /// Receives the size, or 0 if there is no plausible one.
     pub(super) size: u32,
-    /// Free for use.
+    /// Scratch local.
     pub(super) scratch: u32,
 }
 
 impl Layout {
-    /// Recognises an allocator by how its `free` or `realloc` takes a header apart.
+    /// Identifies an allocator by how its `free` or `realloc` decodes the block header.
     pub(super) fn of_body(body: &FunctionBody<'_>) -> Option<Self> {
         let mut loaded = false;
         let mut constant = None;
         let mut wide = false;
         for operator in body.get_operators_reader().ok()? {
             match (operator.ok()?, constant) {
-                // load, perhaps kept in a local, and -8: the size without dlmalloc's flags.
+                // A load, an optional `local.tee`, then `& -8` masks off dlmalloc's flag bits.
                 (Operator::I32And, Some(-8)) if loaded => return Some(Self::Dlmalloc),
                 (Operator::I64ShrU, Some(5)) if wide => return Some(Self::Zig),
                 (Operator::I32Load { .. }, _) => (loaded, constant) = (true, None),
@@ -69,8 +69,8 @@ impl Layout {
         code.i32_and().if_(BlockType::Empty);
         match self {
             Self::Dlmalloc => {
-                // Only of a chunk in use; of a word that is none, half pass, and the length of
-                // memory bounds them.
+                // Count only chunks marked in use. Half of all garbage words pass this check, but
+                // the memory size bounds the result.
                 word(code, pointer).local_tee(scratch).i32_const(2).i32_and();
                 code.if_(BlockType::Empty);
                 code.local_get(scratch).i32_const(-8).i32_and().i32_const(4).i32_sub();
@@ -98,13 +98,13 @@ impl Layout {
     }
 }
 
-/// The word before the block.
+/// Emits a load of the 32-bit word before the block.
 fn word<'a, 'b>(code: &'a mut InstructionSink<'b>, pointer: u32) -> &'a mut InstructionSink<'b> {
     code.local_get(pointer).i32_const(4).i32_sub();
     code.i32_load(MemArg { offset: 0, align: 2, memory_index: 0 })
 }
 
-/// No block is larger than memory.
+/// Emits code that zeroes `size` if it is not smaller than linear memory.
 pub(super) fn forget_absurd(code: &mut InstructionSink<'_>, size: u32) {
     code.local_get(size).i32_const(16).i32_shr_u().memory_size(0).i32_ge_u();
     code.if_(BlockType::Empty).i32_const(0).local_set(size).end();

@@ -12,7 +12,7 @@ fn native() -> &'static Engine {
     ENGINE.get_or_init(|| engine(options).unwrap())
 }
 
-/// A counted module that is called function by function.
+/// An instantiated module whose exports tests call directly.
 struct Running {
     store: Store<()>,
     instance: Instance,
@@ -62,8 +62,8 @@ impl Running {
     }
 }
 
-/// dlmalloc's way of reading a chunk; `realloc` answers what the test has put at address 0 and frees
-/// the old block itself when the new size is 7.
+/// A stub allocator that decodes headers like dlmalloc. Its `realloc` returns the value stored at
+/// address 0, and frees the old block itself if the new size is 7.
 const DLMALLOC: &str = r#"(module
     (memory (export "memory") 1)
     (func $dlfree (param i32) (local i32)
@@ -114,7 +114,7 @@ const DLMALLOC: &str = r#"(module
             i32.load
         end))"#;
 
-/// A block of dlmalloc in use, with `size` usable bytes.
+/// Returns the header of an in-use dlmalloc chunk with `size` usable bytes.
 fn chunk(size: u32) -> u64 {
     u64::from((size + 4) | 3) << 32
 }
@@ -132,30 +132,29 @@ fn dlmalloc_frees_are_counted_once() {
     assert_eq!(guest.freed(), 60, "a chunk that is not in use frees nothing");
 }
 
-/// Goal: `realloc` counts what shrinks or moves, once. Method: every kind of answer, by every way
-/// out of the function.
+/// `realloc` counts released bytes exactly once, for every result and every return path.
 #[test]
 fn realloc_counts_what_shrinks_or_moves() {
     for new_size in [7, 9, 11] {
         let mut guest = Running::counted(DLMALLOC);
         let mut expected = 0;
         guest.write(992, chunk(1020));
-        // It moved.
+        // The block moved.
         guest.write(0, 2000);
         assert_eq!(guest.call("realloc", &[1000, new_size]), Ok(Some(2000)));
         expected += 1020;
         assert_eq!(guest.freed(), expected, "moved, new size {new_size}");
-        // It stayed and grew, or stayed as it is; size 7 frees by itself.
+        // The block stayed in place. With size 7, the stub calls `free` itself.
         guest.write(0, 1000);
         assert_eq!(guest.call("realloc", &[1000, new_size]), Ok(Some(1000)));
         expected += if new_size == 7 { 1020 } else { 0 };
         assert_eq!(guest.freed(), expected, "stayed, new size {new_size}");
-        // It was refused.
+        // The reallocation failed.
         guest.write(0, 0);
         assert_eq!(guest.call("realloc", &[1000, new_size]), Ok(Some(0)));
         expected += if new_size == 7 { 1020 } else { 0 };
         assert_eq!(guest.freed(), expected, "refused, new size {new_size}");
-        // Null allocates.
+        // A null pointer makes a new allocation.
         guest.write(0, 3000);
         assert_eq!(guest.call("realloc", &[0, new_size]), Ok(Some(3000)));
         assert_eq!(guest.freed(), expected, "from null, new size {new_size}");
@@ -265,7 +264,7 @@ fn modules_without_a_known_allocator_count_nothing() {
     for text in [
         "(module)",
         r#"(module (memory 1) (func (export "_start")))"#,
-        // Names of other types, a free of unknown layout, an import, no memory.
+        // Wrong signature, unknown layout, imported function, no memory.
         r#"(module (memory 1) (func (export "free") (param i64)))"#,
         r#"(module (memory 1) (func (export "free") (param i32)))"#,
         r#"(module (import "maxwell" "free" (func $free (param i32))) (memory 1)
@@ -291,8 +290,8 @@ fn a_module_says_where_its_data_lies() {
     }
 }
 
-/// Goal: everything but the counting functions is kept byte for byte. Method: bodies, names and
-/// other custom sections are found again in the new module.
+/// Instrumentation is deterministic, selects only the innermost functions and preserves custom
+/// sections.
 #[test]
 fn the_rest_of_a_module_is_kept() {
     let wasm = wat::parse_str(DLMALLOC).unwrap();
@@ -306,16 +305,15 @@ fn the_rest_of_a_module_is_kept() {
         sections.filter(|(id, _)| *id == 0).map(|(_, range)| wasm[range].to_vec()).collect()
     };
     assert_eq!(customs(&wasm), customs(&rewritten.wasm));
-    // A module that is counted twice would have two counters of one name: it is refused.
+    // Admission rejects an already instrumented module, which would get duplicate exports.
     assert!(crate::admission::inspect(&rewritten.wasm).is_err());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Goal: whatever a guest passes to `free`, it behaves as before. Method: random words in
-    /// memory and random pointers through the module as it was and as it is counted; equal answers,
-    /// equal memory, and no call counts more than memory holds.
+    /// With random memory contents and pointers, the original and instrumented modules give equal
+    /// results and memory, and the count stays bounded by the memory size.
     #[test]
     fn hostile_pointers_change_nothing(
         words in prop::collection::vec((0usize..8191, any::<u64>()), 0..8),
@@ -341,7 +339,7 @@ proptest! {
     }
 }
 
-/// A piece of code that takes nothing and leaves nothing, or leaves the function.
+/// A code fragment that has no net stack effect or exits the function.
 #[derive(Clone, Debug)]
 enum Code {
     Nothing,
@@ -389,8 +387,8 @@ fn code() -> impl Strategy<Value = Code> {
 }
 
 impl Code {
-    /// Writes it as text; `depth` blocks are open around it, and the function's own label, which
-    /// wants an answer, is the one behind them.
+    /// Appends the fragment as WAT. `depth` is the number of enclosing blocks, so label `depth` is
+    /// the function's own and takes a result.
     fn write(&self, text: &mut String, depth: u32) {
         let mut line = |line: &str| {
             text.push_str(line);
@@ -450,7 +448,7 @@ impl Code {
     }
 }
 
-/// A module whose `realloc` runs `code`, with more of everything than most modules have.
+/// Returns a module that uses many Wasm features and whose `realloc` runs `code`.
 fn module_with(code: &Code) -> String {
     let mut body = String::new();
     code.write(&mut body, 0);
@@ -479,7 +477,7 @@ fn is_valid(wasm: &[u8]) -> Result<(), String> {
     validator.validate_all(wasm).map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// The answer or the trap, memory afterwards, and what was counted.
+/// Calls `realloc` and returns the result or trap, the final memory and the freed-bytes count.
 fn bounded(
     wasm: &[u8],
     arguments: [u32; 2],
@@ -494,9 +492,8 @@ fn bounded(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// Goal: the rewriting keeps the meaning of every way through a function. Method: random code
-    /// (blocks, loops, tables of branches, returns, tail calls, exceptions, vectors, two tables) in
-    /// a `realloc`; the same answers, traps and memory before and after.
+    /// Instrumentation preserves results, traps and memory for random `realloc` bodies with blocks,
+    /// loops, branch tables, returns, tail calls, exceptions, SIMD and two tables.
     #[test]
     fn any_code_keeps_its_meaning(code in code(), arguments in [0u32..3000, 0u32..200]) {
         let wasm = wat::parse_str(module_with(&code)).unwrap();
@@ -518,7 +515,7 @@ proptest! {
 }
 
 proptest! {
-    /// Goal: bytes that are no module do not panic. Method: a valid module with bytes changed.
+    /// Mutated and truncated modules do not cause a panic.
     #[test]
     fn torn_modules_do_not_panic(
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),

@@ -1,4 +1,4 @@
-//! How a process tree is held, and how its CPU time is read: by its control group, or one by one.
+//! Freezes a process tree and reads its CPU time, using a cgroup or signals and `/proc`.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -9,57 +9,55 @@ use std::path::PathBuf;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-/// Of a list of threads; a few hundred are enough to find one that would work.
+/// Bytes read from a cgroup's thread list. A few hundred threads are enough to find a runnable one.
 const THREADS_BYTES: usize = 4_096;
 
-/// What holds a process tree.
+/// The mechanism used to freeze a process tree.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
 pub enum HoldTerms {
-    /// The kernel, all of it at once.
+    /// The cgroup freezer, which stops the whole tree at once.
     Group {
-        /// The file that freezes and thaws it.
+        /// Path of the freezer control file.
         freezer: PathBuf,
-        /// What is written there to freeze it.
+        /// Value to write to freeze the cgroup.
         frozen: String,
-        /// What is written there to let it run.
+        /// Value to write to thaw the cgroup.
         thawed: String,
-        /// The file with its CPU time since its start.
+        /// Path of the file that reports cumulative CPU time.
         usage: PathBuf,
-        /// Name in front of the microseconds there; empty where the file is a number of ns.
+        /// Key of the microsecond value in `usage`. Empty if the file holds a single number of ns.
         usage_key: String,
-        /// The file with the numbers of its threads.
+        /// Path of the file that lists the cgroup's thread IDs.
         threads: PathBuf,
     },
-    /// A signal for each process, where this user has no control groups.
+    /// `SIGSTOP` and `SIGCONT` for each process, when cgroups are unavailable.
     Signals {
-        /// The command's process, whose parent adopts whoever is left alone.
+        /// PID of the command. Its parent is the supervisor, which adopts orphans.
         main: i32,
-        /// What the kernel counts CPU time in, ns.
+        /// Duration of the clock tick in which `/proc` reports CPU time, in ns.
         tick_ns: u64,
     },
 }
 
-/// What one look at a process tree shows.
+/// One sample of a process tree's activity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Look {
-    /// CPU time since its start, ns; `None` when it cannot be read now.
+    /// Cumulative CPU time in ns, or `None` if the read failed.
     pub(super) cpu_ns: Option<u64>,
-    /// Whether somebody there works; `None` where the CPU time says so, which is finer then.
+    /// Whether any thread is active. `None` with cgroups, whose CPU time is precise enough to show
+    /// activity.
     pub(super) is_busy: Option<bool>,
 }
 
-/// Holds a process tree.
+/// Freezes, thaws and samples a process tree.
 #[derive(Debug)]
 pub(super) enum Hold {
-    /// By its control group.
     Group(GroupHold),
-    /// One by one.
     Signals(SignalHold),
 }
 
 impl Hold {
-    /// Takes hold.
     #[must_use]
     pub(super) fn new(terms: HoldTerms) -> Self {
         match terms {
@@ -80,7 +78,7 @@ impl Hold {
         }
     }
 
-    /// Lets it run, or holds it. Who has ended is not held.
+    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes.
     pub(super) fn run(&self, on: bool) {
         match self {
             Self::Group(group) => group.run(on),
@@ -88,7 +86,7 @@ impl Hold {
         }
     }
 
-    /// Whether somebody there would work if the machine did not do something else.
+    /// Returns whether the cgroup has a runnable thread. Always `false` for the signal backend.
     #[must_use]
     pub(super) fn waits_for_core(&self) -> bool {
         match self {
@@ -97,7 +95,7 @@ impl Hold {
         }
     }
 
-    /// Looks at it.
+    /// Samples the tree's CPU time and activity.
     #[must_use]
     pub(super) fn look(&self) -> Look {
         match self {
@@ -107,12 +105,12 @@ impl Hold {
     }
 }
 
-/// A control group.
+/// Freezer backend that uses a cgroup.
 #[derive(Debug)]
 pub(super) struct GroupHold {
     freezer: Option<File>,
     usage: Option<File>,
-    /// To freeze it, and to thaw it.
+    /// The control file values that freeze and thaw the cgroup, in that order.
     words: [String; 2],
     usage_key: String,
     threads: Option<File>,
@@ -147,12 +145,12 @@ fn parse_ns(text: &str, key: &str) -> Option<u64> {
     line.trim().parse::<u64>().ok()?.checked_mul(1_000)
 }
 
-/// The descendants of a keeper, which hold as far as they do not work against it.
+/// Freezer backend that signals a supervisor's descendants. Uncooperative processes can evade it.
 #[derive(Debug)]
 pub(super) struct SignalHold {
     keeper: i32,
     tick_ns: u64,
-    /// Whom this stopped; others stay as they are.
+    /// PIDs that this freezer stopped. Only these are resumed.
     stopped: RefCell<HashSet<i32>>,
 }
 
@@ -165,7 +163,7 @@ impl SignalHold {
             }
             return;
         }
-        // Whoever was born meanwhile is found by the next look.
+        // Repeat until a scan finds no newly forked process.
         let mut known = HashSet::new();
         loop {
             let count = known.len();
@@ -181,11 +179,12 @@ impl SignalHold {
         }
     }
 
-    /// Ticks of who lives, of those that they waited for, and of those that the keeper did.
+    /// Sums the CPU time of live processes, their reaped children and the supervisor's reaped
+    /// children.
     fn look(&self) -> Look {
         let reaped = Stat::read(self.keeper).map(|stat| stat.children_ticks);
         let members = self.members();
-        // A process's first thread may wait for the others.
+        // Check every thread: the main thread may be blocked while others run.
         let works =
             |pid: i32| threads(pid).iter().any(|thread| matches!(state(thread), Some('R' | 'D')));
         let living: u64 = members.iter().map(|(_, stat)| stat.ticks + stat.children_ticks).sum();
@@ -198,7 +197,7 @@ impl SignalHold {
         }
     }
 
-    /// The tree without its keeper, parents before their children.
+    /// Returns the supervisor's descendants, parents before children.
     fn members(&self) -> Vec<(i32, Stat)> {
         let mut members = Vec::new();
         let mut parents = vec![self.keeper];
@@ -223,7 +222,7 @@ fn send(pid: i32, signal: Signal) {
     }
 }
 
-/// What a thread does, as the kernel's letter says.
+/// Returns a thread's state letter from `/proc/<thread>/stat`.
 fn state(thread: &str) -> Option<char> {
     let bytes = std::fs::read(format!("/proc/{thread}/stat")).ok()?;
     String::from_utf8_lossy(&bytes).rsplit_once(')')?.1.trim_start().chars().next()
@@ -241,20 +240,20 @@ fn children(pid: i32) -> Vec<i32> {
     words.iter().flat_map(|text| text.split_whitespace()).flat_map(str::parse).collect()
 }
 
-/// What the kernel says of a process.
+/// Fields parsed from `/proc/<pid>/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     parent: i32,
     is_busy: bool,
     is_stopped: bool,
     ticks: u64,
-    /// Of the children that it waited for.
+    /// CPU ticks of reaped children.
     children_ticks: u64,
 }
 
 impl Stat {
     fn read(pid: i32) -> Option<Self> {
-        // The name may hold any byte.
+        // The process name may not be valid UTF-8.
         let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
         Self::parse(&String::from_utf8_lossy(&bytes))
     }
@@ -303,7 +302,7 @@ mod tests {
 
     #[test]
     fn signals_hold_a_tree_with_its_grandchildren() {
-        // `sh` has the loop in a child of its own; both are ours, as a keeper's would be.
+        // `sh` stands in for the supervisor and runs the loop in a child process.
         let script = "(while :; do :; done) & wait";
         let mut shell =
             Command::new("sh").args(["-c", script]).stdin(Stdio::null()).spawn().unwrap();

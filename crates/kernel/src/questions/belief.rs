@@ -1,34 +1,34 @@
-//! A belief: what a process says of the next symbol, and the rule that bounds it.
+//! Parses and clips the probability distribution that a process predicts for the next symbol.
 
-/// Probabilities count in units of 2^-32; this is one.
+/// Probability 1 in fixed-point units of 2^-32.
 pub const ONE: u64 = 1 << 32;
-/// The least probability that counts, 2^-16: no symbol can cost more than 16 bits.
+/// Minimum probability, 2^-16. Limits the loss per symbol to 16 bits.
 pub const FLOOR: u32 = 1 << 16;
-/// Bits that one symbol can gain or lose.
+/// Maximum bits gained or lost per symbol.
 pub const SYMBOL_BITS_MAX: u64 = 16;
 
-/// A belief over the outcomes of a question.
+/// A probability distribution over the outcomes of a question.
 #[derive(Clone, Debug, Default)]
 pub struct Belief {
     probabilities: Vec<u32>,
-    /// Sum over the outcomes of what each has above the floor, once raised to it.
+    /// Total probability mass above the floor, summed over all outcomes.
     above: u64,
 }
 
-/// Why bytes are no belief.
+/// Why a belief could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// Not four bytes for each outcome.
+    /// The input is not four bytes per outcome.
     Length,
     /// The sum is not 2^32 ± the number of outcomes.
     Sum,
 }
 
 impl Belief {
-    /// Reads a belief over `outcomes` outcomes: little-endian u32, one each.
+    /// Parses one little-endian u32 probability per outcome.
     ///
     /// # Errors
-    /// [`Malformed`]; the belief is unchanged then.
+    /// [`Malformed`], leaving the belief unchanged.
     pub fn read(&mut self, bytes: &[u8], outcomes: usize) -> Result<(), Malformed> {
         if bytes.len() != outcomes * 4 {
             return Err(Malformed::Length);
@@ -44,13 +44,12 @@ impl Belief {
         Ok(())
     }
 
-    /// The probability of `outcome` after clipping and renormalising, at least [`FLOOR`].
+    /// Returns the probability of `outcome` after clipping and renormalising, at least [`FLOOR`].
     ///
-    /// Rule: each probability is raised to the floor; if the sum then exceeds one, what each has
-    /// above the floor is scaled down by the same ratio, rounded down, so that it does not:
-    /// `F + floor((q − F) · (2^32 − n·F) / Σ(q − F))`. A belief that keeps the floor and does not
-    /// exceed one counts as it is. No probability exceeds 1 − 2^-16 as long as there are two
-    /// outcomes and the sum is not below one.
+    /// Each probability `q` is raised to the floor `F`. If the sum then exceeds one, the excess
+    /// over the floor is scaled down uniformly: `F + floor((q − F) · (2^32 − n·F) / Σ(q − F))`. A
+    /// belief that respects the floor and sums to at most one is unchanged. With at least two
+    /// outcomes and a sum of at least one, no probability exceeds 1 − 2^-16.
     #[must_use]
     pub fn probability(&self, outcome: usize) -> u32 {
         let raised = self.probabilities.get(outcome).copied().unwrap_or(0).max(FLOOR);
@@ -101,9 +100,8 @@ mod tests {
     }
 
     proptest! {
-        /// Goal: any accepted belief becomes one that sums to at most one and keeps the floor, and
-        /// clipping changes no order. Method: random weights over 2 to 256 outcomes, many of them
-        /// tiny.
+        /// Clipped probabilities sum to at most one, respect the floor and keep their order. Uses
+        /// random weights over 2 to 256 outcomes, many of them tiny.
         #[test]
         fn clipping_bounds_and_orders(weights in prop::collection::vec(0u32..40, 2..257)) {
             let weights: Vec<u64> = weights.iter().map(|&w| 1u64 << (w / 2)).collect();

@@ -1,4 +1,4 @@
-//! `believe` and `observe` as guests call them.
+//! The `believe` and `observe` host calls.
 
 use wasmtime::Caller;
 
@@ -7,7 +7,7 @@ use crate::guest::GuestState;
 use crate::imports::memory;
 use crate::wasi::WasiView;
 
-/// The errno of WASI that tells a guest why.
+/// Maps a rejection to the WASI errno returned to the guest.
 fn errno(refusal: Refusal) -> i32 {
     match refusal {
         Refusal::Busy => 6,
@@ -21,14 +21,14 @@ fn errno(refusal: Refusal) -> i32 {
     }
 }
 
-/// `believe(question, ptr, len)`: fixes a belief over the next chunk of a stream.
+/// `believe(question, ptr, len)`: submits a prediction for the next chunk of a stream.
 pub(crate) fn believe(
     mut caller: Caller<'_, GuestState>,
     question: i32,
     ptr: i32,
     len: i32,
 ) -> i32 {
-    // No belief is longer; whatever else a guest claims is refused before a byte is read.
+    // Cap the charge at the largest valid belief. Longer ones are rejected without being read.
     let longest = 4 * 256;
     caller.data_mut().charge(u64::from(len.cast_unsigned()).min(longest));
     let Some(memory) = memory(&mut caller) else { return -errno(Refusal::Memory) };
@@ -45,7 +45,8 @@ pub(crate) fn believe(
     fixed.map_or_else(|refusal| -errno(refusal), |()| 0)
 }
 
-/// `observe(question, ptr, len)`: reveals the next chunk of a stream; bytes read, 0 at its end.
+/// `observe(question, ptr, len)`: reads the next chunk of a stream. Returns its length, or 0 at the
+/// end.
 pub(crate) fn observe(
     mut caller: Caller<'_, GuestState>,
     question: i32,

@@ -1,6 +1,6 @@
-//! Logarithms to base two of 32-bit integers, in fixed point and without tables or floats.
+//! Fixed-point base-2 logarithm of 32-bit integers, without tables or floating point.
 
-/// Fraction bits of a logarithm: the unit of all information is 2^-32 bit.
+/// Number of fractional bits. Information is measured in units of 2^-32 bit.
 pub const FRACTION_BITS: u32 = 32;
 
 /// log2 of `number` (at least 1; 0 counts as 1) in units of 2^-32 bit, rounded down.
@@ -42,7 +42,7 @@ mod tests {
         assert_eq!(log2_q32(0), 0);
     }
 
-    /// log2(3), log2(10) and log2(2^32 − 1) to 2^-32, from tables of many digits.
+    /// Checks log2(3), log2(10) and log2(2^32 − 1) against high-precision reference values.
     #[test]
     fn known_values() {
         // 1.58496250072115618145…, 3.32192809488736234787…
@@ -52,8 +52,8 @@ mod tests {
     }
 
     proptest! {
-        /// Goal: the error stays within its bound. Method: the platform's log2, itself good to
-        /// 2^-47 here; the tests in Python compare with exact integers of arbitrary size.
+        /// The error stays within its bound relative to `f64::log2`, which is accurate to 2^-47
+        /// here. The Python tests compare against exact integer arithmetic.
         #[test]
         fn near_the_platforms(number in 1u32..) {
             #[allow(clippy::cast_precision_loss)]

@@ -1,4 +1,4 @@
-//! The public belief of a stream: an adaptive model of order 0, the same for every process.
+//! The public baseline predictor: an adaptive order-0 model, identical for every process.
 
 use super::belief::{FLOOR, ONE};
 
@@ -14,7 +14,7 @@ pub struct OrderZero {
 }
 
 impl OrderZero {
-    /// Nothing seen of an alphabet of `outcomes` symbols.
+    /// Creates a uniform model over `outcomes` symbols.
     #[must_use]
     pub fn new(outcomes: usize) -> Self {
         Self { counts: vec![0; outcomes], total: 0 }

@@ -18,7 +18,7 @@ fn words(probabilities: &[u32]) -> Vec<u8> {
     probabilities.iter().flat_map(|word| word.to_le_bytes()).collect()
 }
 
-/// Goal: a belief must be fixed before its symbol is seen, and is used once.
+/// A belief applies only to the next chunk revealed.
 #[test]
 fn a_belief_counts_for_one_chunk() {
     let mut questions = Questions::default();
@@ -40,7 +40,7 @@ fn a_belief_counts_for_one_chunk() {
     let blocks: Vec<Block> = questions.take_blocks().collect();
     assert_eq!(blocks.len(), 1);
     assert_eq!((blocks[0].believed, blocks[0].own.len()), (1, 16));
-    // One symbol, nearly certain against one half: almost one bit.
+    // A near-certain correct prediction against a baseline of 1/2 gains almost one bit.
     assert!(blocks[0].bits_q32 > (1 << 32) - (1 << 20) && blocks[0].bits_q32 < 1 << 32);
     assert_eq!((blocks[0].lost, purse.free), (0, 100_000));
 }
@@ -121,9 +121,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// Goal: no order of beliefs and observations makes a debt, loses a credit, or books other
-    /// bits than the logarithms of what is recorded. Method: random steps over random texts; the
-    /// purse holds little, so that stakes are refused too.
+    /// Random call sequences conserve credits, cause no debt and score exactly the recorded
+    /// probabilities. The purse is small, so some stakes are rejected.
     #[test]
     fn nobody_is_in_debt(
         text in prop::collection::vec(0u8..4, 1..600),

@@ -1,10 +1,10 @@
-//! The text of a stream: its bytes, and which outcome each of them is.
+//! The contents of a prediction stream and the mapping from its bytes to outcome indices.
 
 use std::path::Path;
 
 use crate::error::{KernelError, Result};
 
-/// Bytes of a stream.
+/// Maximum stream size, in bytes.
 pub const TEXT_BYTES_MAX: u64 = 64 << 20;
 const NO_OUTCOME: u16 = u16::MAX;
 
@@ -17,12 +17,12 @@ pub struct Text {
 }
 
 impl Text {
-    /// Takes a text over `alphabet`, whose bytes are the outcomes in their order; an empty alphabet
-    /// is that of all bytes.
+    /// Creates a stream over `alphabet`, which lists the symbols in outcome order. An empty
+    /// alphabet means all 256 byte values.
     ///
     /// # Errors
-    /// [`KernelError::Protocol`] for an alphabet of one symbol or with one twice, for a byte that
-    /// is not in it, and for a text that is too long.
+    /// [`KernelError::Protocol`] if the alphabet has only one symbol or a duplicate, a byte is not
+    /// in the alphabet, or the stream is too long.
     pub fn new(bytes: Vec<u8>, alphabet: &[u8]) -> Result<Self> {
         let bad = |what: String| Err(KernelError::Protocol(what));
         if bytes.len() as u64 > TEXT_BYTES_MAX {
@@ -46,10 +46,10 @@ impl Text {
         Ok(Self { bytes, outcome, outcomes: alphabet.len() })
     }
 
-    /// Reads a text from a file.
+    /// Loads a stream from a file.
     ///
     /// # Errors
-    /// [`KernelError::Io`], and as [`Text::new`].
+    /// [`KernelError::Io`], or any error of [`Text::new`].
     pub fn read(path: &Path, alphabet: &[u8]) -> Result<Self> {
         let bytes = std::fs::read(path).map_err(|source| KernelError::Io {
             what: "cannot read a stream",
@@ -59,19 +59,19 @@ impl Text {
         Self::new(bytes, alphabet)
     }
 
-    /// Its symbols as they are shown to guests.
+    /// Returns the raw symbols that guests observe.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// How many symbols the alphabet has.
+    /// Returns the alphabet size.
     #[must_use]
     pub fn outcomes(&self) -> usize {
         self.outcomes
     }
 
-    /// The outcome at `position`, which is inside the text.
+    /// Returns the outcome index of the symbol at `position`, which must be in bounds.
     #[must_use]
     pub fn outcome(&self, position: usize) -> usize {
         usize::from(self.outcome[usize::from(self.bytes[position])])

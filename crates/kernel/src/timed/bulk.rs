@@ -1,32 +1,32 @@
-//! Bulk operations in pieces, with a call of the host now and then.
+//! Splits bulk memory operations into chunks with preemption points between them.
 //!
-//! The engine does them in host code and tells nobody, so that a timer would hardly ever find a loop of
-//! them in the guest's own.
+//! Wasmtime runs these operations in host code without invoking the call hook. In a loop of them,
+//! the timer signal would almost never land in guest code.
 
 use wasm_encoder::{BlockType, InstructionSink};
 
-/// Bytes that are filled or copied at once: tens of microseconds.
+/// Bytes filled or copied per chunk, which takes tens of microseconds.
 pub(super) const PIECE_BYTES: i32 = 256 << 10;
-/// After so many bytes the host is called, be they of one operation or of many.
+/// Bytes processed between preemption points, summed across operations.
 const SILENT_BYTES: i32 = 64 << 10;
-/// What an operation counts for besides its bytes.
+/// Fixed cost of an operation, expressed in bytes.
 const OPERATION_BYTES: i32 = 128;
 
-/// Globals that the code here uses: the count of silent bytes, then three operands.
+/// Number of added globals: the byte count since the last preemption point, then three operands.
 pub(super) const GLOBALS: u32 = 4;
 
-/// One kind of operation.
+/// A bulk memory operation.
 #[derive(Clone, Copy)]
 pub(super) enum Bulk {
     /// `memory.fill`
     Fill,
     /// `memory.copy`
     Copy,
-    /// `memory.init` of a segment with so many bytes
+    /// `memory.init`, with the segment's index and length in bytes
     Init(u32, i64),
 }
 
-/// Where its operands are: to, what or from where, how many bytes.
+/// Where the operands (destination, value or source, length) are stored.
 #[derive(Clone, Copy)]
 enum Operands {
     Params,
@@ -49,12 +49,13 @@ impl Operands {
     }
 }
 
-/// Calls the host and changes nothing: a guest whose turn is over passes it on there.
+/// Emits a preemption point: a no-op host call in which the guest yields if its slice has expired.
 fn call_host(code: &mut InstructionSink<'_>) {
     code.i32_const(0).memory_grow(0).drop();
 }
 
-/// Counts an operation and the bytes that lie on the stack, and calls the host now and then.
+/// Emits code that adds the length on the stack to the byte count and calls the host once the count
+/// exceeds its threshold.
 pub(super) fn count(code: &mut InstructionSink<'_>, silent: u32) {
     code.i32_const(OPERATION_BYTES).i32_add().global_get(silent).i32_add().global_set(silent);
     code.global_get(silent).i32_const(SILENT_BYTES).i32_gt_u().if_(BlockType::Empty);
@@ -63,10 +64,10 @@ pub(super) fn count(code: &mut InstructionSink<'_>, silent: u32) {
     code.end();
 }
 
-/// An operation in the middle of other code, with its operands on the stack.
+/// Emits a chunked operation inline, taking its operands from the stack.
 ///
-/// A call would make the engine keep the values of the loops around it in memory: a sieve took 5 %
-/// longer for one `memory.fill`.
+/// A call would force the enclosing loops to spill their registers: one `memory.fill` call slowed a
+/// sieve by 5 %.
 pub(super) fn in_place(code: &mut InstructionSink<'_>, bulk: Bulk, silent: u32) {
     let operands = Operands::Globals(silent + 1);
     for which in [2, 1, 0] {
@@ -75,7 +76,7 @@ pub(super) fn in_place(code: &mut InstructionSink<'_>, bulk: Bulk, silent: u32) 
     Writer { code, bulk, operands, silent }.write();
 }
 
-/// An operation as the body of a function that has its operands as parameters.
+/// Emits a chunked operation as a function body, taking its operands from the parameters.
 pub(super) fn as_function(code: &mut InstructionSink<'_>, bulk: Bulk, silent: u32) {
     Writer { code, bulk, operands: Operands::Params, silent }.write();
 }
@@ -102,7 +103,7 @@ impl Writer<'_, '_> {
         self.code.br(1).end();
         self.trap_beyond();
         if matches!(self.bulk, Bulk::Copy) {
-            // In the order in which no piece overwrites a later one.
+            // Choose the direction so that no chunk overwrites the source of a later chunk.
             self.get(0);
             self.get(1);
             self.code.i32_le_u().if_(BlockType::Empty);
@@ -118,7 +119,7 @@ impl Writer<'_, '_> {
         self.code.end();
     }
 
-    /// The operation with the operands as they are.
+    /// Emits the unchunked operation on the current operands.
     fn whole(&mut self) {
         for which in 0..3 {
             self.get(which);
@@ -134,7 +135,8 @@ impl Writer<'_, '_> {
         };
     }
 
-    /// One that leads out of memory, or of its segment, is done whole, and traps as it would have.
+    /// Emits bounds checks. An out-of-bounds operation runs unchunked, so it traps like the
+    /// original.
     fn trap_beyond(&mut self) {
         self.trap_unless(0, None);
         match self.bulk {
@@ -158,7 +160,7 @@ impl Writer<'_, '_> {
         self.code.end();
     }
 
-    /// All pieces but the last one, from the beginning.
+    /// Emits an ascending loop over all chunks except the last.
     fn forwards(&mut self) {
         self.code.loop_(BlockType::Empty);
         self.get(0);
@@ -176,7 +178,7 @@ impl Writer<'_, '_> {
         self.again();
     }
 
-    /// All pieces but the first one, from the end.
+    /// Emits a descending loop over all chunks except the first.
     fn backwards(&mut self) {
         self.code.loop_(BlockType::Empty);
         self.shorten();

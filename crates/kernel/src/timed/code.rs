@@ -1,4 +1,4 @@
-//! Where a module's compiled code lies, and how a guest is made to call the host from there.
+//! Locates a module's machine code and the trampoline used to inject a host call into it.
 
 #![allow(unsafe_code)]
 
@@ -11,20 +11,20 @@ use wasmtime::{AsContextMut, Func, Instance, Module};
 use super::rewrite::HERE_EXPORT;
 use crate::error::{KernelError, Result};
 
-/// What the engine's record of an instance begins with, and that of a host function.
+/// Magic numbers at the start of wasmtime's instance context and host function context.
 const INSTANCE: u32 = u32::from_le_bytes(*b"core");
 const HOST_FUNCTION: u32 = u32::from_le_bytes(*b"ACHF");
 
-/// The addresses of one module's code.
+/// Address ranges of one module's machine code.
 #[derive(Debug)]
 pub struct Code {
     text: Range<usize>,
-    /// Of the module's own functions, in order. What lies between them enters and leaves them.
+    /// Sorted ranges of the Wasm functions. The gaps contain entry and exit trampolines.
     functions: Vec<Range<usize>>,
 }
 
 impl Code {
-    /// Finds the code of a module that [`super::rewrite`] made.
+    /// Collects the code ranges of a module produced by [`super::rewrite`].
     #[must_use]
     pub fn of(module: &Module) -> Self {
         let text = module.text();
@@ -37,13 +37,13 @@ impl Code {
         Self { text: start..start + text.len(), functions }
     }
 
-    /// Whether `address` is in the module's compiled code, its own functions or what is between them.
+    /// Returns whether `address` is in the module's text section, including trampolines.
     #[must_use]
     pub fn is_text(&self, address: usize) -> bool {
         self.text.contains(&address)
     }
 
-    /// Whether `address` is in one of its own functions: from there the host can be called.
+    /// Returns whether `address` is in a Wasm function, where a host call can be injected.
     #[must_use]
     pub fn contains(&self, address: usize) -> bool {
         let next = self.functions.partition_point(|function| function.start <= address);
@@ -52,17 +52,17 @@ impl Code {
     }
 }
 
-/// A call of a host function that does nothing, as one guest's code would make it.
+/// Calls a no-op host function exactly as the guest's compiled code would.
 #[derive(Debug)]
 pub struct WayOut {
     code: Arc<Code>,
-    /// Compiled with the module: leaves its code, and calls the host.
+    /// Address of the Wasm-to-host trampoline compiled with the module.
     call: usize,
     callee: usize,
     caller: usize,
 }
 
-/// The engine's record of a function, `VMFuncRef`.
+/// Mirrors the layout of wasmtime's `VMFuncRef`.
 #[repr(C)]
 struct Record {
     from_host: usize,
@@ -72,11 +72,11 @@ struct Record {
 }
 
 impl WayOut {
-    /// Finds the way out of a guest that was instantiated from what [`super::rewrite`] made.
+    /// Locates the trampoline for an instance of a module produced by [`super::rewrite`].
     ///
     /// # Errors
-    /// [`KernelError::Engine`] when the engine does not keep functions as it is known to, or
-    /// captures backtraces.
+    /// [`KernelError::Engine`] if wasmtime's internal layout is not as expected or backtraces are
+    /// enabled.
     pub fn find(
         mut store: impl AsContextMut<Data: 'static>,
         instance: &Instance,
@@ -90,8 +90,8 @@ impl WayOut {
         let here = instance.get_func(&mut store, HERE_EXPORT);
         let here = here.ok_or_else(|| broken("no function that was added"))?.to_raw(&mut store);
         let host = Func::wrap(&mut store, || {}).to_raw(&mut store);
-        // SAFETY: both point to the engine's records of functions of this store, which has them as
-        // long as it lives; the engine's version is pinned, and what is read is checked.
+        // SAFETY: both pointers refer to `VMFuncRef`s that this store owns for its whole lifetime.
+        // The wasmtime version is pinned, and the values read are validated below.
         let (here, host) = unsafe { (record(here), record(host)) };
         if !code.contains(here.from_guest) {
             return Err(broken("a function that is not where its record says"));
@@ -99,7 +99,7 @@ impl WayOut {
         if !code.is_text(host.from_guest) || code.contains(host.from_guest) {
             return Err(broken("no way from compiled code to the host"));
         }
-        // SAFETY: the last word of a record is the address of what its function belongs to.
+        // SAFETY: the last word of a `VMFuncRef` points to the function's context.
         let kinds = unsafe { [*(here.context as *const u32), *(host.context as *const u32)] };
         if kinds != [INSTANCE, HOST_FUNCTION] {
             return Err(broken("functions that belong to something else"));
@@ -108,21 +108,21 @@ impl WayOut {
         Ok(Self { code, call: host.from_guest, callee, caller })
     }
 
-    /// The guest's code.
+    /// Returns the address ranges of the guest's code.
     #[must_use]
     pub fn code(&self) -> &Code {
         &self.code
     }
 
-    /// Calls the host.
+    /// Calls the host on behalf of the interrupted guest.
     ///
     /// # Safety
-    /// The guest runs on this thread, was interrupted in a function of its own, and goes on only when
-    /// this has returned. Nothing on the stack above needs to be dropped: a guest that is ended here
-    /// does not come back.
+    /// The guest must be running on this thread, must have been interrupted in one of its Wasm
+    /// functions, and must not resume until this returns. No calling frame may need dropping,
+    /// because this call does not return if the guest is killed.
     pub(super) unsafe fn call(&self) {
-        // SAFETY: compiled functions take two addresses in the first two registers of the system's
-        // convention, and keep those registers that it wants kept.
+        // SAFETY: compiled functions take two context pointers in the first two argument registers
+        // of the C calling convention and preserve its callee-saved registers.
         unsafe {
             let call: extern "C" fn(usize, usize) = std::mem::transmute(self.call);
             call(self.callee, self.caller);
@@ -131,7 +131,7 @@ impl WayOut {
 }
 
 unsafe fn record<'a>(function: *mut c_void) -> &'a Record {
-    // SAFETY: the caller's.
+    // SAFETY: the caller guarantees that `function` points to a live `VMFuncRef`.
     unsafe { &*function.cast::<Record>() }
 }
 

@@ -1,14 +1,14 @@
-//! What a module needs so that it can be interrupted without counting.
+//! Rewrites a module so that it can be preempted without fuel metering.
 //!
-//! Functions are added behind its own, so that no index changes:
-//! - `memory.fill` and `memory.copy`, large ones in pieces, with a call of the host now and then: the
-//!   engine does them in host code and tells nobody;
-//! - one that is called behind other operations of this kind, and counts them, too;
-//! - one that does nothing, and is exported: it tells where an instance is;
-//! - `memory.init` for each large passive segment.
+//! These functions are appended, so that no existing index changes:
+//! - chunked `memory.fill` and `memory.copy` with preemption points, because wasmtime runs the
+//!   originals in host code without invoking the call hook;
+//! - a counter that is called after other operations that bypass the hook;
+//! - an exported no-op, used to locate the instance's context;
+//! - a chunked `memory.init` for each large passive segment.
 //!
-//! A start function is exported instead, and called first: before there is an instance nothing in it
-//! could be interrupted. Everything else is copied byte for byte.
+//! A start function is turned into an export and called after instantiation, because preemption
+//! needs an instance. Everything else is copied byte for byte.
 
 use std::borrow::Cow;
 
@@ -23,14 +23,14 @@ use super::bulk::{self, Bulk, PIECE_BYTES};
 
 type Result<T> = std::result::Result<T, BinaryReaderError>;
 
-/// What a segment counts for that is written whole, whatever part of it is.
+/// Bytes counted for an unchunked `memory.init`, regardless of its actual length.
 const SMALL_BYTES: i32 = 8 << 10;
-/// The engine expands copies of so many bytes at most, when their length is constant.
+/// Largest constant-length copy that wasmtime inlines, in bytes.
 const EXPANDED_BYTES: i32 = 128;
-/// Operations of a module that are written in place at most: each takes a hundred bytes and more.
+/// Maximum number of inlined operations per module. Each adds over a hundred bytes of code.
 const IN_PLACE_MAX: usize = 1_000;
 
-/// Export of a function that does nothing.
+/// Export name of the no-op function used to locate the instance's context.
 pub(crate) const HERE_EXPORT: &str = "maxwell:here";
 /// Export of the start function, if the module has one.
 pub(crate) const START_EXPORT: &str = "maxwell:start";
@@ -43,10 +43,10 @@ const START: u8 = 8;
 const CODE: u8 = 10;
 const DATA_COUNT: u8 = 12;
 
-/// Types that are added, and functions of them in this order.
+/// Parameter lists of the appended function types, in order.
 const TYPES: [&[ValType]; 3] = [&[], &[ValType::I32], &[ValType::I32, ValType::I32, ValType::I32]];
 
-/// What is known of a module before its code.
+/// Index counts and segment information needed to rewrite a module's code.
 #[derive(Default)]
 struct Found {
     types: u32,
@@ -54,7 +54,7 @@ struct Found {
     globals: u32,
     has_memory: bool,
     start: Option<u32>,
-    /// Passive segments that are written in pieces, with their lengths.
+    /// Index and length of each passive segment large enough to need chunking.
     large: Vec<(u32, i64)>,
 }
 
@@ -65,7 +65,7 @@ impl Found {
     fn copy(&self) -> u32 {
         self.functions + 1
     }
-    /// The first of the globals that are added.
+    /// Returns the index of the first added global, the byte counter.
     fn silent(&self) -> u32 {
         self.globals
     }
@@ -85,10 +85,10 @@ impl Found {
     }
 }
 
-/// Rewrites `wasm`, a valid module that admission has rewritten otherwise.
+/// Makes a validated module preemptible. Runs after allocator instrumentation.
 ///
 /// # Errors
-/// [`crate::KernelError::InvalidModule`] for bytes that are no valid module.
+/// [`crate::KernelError::InvalidModule`] if `wasm` cannot be parsed.
 pub(crate) fn rewrite(wasm: &[u8]) -> crate::Result<Cow<'_, [u8]>> {
     assemble(wasm).map_err(crate::admission::invalid)
 }
@@ -117,7 +117,7 @@ fn find(wasm: &[u8]) -> Result<Found> {
             Payload::MemorySection(section) => found.has_memory |= section.count() > 0,
             Payload::StartSection { func, .. } => found.start = Some(func),
             Payload::DataCountSection { .. } => has_data_count = true,
-            // Without a count no code uses a segment.
+            // Without a data count section, code cannot refer to segments.
             Payload::DataSection(section) if has_data_count => {
                 for (segment, data) in (0..).zip(section) {
                     let data = data?;
@@ -142,7 +142,7 @@ fn assemble(wasm: &[u8]) -> Result<Cow<'_, [u8]>> {
         let Some((id, range)) = payload.as_section() else { continue };
         let data = &wasm[range];
         if !has_globals && matches!(id, EXPORT..=DATA_COUNT) {
-            // In their order this is where they belong.
+            // The module has no global section, so insert one at its required position.
             module.section(&RawSection { id: GLOBAL, data: &with_globals(&[0])? });
             has_globals = true;
         }
@@ -163,11 +163,11 @@ fn assemble(wasm: &[u8]) -> Result<Cow<'_, [u8]>> {
         };
         module.section(&RawSection { id, data: &new });
     }
-    // Without code of its own there is nothing to interrupt.
+    // A module without code needs no preemption.
     Ok(if has_code { Cow::Owned(module.finish()) } else { Cow::Borrowed(wasm) })
 }
 
-/// A vector section with `more` items, which `add` writes.
+/// Appends `more` entries, encoded by `add`, to a vector section.
 fn extended(data: &[u8], more: u32, add: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>> {
     let mut reader = BinaryReader::new(data, 0);
     let count = reader.read_var_u32()?;
@@ -244,7 +244,8 @@ fn with_code(data: &[u8], found: &Found) -> Result<Vec<u8>> {
     Ok(new)
 }
 
-/// A body with calls in place of what the engine would do silently; `None` when there is none.
+/// Adds preemption points to operations that bypass the call hook. Returns `None` if the body has
+/// no such operation.
 fn calling(
     body: &FunctionBody<'_>,
     whole: &[u8],
@@ -261,7 +262,7 @@ fn calling(
         let from = reader.original_position() - start;
         let operator = reader.read()?;
         let to = reader.original_position() - start;
-        // The length is what the operator before left.
+        // The previous operator pushed the length operand.
         let was_short = is_short;
         is_short = matches!(operator, Operator::I32Const { value: 0..=EXPANDED_BYTES });
         let callee = match operator {
@@ -298,7 +299,7 @@ fn calling(
     }))
 }
 
-/// Whether the engine does an operation in host code that says nothing: a call behind it counts it.
+/// Returns whether wasmtime runs `operator` in host code without invoking the call hook.
 fn is_silent(operator: &Operator<'_>) -> bool {
     matches!(
         operator,
@@ -311,11 +312,11 @@ fn is_silent(operator: &Operator<'_>) -> bool {
     )
 }
 
-/// Where a body has bulk operations in loops that call no function otherwise, in order.
+/// Returns the sorted offsets of bulk operations inside loops that contain no calls.
 fn in_loops_without_calls(body: &FunctionBody<'_>) -> Result<Vec<usize>> {
     let mut reader = body.get_operators_reader()?;
     let (mut found, mut here) = (Vec::new(), Vec::new());
-    // Blocks that are open, and how many were when the outermost loop began.
+    // Current nesting depth, and the depth of the outermost enclosing loop.
     let (mut open, mut outermost) = (0_u32, None);
     let mut has_call = false;
     while !reader.eof() {
@@ -370,7 +371,7 @@ fn unreachable() -> Vec<u8> {
     })
 }
 
-/// Counts an operation whose bytes are its parameter.
+/// Builds the function that adds its argument to the byte counter.
 fn counter(found: &Found) -> Vec<u8> {
     if !found.has_memory {
         return unreachable();
@@ -381,7 +382,7 @@ fn counter(found: &Found) -> Vec<u8> {
     })
 }
 
-/// An operation: to, what or from where, how many bytes.
+/// Builds the function for a chunked operation. It takes destination, value or source, and length.
 fn operation(found: &Found, bulk: Bulk) -> Vec<u8> {
     if !found.has_memory {
         return unreachable();

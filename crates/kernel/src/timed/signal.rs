@@ -1,7 +1,8 @@
-//! The timer that interrupts a running guest: one for each cell, and the handler of its signal.
+//! The per-cell POSIX timer and signal handler that preempt a running guest.
 //!
-//! The handler looks where the thread was. In compiled code, which holds no lock and is not inside
-//! the allocator, it calls the host as the guest would, and returns in the guest's next turn.
+//! The handler inspects the interrupted address. Compiled guest code holds no locks and is never
+//! inside the host allocator, so there the handler can call the host on the guest's behalf. That
+//! call returns in the guest's next slice.
 
 #![allow(unsafe_code)]
 
@@ -16,25 +17,25 @@ use super::turn;
 use crate::error::{KernelError, Result};
 use crate::signal_mask;
 
-/// `fcntl(2)`: who is told that something arrived.
+/// `fcntl(2)` command that sets the recipient of `SIGIO`.
 const F_SETOWN_EX: libc::c_int = 15;
-/// `struct f_owner_ex` of a thread: its kind, and its number.
+/// `struct f_owner_ex` type that selects a single thread.
 const F_OWNER_TID: libc::c_int = 0;
 
-/// The signal; the C library and wasmtime use others.
+/// Returns the timer's signal number, chosen not to conflict with libc or wasmtime.
 fn number() -> libc::c_int {
     libc::SIGRTMIN() + 3
 }
 
-/// A timer that interrupts the thread which made it.
+/// A POSIX timer that signals the thread that created it.
 #[derive(Debug)]
 pub(super) struct Timer(usize);
 
 impl Timer {
-    /// A timer of this thread.
+    /// Creates a timer for the calling thread.
     ///
     /// # Errors
-    /// [`KernelError::Setup`] when the system has no more of them for this user.
+    /// [`KernelError::Setup`] if the user's timer limit is exhausted.
     pub(super) fn new() -> Result<Self> {
         install()?;
         // After `install`: a pending signal is delivered as soon as it is unblocked.
@@ -59,17 +60,17 @@ impl Timer {
         )))
     }
 
-    /// What [`Timer::of`] finds it by.
+    /// Returns the raw timer handle.
     pub(super) fn address(&self) -> usize {
         self.0
     }
 
-    /// The timer with this address, which exists.
+    /// Borrows a timer by its raw handle. The timer must still exist.
     pub(super) fn of(address: usize) -> ManuallyDrop<Self> {
         ManuallyDrop::new(Self(address))
     }
 
-    /// Interrupts the thread in `ns`; never when 0.
+    /// Arms the timer to fire in `ns` nanoseconds. 0 disarms it.
     pub(super) fn set(&self, ns: u64) {
         // Both parts are below 2^63 for any `u64`.
         #[allow(clippy::cast_possible_wrap)]
@@ -86,10 +87,10 @@ impl Timer {
     }
 }
 
-/// Interrupts this thread, too, whenever something arrives at `socket`; returns whether it will.
+/// Enables `SIGIO` for this thread when `socket` becomes readable. Returns whether it succeeded.
 pub(super) fn hear(socket: BorrowedFd<'_>) -> bool {
     let fd = socket.as_raw_fd();
-    // SAFETY: all calls get a descriptor that is open, and the second one numbers that outlive it.
+    // SAFETY: `fd` is open for all calls, and `owner` outlives the call that reads it.
     unsafe {
         let owner = [F_OWNER_TID, libc::gettid()];
         let flags = libc::fcntl(fd, libc::F_GETFL);
@@ -105,10 +106,10 @@ impl Drop for Timer {
     }
 }
 
-/// Installs the handler, once for the process.
+/// Installs the signal handler once per process.
 ///
 /// # Errors
-/// [`KernelError::Setup`] when the system refuses.
+/// [`KernelError::Setup`] if `sigaction` fails or the architecture is not x86-64.
 fn install() -> Result<()> {
     if !cfg!(target_arch = "x86_64") {
         let why = "timed metering is for x86-64 processors; set metering = \"counted\"";
@@ -119,13 +120,15 @@ fn install() -> Result<()> {
         // SAFETY: `sigaction` is plain data, for which all zeros are valid.
         let mut action: libc::sigaction = unsafe { zeroed() };
         action.sa_sigaction = on_signal as *const () as usize;
-        // It runs on the guest's own stack, which has room beyond what compiled code may use, and
-        // waits there for the guest's next turn; others are interrupted meanwhile.
+        // The handler runs on the guest's stack, which has headroom beyond the Wasm stack limit,
+        // and stays suspended there until the guest's next slice. `SA_NODEFER` lets other guests be
+        // preempted in the meantime.
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART | libc::SA_NODEFER;
-        // SIGIO says that something arrived. It waits once, however much that is: each signal of the
-        // timer's kind would take a frame of the guest's stack.
+        // Control messages use SIGIO because pending instances coalesce. Real-time signals queue,
+        // and each would push a frame onto the guest's stack.
         [number(), libc::SIGIO].into_iter().all(|signal| {
-            // SAFETY: `action` outlives the call; the handler upholds what a handler must, see there.
+            // SAFETY: `action` outlives the call, and the handler is signal-safe (see the module
+            // documentation).
             unsafe { libc::sigaction(signal, &raw const action, null_mut()) == 0 }
         })
     });
@@ -136,16 +139,17 @@ fn install() -> Result<()> {
     }
 }
 
-/// The way out of the guest that this thread runs, once it has one.
+/// Returns the running guest's trampoline, if it has been initialised.
 pub(super) fn way_out(place: &AtomicPtr<OnceLock<WayOut>>) -> Option<&WayOut> {
-    // SAFETY: it is null, or what `Interrupter::run` borrows while the guest runs; only that thread
-    // asks, from its signal handler.
+    // SAFETY: the pointer is null or refers to a value that `Interrupter::run` borrows while the
+    // guest runs. Only that thread reads it, from its signal handler.
     unsafe { place.load(Relaxed).as_ref() }.and_then(OnceLock::get)
 }
 
-/// Calls the host from where the guest was interrupted, in a function of its own.
+/// Injects a host call. The guest must have been interrupted in one of its Wasm functions.
 pub(super) fn call(way_out: &WayOut) {
-    // SAFETY: as `Turn::interrupt` found out, and the handler's frames hold only plain data.
+    // SAFETY: `Turn::interrupt` checked the interrupted address, and the handler's frames hold
+    // nothing that needs dropping.
     unsafe { way_out.call() };
 }
 
@@ -154,10 +158,10 @@ extern "C" fn on_signal(_: libc::c_int, _: *mut libc::siginfo_t, _: *mut libc::c
 
 #[cfg(target_arch = "x86_64")]
 extern "C" fn on_signal(_: libc::c_int, why: *mut libc::siginfo_t, context: *mut libc::c_void) {
-    // SAFETY: the C library's place for this thread's `errno`.
+    // SAFETY: `__errno_location` returns a valid pointer to this thread's `errno`.
     let errno = unsafe { *libc::__errno_location() };
-    // SAFETY: the kernel hands a handler with SA_SIGINFO what the signal says and its thread's context,
-    // which are nobody else's until the handler returns.
+    // SAFETY: with SA_SIGINFO, Linux passes valid signal information and thread context, which the
+    // handler owns until it returns.
     let (why, context) = unsafe { (&*why, &*context.cast::<libc::ucontext_t>()) };
     let place = context.uc_mcontext.gregs[libc::REG_RIP as usize];
     let place = usize::try_from(place.cast_unsigned()).unwrap_or(0);
@@ -167,6 +171,6 @@ extern "C" fn on_signal(_: libc::c_int, why: *mut libc::siginfo_t, context: *mut
         }
         turn.interrupt(place);
     });
-    // SAFETY: as above.
+    // SAFETY: `__errno_location` returns a valid pointer to this thread's `errno`.
     unsafe { *libc::__errno_location() = errno };
 }

@@ -1,6 +1,5 @@
-//! Goal: timed guests are interrupted and ended anywhere, and what is done in pieces is done as
-//! before. Method: hostile modules ended at random, with whole runs in between; random operations on
-//! a memory beside the module as it was.
+//! Tests that timed guests can be preempted and killed anywhere, and that chunked bulk operations
+//! match the originals.
 
 use std::cell::RefCell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +13,7 @@ use super::trial::{Bench, TrialOptions, Turn, end_at_random};
 use crate::engine::{EngineOptions, Metering, engine};
 use crate::wasi::{RandomSource, WasiConfig};
 
-/// Endless guests, each with code of another kind.
+/// Non-terminating guests, each exercising a different kind of code.
 const HOSTILE: [(&str, &str); 11] = [
     ("a loop", "(func $go (loop (br 0)))"),
     (
@@ -128,7 +127,7 @@ fn a_guest_between_others_that_are_ended_computes_as_ever() {
     assert_eq!(trial.whole, [("Exited(0)".to_owned(), Vec::new())]);
 }
 
-/// Goal: the tax falls due while a guest runs, though it calls nobody.
+/// Freed bytes are reported for the erasure tax even if the guest makes no host calls.
 #[test]
 fn a_loop_of_frees_is_heard_of() {
     let frees = "(func $free (export \"__rust_dealloc\") (param i32 i32 i32))
@@ -140,8 +139,8 @@ fn a_loop_of_frees_is_heard_of() {
     }
 }
 
-/// Goal: what the engine does in host code passes the turn on when it is done.
-/// Method: each operation takes longer than a turn, so that there are as many turns at least.
+/// Bulk operations are preemptible. Each outlasts a slice, so there must be at least one preemption
+/// per operation.
 #[test]
 fn large_operations_are_heard_of() {
     let times = 50;
@@ -166,7 +165,7 @@ fn large_operations_are_heard_of() {
     }
 }
 
-/// Goal: the engine's own expansion of small copies is not lost.
+/// Small constant-length copies are left for wasmtime to inline.
 #[test]
 fn small_operations_of_constant_length_stay_as_they_are() {
     let is_kept = |length: &str| {
@@ -181,7 +180,7 @@ fn small_operations_of_constant_length_stay_as_they_are() {
     assert!(!is_kept("i32.const 129") && !is_kept("i32.const -1") && !is_kept("local.get 0"));
 }
 
-/// Goal: what is added stands where it belongs, whatever sections a module has.
+/// The rewritten module is valid whichever sections the original has.
 #[test]
 fn modules_of_all_shapes_stay_valid() {
     let engine =
@@ -198,7 +197,7 @@ fn modules_of_all_shapes_stay_valid() {
     }
 }
 
-/// Goal: a loop keeps its values in registers where its only call would be one that was added.
+/// The rewrite adds no calls to call-free loops, so their values can stay in registers.
 #[test]
 fn operations_in_loops_without_calls_are_no_calls() {
     let calls = |code: &str| {
@@ -257,7 +256,7 @@ impl Bulk {
         Self { store, instance }
     }
 
-    /// Whether it trapped, and the memory.
+    /// Calls an export and returns whether it trapped, along with the memory contents.
     fn call(&mut self, name: &str, arguments: (u32, u32, u32)) -> (bool, &[u8]) {
         let function = self.instance.get_typed_func::<(u32, u32, u32), ()>(&mut self.store, name);
         let trapped = function.unwrap().call(&mut self.store, arguments).is_err();

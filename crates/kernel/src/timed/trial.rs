@@ -1,4 +1,4 @@
-//! Guests that are interrupted and ended at random places: does the engine take it?
+//! Stress test that preempts and kills guests at random points, to check that wasmtime stays sound.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,37 +20,37 @@ use crate::rent::{RentMeter, RentRates};
 use crate::shared::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use crate::wasi::{OutputQueue, WasiConfig, WasiContext};
 
-/// How often and when guests are ended.
+/// Options for the preemption stress test.
 #[derive(Clone, Debug)]
 pub struct TrialOptions {
-    /// What they see of the world.
+    /// WASI configuration of each guest.
     pub wasi: WasiConfig,
-    /// Guests that are ended.
+    /// Number of guests to kill.
     pub kills: u32,
-    /// Longest life of one of them, ns.
+    /// Upper bound of the random slice duration before a kill, in ns.
     pub life_ns_max: u64,
-    /// After so many, one lives until it ends by itself; 0: none does.
+    /// Run one guest to completion after every N kills. 0 disables this.
     pub whole_every: u32,
-    /// Of the random times.
+    /// Seed for the random durations.
     pub seed: u64,
     /// Where compiled code is cached.
     pub cache_dir: Option<PathBuf>,
 }
 
-/// What came of it.
+/// Results of the preemption stress test.
 #[derive(Clone, Debug, Default)]
 pub struct Trial {
-    /// Guests that were ended.
+    /// Number of guests killed.
     pub killed: u64,
-    /// Turns of them that the timer ended.
+    /// Number of slices ended by the timer.
     pub interrupted: u64,
-    /// Guests that had ended by themselves before.
+    /// Number of guests that exited before they could be killed.
     pub before: u64,
-    /// How the others ended, and what they printed; equal ones once.
+    /// Distinct `(exit, output)` pairs of the guests that ran to completion.
     pub whole: Vec<(String, Vec<u8>)>,
 }
 
-/// One guest after another, on a cell's engine.
+/// Runs guests one at a time on an engine configured like a cell's.
 pub(super) struct Bench {
     pub(super) prepared: Prepared,
     options: TrialOptions,
@@ -65,19 +65,19 @@ pub(super) struct Guest {
     pause: PauseSlot,
 }
 
-/// What a turn ended with.
+/// Why a slice ended.
 pub(super) enum Turn {
     Interrupted,
     Waits,
     Ended(GuestEnd),
 }
 
-/// Compiles `wasm` as for timed guests, and ends it at random places.
+/// Compiles `wasm` for timed metering, then repeatedly runs it and kills it at a random point.
 ///
 /// # Errors
-/// [`KernelError::InvalidModule`] and [`KernelError::Engine`] for a module that does not compile,
-/// [`KernelError::Setup`] without threads, and [`KernelError::Bug`] when a guest does not end as it
-/// must.
+/// [`KernelError::InvalidModule`] or [`KernelError::Engine`] if compilation fails,
+/// [`KernelError::Setup`] if the timer or WASI context cannot be created, and [`KernelError::Bug`]
+/// if a killed guest terminates incorrectly.
 pub fn end_at_random(wasm: &[u8], options: TrialOptions) -> Result<Trial> {
     let mut bench = Bench::new(wasm, options)?;
     let mut trial = Trial::default();
@@ -138,7 +138,7 @@ impl Bench {
         Ok(Guest { future, shared, output, pause })
     }
 
-    /// Lets a guest run for `ns`, or until it waits or ends.
+    /// Runs a guest for `ns`, or until it blocks or exits.
     pub(super) fn run(&self, guest: &mut Guest, ns: u64) -> Turn {
         match self.interrupter.run(&mut guest.future, &guest.shared, ns) {
             Poll::Ready(end) => Turn::Ended(end),
@@ -147,7 +147,7 @@ impl Bench {
         }
     }
 
-    /// Runs a guest for a random time, in one turn or several, and ends it wherever it is.
+    /// Runs a guest for one to three slices of random duration, then kills it.
     fn end_one(&mut self, trial: &mut Trial) -> Result<()> {
         let mut guest = self.guest()?;
         for _ in 0..=self.random(3) {
@@ -164,13 +164,13 @@ impl Bench {
         guest.shared.kill.store(true, Relaxed);
         trial.killed += 1;
         match guest::end(guest.future) {
-            // Nothing is said of a guest that collects its exceptions.
+            // A guest killed while garbage-collecting its exceptions returns no result.
             Some(GuestEnd { exit: GuestExit::Killed, .. }) | None => Ok(()),
             other => Err(KernelError::Bug(format!("an ended guest: {other:?}"))),
         }
     }
 
-    /// Runs a guest to its own end, in short turns.
+    /// Runs a guest to completion in short slices.
     fn run_one(&mut self) -> Result<(String, Vec<u8>)> {
         let mut guest = self.guest()?;
         let mut printed = Vec::new();

@@ -1,7 +1,8 @@
-//! A turn: the time in which one guest runs on this thread, until it waits, ends, or is interrupted.
+//! Thread-local preemption state for the running guest's slice.
 //!
-//! A guest in its own code is interrupted there and then. In host code a flag is set, and the turn is
-//! over when that returns. Some host code says nothing when it does: the timer looks again.
+//! A signal in guest code preempts immediately. In host code it sets a flag, and the guest yields
+//! when the host call returns. Some host code returns without invoking the call hook, so the timer
+//! is re-armed to retry.
 
 use std::future::Future;
 use std::os::fd::BorrowedFd;
@@ -20,28 +21,29 @@ use crate::error::Result;
 use crate::guest::{GuestEnd, GuestFuture};
 use crate::shared::GuestShared;
 
-/// Host code that says nothing is mostly left in less, ns.
+/// Retry delay after a signal in host code that bypasses the call hook, in ns. Most such code
+/// finishes sooner.
 const SILENT_NS: u64 = 10_000;
-/// What lies between a module's functions is, too, ns.
+/// Retry delay after a signal in a trampoline, in ns.
 const BETWEEN_NS: u64 = 3_000;
 
 thread_local! {
     static TURN: Turn = const { Turn::new() };
 }
 
-/// What the cell's loop, the guest's calls and the timer's handler share; all are on one thread.
+/// State shared by the scheduler, the call hook and the signal handler, all on one thread.
 pub(super) struct Turn {
-    /// Whether a guest runs.
+    /// Whether a guest is running.
     runs: AtomicBool,
-    /// Its time is over.
+    /// Whether the slice has expired.
     is_over: AtomicBool,
-    /// Whether host code runs that says when it returns.
+    /// Whether the guest is in a host call that invokes the call hook on return.
     in_host: AtomicBool,
-    /// Of the guest that runs.
+    /// The running guest's trampoline.
     way_out: AtomicPtr<OnceLock<WayOut>>,
-    /// Of this thread; 0 before it has one.
+    /// Raw handle of this thread's timer; 0 until it is created.
     timer: AtomicUsize,
-    /// Whether something arrived for the cell.
+    /// Whether `SIGIO` has signalled a control message.
     has_rung: AtomicBool,
 }
 
@@ -59,7 +61,7 @@ impl Turn {
 
     fn begin(&self, way_out: &OnceLock<WayOut>) {
         self.is_over.store(false, Relaxed);
-        // Whoever waits, or was interrupted, is in a call of the host.
+        // A blocked or preempted guest always resumes inside a host call.
         self.in_host.store(true, Relaxed);
         self.way_out.store(std::ptr::from_ref(way_out).cast_mut(), Relaxed);
         compiler_fence(SeqCst);
@@ -72,15 +74,15 @@ impl Turn {
         self.way_out.store(std::ptr::null_mut(), Relaxed);
     }
 
-    /// Something arrived for the cell: called by the signal's handler.
+    /// Records that a control message arrived. Called from the signal handler.
     pub(super) fn ring(&self) {
         self.has_rung.store(true, Relaxed);
     }
 
-    /// The thread was interrupted at `address`: called by the signal's handler.
+    /// Ends the slice of a guest interrupted at `address`. Called from the signal handler.
     pub(super) fn interrupt(&self, address: usize) {
         if !self.runs.load(Relaxed) {
-            return; // A late signal: the guest has left.
+            return; // Late signal: the slice has already ended.
         }
         self.is_over.store(true, Relaxed);
         let way_out = signal::way_out(&self.way_out);
@@ -98,27 +100,28 @@ impl Turn {
     }
 }
 
-/// Does `work` with this thread's turn.
+/// Calls `work` with this thread's preemption state.
 pub(super) fn with<R>(work: impl FnOnce(&Turn) -> R) -> R {
     TURN.with(work)
 }
 
-/// A guest goes into host code, which says when it returns.
+/// Records that the guest entered a host call.
 pub(crate) fn enter_host() {
     with(|turn| turn.in_host.store(true, Relaxed));
 }
 
-/// A guest goes on in its own code; returns whether it must wait for its next turn before.
+/// Records that a host call is returning. Returns whether the guest must yield first.
 pub(crate) fn leave_host() -> bool {
     with(|turn| {
-        // In this order, or a signal between the two would be forgotten.
+        // Clear the flag before checking for expiry, or a signal between the two steps would be
+        // lost.
         turn.in_host.store(false, Relaxed);
         compiler_fence(SeqCst);
         turn.runs.load(Relaxed) && turn.is_over.load(Relaxed)
     })
 }
 
-/// Ends a turn: ready in the next one.
+/// A future that yields once and completes in the guest's next slice.
 #[derive(Debug, Default)]
 pub(crate) struct Pass {
     is_next: bool,
@@ -132,38 +135,38 @@ impl Future for Pass {
     }
 }
 
-/// What gives guests their turns on the thread that made it.
+/// Runs guests with a time limit on the thread that created it.
 #[derive(Debug)]
 pub struct Interrupter {
     timer: Timer,
-    /// It belongs to its thread.
+    /// Makes the type `!Send` and `!Sync`.
     _here: std::marker::PhantomData<*const ()>,
 }
 
 impl Interrupter {
-    /// Makes this thread's timer.
+    /// Creates the calling thread's preemption timer.
     ///
     /// # Errors
-    /// [`crate::KernelError::Setup`] when the system has no more of them for this user.
+    /// [`crate::KernelError::Setup`] if the user's timer limit is exhausted.
     pub fn new() -> Result<Self> {
         let timer = Timer::new()?;
         with(|turn| turn.timer.store(timer.address(), Relaxed));
         Ok(Self { timer, _here: std::marker::PhantomData })
     }
 
-    /// Ends turns, too, when something arrives at `socket`; returns whether it will.
+    /// Also preempts guests when `socket` becomes readable. Returns whether `SIGIO` was enabled.
     #[must_use]
     pub fn hear(&self, socket: BorrowedFd<'_>) -> bool {
         signal::hear(socket)
     }
 
-    /// Whether something has arrived since the last call.
+    /// Returns whether `SIGIO` was received since the last call.
     #[must_use]
     pub fn has_heard(&self) -> bool {
         with(|turn| turn.has_rung.load(Relaxed) && turn.has_rung.swap(false, Relaxed))
     }
 
-    /// Lets a guest run for `ns`, or until it waits or ends.
+    /// Runs a guest for `ns`, or until it blocks or exits.
     pub fn run(&self, guest: &mut GuestFuture, shared: &GuestShared, ns: u64) -> Poll<GuestEnd> {
         with(|turn| turn.begin(&shared.way_out));
         self.timer.set(ns.max(1));

@@ -3,7 +3,7 @@
 use super::errno::Errno;
 use super::memory::GuestMemory;
 
-/// Strings as C programs expect them: each ends with NUL, all in one block.
+/// NUL-terminated strings packed into one buffer.
 #[derive(Debug)]
 pub(super) struct StringTable {
     block: Vec<u8>,
@@ -11,7 +11,7 @@ pub(super) struct StringTable {
 }
 
 impl StringTable {
-    /// `None` when a string holds a NUL or the block exceeds `bytes_max`.
+    /// Returns `None` if a string contains NUL or the total size exceeds `bytes_max`.
     pub(super) fn new<'a>(
         strings: impl Iterator<Item = &'a str>,
         bytes_max: usize,

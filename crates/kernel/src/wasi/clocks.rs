@@ -1,10 +1,10 @@
-//! `clock_time_get` and `clock_res_get` on the two clocks that a process has.
+//! `clock_time_get` and `clock_res_get` for the realtime and monotonic clocks.
 
 use super::WasiView;
 use super::errno::Errno;
 use super::memory::GuestMemory;
 
-/// Both clocks count single nanoseconds.
+/// Resolution of both clocks.
 const RESOLUTION_NS: u64 = 1;
 
 /// One of the clocks that a guest may read and wait for.
@@ -15,7 +15,7 @@ pub(super) enum Clock {
 }
 
 impl Clock {
-    /// The clocks of CPU time (2, 3) are not kept, as on other hosts of preview 1.
+    /// Parses a clock ID. CPU-time clocks (2, 3) are unsupported, as in other preview 1 runtimes.
     pub(super) fn new(id: u32) -> Result<Self, Errno> {
         match id {
             0 => Ok(Self::Realtime),

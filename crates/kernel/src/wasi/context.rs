@@ -1,4 +1,4 @@
-//! A process's side of WASI: what it was given, what it has open, what it may still use.
+//! Per-process WASI state: arguments, environment, descriptors and disk quota.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -19,7 +19,7 @@ use super::output::{OutputQueue, Stream};
 use super::unsupported::Unsupported;
 use super::{Preopen, WasiConfig, limits, random};
 
-/// Why a [`WasiContext`] could not be made. Nothing was opened or changed.
+/// An error creating a [`WasiContext`]. Nothing is left open or changed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum WasiError {
@@ -28,16 +28,16 @@ pub enum WasiError {
     Preopen {
         /// The directory on the host.
         host_path: PathBuf,
-        /// The guest's name for it.
+        /// Path inside the guest.
         guest_path: String,
-        /// What the operating system said.
+        /// The underlying OS error.
         source: io::Error,
     },
-    /// A preopen's guest path is empty, holds a NUL, is longer than a path may be, or is used
-    /// twice. Give each directory one name of its own.
+    /// A preopen's guest path is empty, too long, duplicated or contains NUL. Give each directory a
+    /// unique, valid path.
     #[error("the guest path {guest_path:?} is empty, too long, used twice or holds a NUL")]
     GuestPath {
-        /// The refused name.
+        /// The rejected path.
         guest_path: String,
     },
     /// Arguments or environment variables hold a NUL, or together exceed
@@ -46,45 +46,44 @@ pub enum WasiError {
     Strings {
         /// `arguments` or `environment variables`.
         what: &'static str,
-        /// The bound.
+        /// The size limit, in bytes.
         bytes_max: usize,
     },
     /// Standard streams and preopens need more descriptors than `open_files_max`, or it exceeds
     /// [`limits::OPEN_FILES_MAX`]. Raise it, or preopen fewer directories.
     #[error("{needed} descriptors are needed; open_files_max is {open_files_max}, at most {limit}")]
     OpenFiles {
-        /// Standard streams and preopens.
+        /// Descriptors required for stdio and preopens.
         needed: usize,
-        /// What the configuration allows.
+        /// The configured limit.
         open_files_max: usize,
-        /// What any configuration may allow.
+        /// The hard limit.
         limit: usize,
     },
-    /// The file that the guest is to read as its standard input cannot be opened. Correct its path
-    /// or permissions.
+    /// The standard input file cannot be opened. Correct its path or permissions.
     #[error("cannot open the standard input: {source}")]
     Stdin {
-        /// What the operating system said.
+        /// The underlying OS error.
         source: io::Error,
     },
-    /// The operating system gave no random key. Mount `/dev/urandom`, or use a seeded source.
+    /// Reading a random seed from the OS failed. Mount `/dev/urandom`, or use a seeded source.
     #[error("cannot read a key from /dev/urandom: {source}")]
     Random {
-        /// What the operating system said.
+        /// The underlying OS error.
         source: io::Error,
     },
 }
 
-/// A process's side of WASI preview 1.
+/// The WASI preview 1 state of one process.
 ///
-/// It lives as long as the process. The cell takes what is in its [`output`](Self::output).
+/// It lives as long as the process. The cell drains its [`output`](Self::output).
 pub struct WasiContext {
     pub(super) args: StringTable,
     pub(super) env: StringTable,
     pub(super) descriptors: Descriptors,
     pub(super) stdin: Stdin,
     pub(super) output: OutputQueue,
-    /// Writes to streams that nobody reads.
+    /// Number of writes that failed with `EPIPE`.
     pub(super) broken_writes: u32,
     pub(super) random: ChaCha20Rng,
     pub(super) disk: DiskBudget,
@@ -120,13 +119,13 @@ impl WasiContext {
         })
     }
 
-    /// What the guest writes to its two output streams.
+    /// Returns the queue that holds the guest's stdout and stderr.
     #[must_use]
     pub fn output(&self) -> &OutputQueue {
         &self.output
     }
 
-    /// Names of the calls that the guest made and this shim does not serve, each once.
+    /// Returns the distinct names of unsupported calls that the guest attempted.
     pub fn unsupported(&self) -> impl Iterator<Item = &'static str> + '_ {
         Unsupported::ALL
             .into_iter()
@@ -194,13 +193,14 @@ fn open_descriptors(preopens: &[Preopen], open_max: usize) -> Result<Descriptors
     Ok(Descriptors::new(initial, open_max))
 }
 
-/// Opens a directory for listing too, which `Dir::open_ambient_dir` (`O_PATH`) would not.
+/// Opens a directory for reading. `Dir::open_ambient_dir` uses `O_PATH`, which does not allow
+/// listing.
 fn open_directory(path: &Path) -> io::Result<Dir> {
     let flags = OFlags::DIRECTORY.bits().cast_signed();
     OpenOptions::new().read(true).custom_flags(flags).open(path).map(Dir::from_std_file)
 }
 
-/// What a process may still write to the host's disk.
+/// A process's disk write quota.
 #[derive(Debug)]
 pub(super) struct DiskBudget {
     written_bytes: u64,
@@ -216,12 +216,12 @@ impl DiskBudget {
         self.bytes_max - self.written_bytes
     }
 
-    /// Refuses what would not fit, before it is done.
+    /// Returns `EDQUOT` if writing `bytes` would exceed the quota.
     pub(super) fn check(&self, bytes: u64) -> Result<(), Errno> {
         if bytes <= self.remaining_bytes() { Ok(()) } else { Err(Errno::Dquot) }
     }
 
-    /// Books what was done, after [`check`](Self::check) allowed it.
+    /// Records a write that [`check`](Self::check) allowed.
     pub(super) fn book(&mut self, bytes: u64) {
         self.written_bytes = self.written_bytes.saturating_add(bytes);
         assert!(self.written_bytes <= self.bytes_max, "BUG: unchecked disk write");

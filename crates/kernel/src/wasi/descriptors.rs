@@ -1,8 +1,8 @@
-//! The table of open descriptors: the lowest free number is given first, as POSIX does.
+//! The file descriptor table. As in POSIX, the lowest free number is allocated first.
 //!
-//! Numbers 0, 1 and 2 are not given when they are closed, so that no file ever receives what a
-//! program writes to a stream that it closed; `fd_renumber` alone fills them again. Yosys needs
-//! both: it moves its standard output away, runs ABC, and moves it back.
+//! Descriptors 0, 1 and 2 are never reallocated, so writes to a closed stream cannot end up in a
+//! file. Only `fd_renumber` can refill them. Yosys relies on both rules: it redirects stdout, runs
+//! ABC and restores stdout.
 
 use cap_std::fs::{Dir, File};
 
@@ -11,7 +11,7 @@ use super::errno::Errno;
 use super::metadata::Identity;
 use super::output::Stream;
 
-/// What a descriptor stands for.
+/// The resource that a file descriptor refers to.
 pub(super) enum Descriptor {
     Stdin,
     Output(Stream),
@@ -19,7 +19,7 @@ pub(super) enum Descriptor {
     Directory(Directory),
 }
 
-/// A regular file. The offset is kept here, so that seeking costs no call to the host.
+/// An open regular file. The offset is tracked here so that seeking needs no system call.
 pub(super) struct OpenFile {
     pub(super) file: File,
     pub(super) offset: u64,
@@ -32,25 +32,25 @@ pub(super) struct OpenFile {
     pub(super) identity: Identity,
 }
 
-/// A directory, and beneath it whatever its paths can reach.
+/// An open directory, which confines the paths resolved against it.
 pub(super) struct Directory {
     pub(super) dir: Dir,
-    /// The guest's name for it when it was open from the start.
+    /// The guest path, if the directory is a preopen.
     pub(super) preopen: Option<String>,
     pub(super) read_only: bool,
     pub(super) identity: Identity,
-    /// Names as they were when the guest began to list them.
+    /// Snapshot of the entries, taken when the guest started listing them.
     pub(super) listing: Option<Listing>,
 }
 
 impl Directory {
-    /// Refuses a change beneath a read-only preopen.
+    /// Returns `EROFS` if the directory is beneath a read-only preopen.
     pub(super) fn check_writable(&self) -> Result<(), Errno> {
         if self.read_only { Err(Errno::Rofs) } else { Ok(()) }
     }
 }
 
-/// Numbers of the standard streams: 0, 1 and 2.
+/// Number of stdio descriptors.
 const STREAMS: usize = 3;
 
 /// A process's open descriptors.
@@ -79,7 +79,7 @@ impl Descriptors {
         self.slots.get_mut(fd as usize).and_then(Option::as_mut).ok_or(Errno::Badf)
     }
 
-    /// A regular file; anything else is `other`.
+    /// Returns the regular file at `fd`, or the error `other` for any other descriptor type.
     pub(super) fn file_mut(&mut self, fd: u32, other: Errno) -> Result<&mut OpenFile, Errno> {
         match self.get_mut(fd)? {
             Descriptor::File(file) => Ok(file),
@@ -101,7 +101,7 @@ impl Descriptors {
         }
     }
 
-    /// Every directory that is open.
+    /// Iterates over the open directories.
     pub(super) fn directories_mut(&mut self) -> impl Iterator<Item = &mut Directory> {
         self.slots.iter_mut().flatten().filter_map(|descriptor| match descriptor {
             Descriptor::Directory(directory) => Some(directory),
@@ -109,7 +109,7 @@ impl Descriptors {
         })
     }
 
-    /// Refuses a descriptor too many, before the host opens anything.
+    /// Returns `EMFILE` if the table is full. Call before opening anything on the host.
     pub(super) fn check_room(&self) -> Result<(), Errno> {
         if self.open < self.open_max { Ok(()) } else { Err(Errno::Mfile) }
     }
@@ -135,7 +135,8 @@ impl Descriptors {
         Ok(())
     }
 
-    /// Moves `from` onto `to`, which is closed by it; only a stream may be closed before.
+    /// Moves `from` to `to`, closing the old `to`. The target must be open unless it is a stdio
+    /// descriptor.
     pub(super) fn renumber(&mut self, from: u32, to: u32) -> Result<(), Errno> {
         self.get(from)?;
         if to as usize >= STREAMS {

@@ -1,9 +1,9 @@
-//! Preopens and `fd_readdir`.
+//! Preopen discovery and `fd_readdir`.
 //!
-//! A listing is read whole when the guest starts at cookie 0, sorted by name, and kept with the
-//! descriptor, so that entries removed while the guest reads do not shift the others. A process
-//! keeps [`limits::LISTING_BYTES_MAX`] of them; one listing more drops the others, which are read
-//! again when their readers come back.
+//! At cookie 0 the whole directory is read, sorted by name and cached on the descriptor, so
+//! removing entries during iteration does not shift the others. A process caches at most
+//! [`limits::LISTING_BYTES_MAX`]. Exceeding that evicts the other listings, which are reread on
+//! demand.
 
 use cap_std::fs::Dir;
 use rustix::fs::FileType;
@@ -15,7 +15,7 @@ use super::limits;
 use super::memory::{GuestBytes, GuestMemory};
 use super::metadata::Kind;
 
-/// The names in a directory at one moment, `.` and `..` first, then in order.
+/// A snapshot of a directory: `.` and `..`, then the other entries sorted by name.
 pub(super) struct Listing {
     entries: Vec<Entry>,
     bytes: usize,
@@ -55,7 +55,8 @@ pub(super) fn fd_prestat_dir_name(
     memory.write(buffer.pointer, name.as_bytes())
 }
 
-/// A descriptor that is not a preopen is `EBADF`, which ends a C library's search for preopens.
+/// Returns a preopen's guest path. Other descriptors give `EBADF`, which ends libc's scan for
+/// preopens.
 fn preopen_name(context: &WasiContext, fd: u32) -> Result<&str, Errno> {
     match context.descriptors.get(fd)? {
         Descriptor::Directory(Directory { preopen: Some(name), .. }) => Ok(name),
@@ -82,7 +83,8 @@ pub(super) fn fd_readdir(
         evict(context, listing.bytes);
         context.descriptors.directory_mut(fd)?.listing = Some(listing);
     }
-    // A buffer that does not come back full ends the listing, whose own bound is this call's.
+    // A short read signals the end of the directory, so only the listing size limit bounds this
+    // call.
     let used = match &context.descriptors.directory(fd)?.listing {
         Some(listing) => listing.copy(memory, buffer.pointer, buffer.length as usize, cookie)?,
         None => 0,
@@ -90,7 +92,7 @@ pub(super) fn fd_readdir(
     memory.write_u32(result, u32::try_from(used).map_err(|_| Errno::Overflow)?)
 }
 
-/// Makes room for a listing of `bytes`.
+/// Evicts all cached listings if adding `bytes` would exceed the limit.
 fn evict(context: &mut WasiContext, bytes: usize) {
     let listed = |directory: &Directory| directory.listing.as_ref().map_or(0, |kept| kept.bytes);
     let kept: usize =
@@ -155,7 +157,7 @@ impl Listing {
 }
 
 impl Entry {
-    /// The `dirent` before the name.
+    /// Encodes the `dirent` header that precedes the name.
     fn head(&self, next_cookie: u64) -> Result<[u8; DIRENT_BYTES], Errno> {
         let length = u32::try_from(self.name.len()).map_err(|_| Errno::Overflow)?;
         let mut bytes = [0; DIRENT_BYTES];
@@ -167,7 +169,8 @@ impl Entry {
     }
 }
 
-/// Some file systems do not say in a listing what an entry is.
+/// Returns an entry's file type, falling back to `lstat` on file systems that omit it from
+/// listings.
 fn kind(dir: &Dir, name: &[u8], listed: FileType) -> Kind {
     match listed {
         FileType::RegularFile => Kind::RegularFile,

@@ -1,4 +1,4 @@
-//! WASI's error numbers and their translation from the host's.
+//! WASI error numbers and conversions from host errors.
 
 use std::io;
 
@@ -112,7 +112,7 @@ impl From<io::Error> for Errno {
             return host.into();
         }
         match error.kind() {
-            // What `cap-std` says of a path that leads out of its directory.
+            // `cap-std` reports a path that escapes its directory this way.
             io::ErrorKind::PermissionDenied => Self::Perm,
             io::ErrorKind::NotFound => Self::Noent,
             io::ErrorKind::AlreadyExists => Self::Exist,

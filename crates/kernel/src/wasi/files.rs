@@ -17,11 +17,11 @@ pub(super) const FLAG_APPEND: u16 = 1 << 0;
 /// `fdflags`: append, dsync, nonblock, rsync, sync.
 pub(super) const FLAGS_ALL: u16 = (1 << 5) - 1;
 
-/// Flags that the host's descriptors always have: no open or read of ours ever waits.
+/// Flags set on every host descriptor, so that opens and reads never block.
 pub(super) const HOST_FLAGS: OFlags = OFlags::NONBLOCK;
 
 mod rights {
-    //! `rights`, reported to programs that compute with them.
+    //! WASI `rights` bits, reported for programs that inspect them.
     pub(super) const FD_DATASYNC: u64 = 1 << 0;
     pub(super) const FD_READ: u64 = 1 << 1;
     pub(super) const FD_SEEK: u64 = 1 << 2;
@@ -37,8 +37,8 @@ mod rights {
     pub(super) const FD_FILESTAT_SET_TIMES: u64 = 1 << 23;
     pub(super) const POLL_FD_READWRITE: u64 = 1 << 27;
 
-    /// `path_*` (9 to 13, 15 to 20, 24 to 26) without `path_filestat_set_size`, which no call
-    /// uses, and what a directory's own descriptor can do.
+    /// Directory rights: `path_*` (bits 9–13, 15–20, 24–26) except the unused
+    /// `path_filestat_set_size`, plus operations on the descriptor itself.
     pub(super) const DIRECTORY: u64 = (0x1f << 9)
         | (0x1f << 15 & !(1 << 19))
         | (1 << 20)
@@ -60,9 +60,9 @@ mod rights {
     pub(super) const STREAM: u64 = FD_FDSTAT_SET_FLAGS | FD_FILESTAT_GET | POLL_FD_READWRITE;
 }
 
-/// `rights` that make `path_open` ask the host for reading.
+/// The `rights` bit that makes `path_open` open a file for reading.
 pub(super) const RIGHT_READ: u64 = rights::FD_READ;
-/// `rights` that make `path_open` ask the host for writing.
+/// The `rights` bit that makes `path_open` open a file for writing.
 pub(super) const RIGHT_WRITE: u64 = rights::FD_WRITE;
 
 pub(super) fn fd_advise(
@@ -74,7 +74,7 @@ pub(super) fn fd_advise(
 ) -> Result<(), Errno> {
     context.descriptors.file_mut(fd, Errno::Badf)?;
     let _end = offset.checked_add(length).ok_or(Errno::Inval)?;
-    // Advice is never worth a call to the host.
+    // Validate the advice but ignore it; it is not worth a system call.
     if advice <= 5 { Ok(()) } else { Err(Errno::Inval) }
 }
 
@@ -99,8 +99,8 @@ pub(super) fn fd_allocate(
     Ok(())
 }
 
-/// Refuses to leave a hole past what the process may write: a file's size stays within the larger
-/// of the disk budget and what the file already has.
+/// Returns `EFBIG` for a write that would leave a hole and end beyond the disk quota. This bounds
+/// the size of sparse files.
 pub(super) fn check_end(
     file: &OpenFile,
     start: u64,
@@ -111,7 +111,7 @@ pub(super) fn check_end(
     if end <= bytes_max || start <= file.file.metadata()?.len() { Ok(()) } else { Err(Errno::Fbig) }
 }
 
-/// `fd_sync` and `fd_datasync`: the disk is not waited for.
+/// Implements `fd_sync` and `fd_datasync` without flushing to disk.
 pub(super) fn fd_sync(context: &mut WasiContext, fd: u32) -> Result<(), Errno> {
     context.descriptors.get(fd).map(|_| ())
 }
@@ -128,9 +128,9 @@ pub(super) fn fd_fdstat_get(
             let kind = if terminal { Kind::CharacterDevice } else { Kind::Unknown };
             (kind, 0, rights::STREAM | rights::FD_READ, 0)
         }
-        // A character device without an offset is a terminal to libc, which then writes each line
-        // at once: lines stay that a guest printed before it was ended. Standard error is never
-        // held back, and programs look at it to decide on colours.
+        // libc treats a non-seekable character device as a terminal and line-buffers it, so printed
+        // lines survive if the guest is killed. Stderr is already unbuffered, and reporting it as a
+        // terminal would make programs emit colours.
         Descriptor::Output(stream) => {
             let lines = *stream == Stream::Stdout;
             let kind = if lines { Kind::CharacterDevice } else { Kind::Unknown };
@@ -161,7 +161,7 @@ pub(super) fn fd_fdstat_set_flags(
 ) -> Result<(), Errno> {
     let flags = fdflags(flags)?;
     match context.descriptors.get_mut(fd)? {
-        // A stream never waits and always appends: whatever is asked for holds.
+        // Flags have no effect on stdio, so accept any.
         Descriptor::Stdin | Descriptor::Output(_) => Ok(()),
         Descriptor::File(file) => {
             let append = if flags & FLAG_APPEND != 0 { OFlags::APPEND } else { OFlags::empty() };

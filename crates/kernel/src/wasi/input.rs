@@ -1,4 +1,4 @@
-//! Standard input: bytes, a file, or whatever the parent's own standard input brings.
+//! Guest standard input, from a buffer, a file or a relay socket.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, poll};
 
-/// Bytes of one answer of a relay at most.
+/// Maximum size of one relay message, in bytes.
 pub const RELAY_BYTES_MAX: usize = 64 << 10;
 
-/// What a guest reads on descriptor 0.
+/// Source of a guest's standard input.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// These bytes, and then the end.
+    /// Fixed bytes followed by EOF.
     Bytes(Vec<u8>),
     /// A regular file from its start.
     File(PathBuf),
-    /// What the other end of a socket brings: see [`Relay`].
+    /// Data fetched on demand from a socket. See [`Relay`].
     Relay(Relay),
 }
 
@@ -35,15 +35,16 @@ impl From<Vec<u8>> for Input {
     }
 }
 
-/// A socket that keeps the borders of messages (`SOCK_SEQPACKET`), over which input is asked for:
-/// each byte sent asks for one message of at most [`RELAY_BYTES_MAX`], an empty one is the end.
+/// A `SOCK_SEQPACKET` socket that supplies input on demand.
 ///
-/// Nothing is read before the guest asks, so that what it leaves stays for whoever reads next.
+/// Each byte sent requests one message of at most [`RELAY_BYTES_MAX`] bytes. An empty message means
+/// EOF. Nothing is requested until the guest reads, so unrequested input remains for the next
+/// reader.
 #[derive(Clone, Debug)]
 pub struct Relay {
-    /// The guest's end, which does not block.
+    /// The guest's end of the socket, in non-blocking mode.
     pub socket: Arc<UnixStream>,
-    /// Whether a terminal is at the other end: a read ends with its line.
+    /// Whether the input is a terminal, in which case a read returns after one line.
     pub terminal: bool,
 }
 
@@ -55,7 +56,7 @@ pub(super) enum Stdin {
     Relay(Relayed),
 }
 
-/// Bytes that are there, from `offset` on.
+/// Buffered input. The bytes from `offset` on are unread.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     bytes: Vec<u8>,
@@ -81,7 +82,7 @@ pub(super) struct Relayed {
     buffer: Buffer,
     has_asked: bool,
     has_ended: bool,
-    /// Deterministic mode: when bytes arrive may show in nothing that the guest sees.
+    /// Whether reads block so that the guest cannot observe arrival timing (deterministic mode).
     patient: bool,
 }
 
@@ -104,7 +105,7 @@ impl Stdin {
         matches!(self, Self::Relay(relayed) if relayed.relay.terminal)
     }
 
-    /// Whether a read would return at once; if not, more has been asked for.
+    /// Returns whether a read would complete immediately. If not, more input has been requested.
     pub(super) fn is_ready(&mut self) -> bool {
         match self {
             Self::Buffer(_) | Self::File(_) => true,
@@ -112,7 +113,7 @@ impl Stdin {
         }
     }
 
-    /// Bytes known to be there; 0 at the end.
+    /// Returns the number of bytes known to be readable, or 0 at EOF.
     pub(super) fn available(&mut self) -> io::Result<u64> {
         Ok(match self {
             Self::Buffer(buffer) => buffer.rest().len() as u64,
@@ -122,7 +123,7 @@ impl Stdin {
             }
             Self::Relay(relayed) => {
                 let count = if relayed.is_ready() { relayed.buffer.rest().len() } else { 0 };
-                // How many have arrived so far is a matter of time.
+                // The buffered amount depends on timing, so deterministic mode hides it.
                 if relayed.patient { count.min(1) as u64 } else { count as u64 }
             }
         })
@@ -145,11 +146,11 @@ impl Relayed {
         self.has_ended || !self.buffer.rest().is_empty()
     }
 
-    /// Asks for a message if none is due, and takes it if it is there.
+    /// Requests a message unless one is outstanding, and reads it if it has arrived.
     fn receive(&mut self) {
         let mut socket = &*self.relay.socket;
         if !self.has_asked {
-            // An end that is gone is the end of the input.
+            // Treat a disconnected peer as EOF.
             self.has_ended = socket.write(&[1]).is_err();
             self.has_asked = true;
         }
@@ -170,7 +171,8 @@ impl Relayed {
         }
     }
 
-    /// What is there; in deterministic mode as much as fits or is left, or a line of a terminal.
+    /// Reads buffered input. In deterministic mode, blocks until `target` is full, EOF, or the end
+    /// of a terminal line.
     fn read(&mut self, target: &mut [u8]) -> usize {
         let mut done = self.buffer.read(target);
         while self.patient && done < target.len() && !(self.relay.terminal && done > 0) {
@@ -222,7 +224,7 @@ mod tests {
         assert_eq!(stdin.read(&mut target).unwrap(), 0);
     }
 
-    /// Goal: however the bytes are cut on their way, a deterministic guest reads the same.
+    /// A deterministic guest reads the same data however the input is split into messages.
     #[test]
     fn a_deterministic_read_does_not_show_when_bytes_came() {
         let text: Vec<u8> = (0..=255).cycle().take(10_000).collect();

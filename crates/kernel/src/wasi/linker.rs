@@ -18,10 +18,10 @@ use super::{
 
 const MODULE: &str = "wasi_snapshot_preview1";
 
-/// Defines every function of WASI preview 1, those in which a guest may wait as asynchronous ones.
+/// Adds all WASI preview 1 functions to `linker`. Functions that can block are asynchronous.
 ///
 /// # Errors
-/// When the linker already has one of the names.
+/// Fails if the linker already defines one of the names.
 pub fn add_to_linker<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
     link_process(linker)?;
     link_clocks(linker)?;
@@ -34,7 +34,8 @@ pub fn add_to_linker<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
     link_sockets(linker)
 }
 
-/// Runs `call` with the guest's memory and the store's data, and charges what it moved, once.
+/// Runs `call` with the store's data and guest memory, then charges one host call and the bytes
+/// transferred.
 pub(super) fn charged<T: WasiView, R>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut T, &mut GuestMemory<'_>) -> R,
@@ -46,7 +47,7 @@ pub(super) fn charged<T: WasiView, R>(
     })
 }
 
-/// As [`charged`], for the rest of a call that was charged before.
+/// Like [`charged`], but without charging. Used to complete a call that was already charged.
 pub(super) fn free<T: WasiView, R>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut T, &mut GuestMemory<'_>) -> R,
@@ -68,7 +69,7 @@ fn with_memory<T: WasiView, R>(
     }
 }
 
-/// A call that needs the context and the memory, and never waits for a disk.
+/// Runs and charges a call that never waits for disk I/O.
 fn quick<T: WasiView>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut WasiContext, &mut GuestMemory<'_>) -> Result<(), Errno>,
@@ -76,7 +77,7 @@ fn quick<T: WasiView>(
     code(charged(caller, |view, memory| call(view.wasi(), memory)))
 }
 
-/// A call that may wait for a disk: its time is noted.
+/// Runs and charges a call that may wait for disk I/O, and records its wall time.
 fn plain<T: WasiView>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut WasiContext, &mut GuestMemory<'_>) -> Result<(), Errno>,
@@ -258,7 +259,7 @@ fn link_transfers<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
                 if !streams::is_output(&mut caller, fd) {
                     return Ok(plain(&mut caller, |c, m| transfer::fd_write(c, m, fd, transfer)));
                 }
-                // Programs write line by line: this is the call that most of them make most often.
+                // Hot path: line-buffered output is the most frequent call in most programs.
                 streams::await_room(&mut caller).await;
                 let code = quick(&mut caller, |c, m| transfer::fd_write(c, m, fd, transfer));
                 streams::check_reader(&mut caller).map(|()| code)

@@ -1,7 +1,7 @@
-//! A guest's memory as the shim sees it: every access is checked, every byte that crosses counted.
+//! Bounds-checked access to guest memory that counts the bytes transferred.
 //!
-//! Pointers need no alignment. A guest that exports no memory has an empty one, so that each of
-//! its pointers is `EFAULT`.
+//! Pointers need no alignment. A guest that exports no memory is treated as having an empty one, so
+//! every access gives `EFAULT`.
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ pub(super) struct GuestBytes {
     pub(super) length: u32,
 }
 
-/// A guest's array of buffers, whose every element has been checked.
+/// A guest's `iovec` array whose elements have all been bounds-checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors {
     pointer: u32,
@@ -51,18 +51,18 @@ impl<'a> GuestMemory<'a> {
         if end <= self.bytes.len() { Ok(start..end) } else { Err(Errno::Fault) }
     }
 
-    /// Checks a buffer before anything happens that could not be undone.
+    /// Bounds-checks a buffer. Call before any irreversible side effect.
     pub(super) fn check(&self, pointer: u32, length: u32) -> Result<(), Errno> {
         self.range(pointer, length).map(|_| ())
     }
 
-    /// A buffer to be read; the caller counts what it moves.
+    /// Borrows a buffer for reading. The caller must count the bytes transferred.
     pub(super) fn slice(&self, buffer: GuestBytes) -> Result<&[u8], Errno> {
         let range = self.range(buffer.pointer, buffer.length)?;
         Ok(&self.bytes[range])
     }
 
-    /// A buffer to be written; the caller counts what it moves.
+    /// Borrows a buffer for writing. The caller must count the bytes transferred.
     pub(super) fn slice_mut(&mut self, buffer: GuestBytes) -> Result<&mut [u8], Errno> {
         let range = self.range(buffer.pointer, buffer.length)?;
         Ok(&mut self.bytes[range])
@@ -111,7 +111,7 @@ impl<'a> GuestMemory<'a> {
         Ok(text)
     }
 
-    /// Checks an array of buffers and each buffer in it.
+    /// Bounds-checks an `iovec` array and every buffer in it.
     pub(super) fn vectors(&mut self, pointer: u32, count: u32) -> Result<Vectors, Errno> {
         if count > limits::VECTORS_MAX {
             return Err(Errno::Inval);
@@ -126,8 +126,8 @@ impl<'a> GuestMemory<'a> {
         Ok(vectors)
     }
 
-    /// One buffer of an array. It is read again, not remembered, because a call that fills the
-    /// buffers may also overwrite the array: the accessors check whatever it then says.
+    /// Reads one `iovec` from guest memory. A read call can overwrite the array itself, so the
+    /// accessors bounds-check the result again.
     pub(super) fn vector(&self, vectors: Vectors, index: u32) -> Result<GuestBytes, Errno> {
         assert!(index < vectors.count);
         let start = (vectors.pointer + index * VECTOR_BYTES) as usize;
@@ -141,7 +141,7 @@ impl<'a> GuestMemory<'a> {
 }
 
 impl Vectors {
-    /// How many buffers there are.
+    /// Returns the number of buffers.
     pub(super) fn count(self) -> u32 {
         self.count
     }

@@ -1,4 +1,4 @@
-//! What a guest is told of a file, and the same without the host's accidents.
+//! File metadata reported to guests, with host-dependent values masked in deterministic mode.
 
 use cap_std::fs::{Dir, FileType, FileTypeExt, Metadata, MetadataExt};
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT};
@@ -38,8 +38,8 @@ impl Kind {
     }
 }
 
-/// A file's inode number in deterministic mode: FNV-1a of its guest path, component by component.
-/// Two names of one file differ in it, as they would on two file systems.
+/// A synthetic inode number for deterministic mode: the FNV-1a hash of the guest path's components.
+/// Hard links to one file get different numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity(u64);
 
@@ -51,13 +51,14 @@ impl Identity {
         Self(FNV_OFFSET).component(guest_path.trim_end_matches('/').as_bytes())
     }
 
-    /// An entry of this directory.
+    /// Returns the inode number of the entry `name` in this directory.
     pub(super) fn component(self, name: &[u8]) -> Self {
         let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
         Self(name.iter().fold(step(self.0, b'/'), |hash, byte| step(hash, *byte)))
     }
 
-    /// What `path` leads to from this directory, after symbolic links when `follow`.
+    /// Returns the inode number of `path` relative to this directory, following symbolic links if
+    /// `follow` is set.
     pub(super) fn resolve(self, dir: &Dir, path: &str, follow: bool) -> Self {
         let canonical = if follow { dir.canonicalize(path).ok() } else { None };
         let text = canonical.as_deref().and_then(|path| path.to_str()).unwrap_or(path);
@@ -91,7 +92,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    /// A standard stream.
+    /// Returns the metadata reported for stdio.
     pub(super) fn stream() -> Self {
         Self {
             device: 0,
@@ -105,7 +106,7 @@ impl Status {
         }
     }
 
-    /// The host's file, or in deterministic mode what of it is a function of the inputs.
+    /// Converts host metadata. If a synthetic inode is given, masks all host-dependent values.
     pub(super) fn new(metadata: &Metadata, hidden_by: Option<Identity>) -> Self {
         let kind = Kind::new(metadata.file_type());
         if let Some(identity) = hidden_by {
@@ -141,7 +142,7 @@ impl Status {
     }
 }
 
-/// Times before 1970 are shown as 1970, times after 2554 as 2554.
+/// Converts a timestamp to ns, clamped to the years 1970 to 2554.
 fn timestamp_ns(seconds: i64, nanoseconds: i64) -> u64 {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     let nanoseconds = u64::try_from(nanoseconds).unwrap_or(0);
@@ -153,7 +154,7 @@ const SET_ACCESSED_NOW: u32 = 1 << 1;
 const SET_MODIFIED: u32 = 1 << 2;
 const SET_MODIFIED_NOW: u32 = 1 << 3;
 
-/// The times that a guest asks for with `fstflags`.
+/// Converts WASI times and `fstflags` to host timestamps.
 pub(super) fn timestamps(
     accessed_ns: u64,
     modified_ns: u64,

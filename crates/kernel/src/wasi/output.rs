@@ -1,36 +1,37 @@
-//! Standard output and standard error: one bounded queue that keeps the order of both.
+//! A bounded queue for stdout and stderr that preserves their interleaving.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a piece costs of the queue besides its bytes, so that writing a byte to each stream in turn
-/// makes no more pieces than the bound allows.
+/// Overhead counted per chunk, in bytes. Bounds the chunk count when a guest alternates one-byte
+/// writes between the streams.
 const PIECE_BYTES: usize = 64;
 
 /// One of a guest's two output streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
-    /// Descriptor 1 at the start.
+    /// Standard output, initially descriptor 1.
     Stdout,
-    /// Descriptor 2 at the start.
+    /// Standard error, initially descriptor 2.
     Stderr,
 }
 
-/// What a guest wrote to one stream before it turned to the other.
+/// Consecutive bytes that a guest wrote to one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Where it went.
+    /// The destination stream.
     pub stream: Stream,
-    /// What it was.
+    /// The bytes written.
     pub data: Vec<u8>,
 }
 
-/// What a guest wrote and nobody took yet.
+/// Guest output that has not been forwarded yet.
 ///
-/// A guest whose queue [is full](OutputQueue::is_full) waits before its next write, so that nothing
-/// is ever dropped; a write that began is taken whole, which makes the bound exceed by one call.
+/// When the queue [is full](OutputQueue::is_full), the guest blocks before its next write, so
+/// nothing is dropped. A write that has started is accepted in full, so the limit can be exceeded
+/// by one call.
 ///
-/// A clone is another handle of the same queue. The cell keeps one outside the store, because a
-/// suspended call holds the store; one thread uses both, so that the lock is never waited for.
+/// Clones share the same queue. The cell keeps one outside the store, because a suspended call
+/// borrows the store. Both are used on one thread, so the lock is never contended.
 #[derive(Clone, Debug)]
 pub struct OutputQueue(Arc<Mutex<Queue>>);
 
@@ -40,7 +41,7 @@ struct Queue {
     pending_bytes: usize,
     bytes_max: usize,
     written_bytes: u64,
-    /// Whether nobody will read the stream any more.
+    /// Whether each stream's reader is gone.
     closed: [bool; 2],
 }
 
@@ -55,26 +56,26 @@ impl OutputQueue {
         })))
     }
 
-    /// Bytes that the guest has written over its life.
+    /// Returns the total number of bytes that the guest has written.
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
         self.lock().written_bytes
     }
 
-    /// About how many bytes wait for the next [`take`](Self::take).
+    /// Returns the number of queued bytes, including per-chunk overhead.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.lock().pending_bytes
     }
 
-    /// Whether the guest's next write waits until something is taken.
+    /// Returns whether the guest's next write would block.
     #[must_use]
     pub fn is_full(&self) -> bool {
         let queue = self.lock();
         queue.pending_bytes >= queue.bytes_max
     }
 
-    /// Takes everything, in the order in which it was written.
+    /// Drains the queue in write order.
     #[must_use]
     pub fn take(&self) -> Vec<Piece> {
         let mut queue = self.lock();
@@ -82,7 +83,7 @@ impl OutputQueue {
         std::mem::take(&mut queue.pieces)
     }
 
-    /// Nobody reads `stream` any more: what waits for it is forgotten, and writing to it fails.
+    /// Closes `stream`: its queued output is dropped and further writes fail.
     pub fn close(&self, stream: Stream) {
         let mut queue = self.lock();
         queue.closed[stream as usize] = true;
@@ -107,7 +108,7 @@ impl OutputQueue {
         }
     }
 
-    /// A queue is whole between any two statements above, so a poisoned lock is as good.
+    /// Locks the queue. Ignores poisoning, because the queue is valid after every statement.
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

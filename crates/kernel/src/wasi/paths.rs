@@ -1,5 +1,5 @@
-//! Calls that name files by path. `cap-std` resolves every path beneath its directory: one that
-//! leads out, by `..`, as an absolute path or through a symbolic link, is `EPERM`.
+//! The `path_*` calls. `cap-std` confines every path to its base directory; escaping through `..`,
+//! an absolute path or a symbolic link gives `EPERM`.
 
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -15,14 +15,14 @@ use super::limits;
 use super::memory::{GuestBytes, GuestMemory};
 use super::metadata::{Status, timestamps};
 
-/// A path and the directory that it starts from.
+/// A path and its base directory descriptor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GuestPath {
     pub(super) fd: u32,
     pub(super) path: GuestBytes,
 }
 
-/// What `path_open` is asked for.
+/// Raw flags passed to `path_open`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenRequest {
     pub(super) lookup: u32,
@@ -59,7 +59,8 @@ pub(super) fn path_open(
     let directory = context.descriptors.directory(at.fd)?;
     let (file, created) = plan.open(directory, &path, context.disk.remaining_bytes())?;
     let metadata = file.metadata()?;
-    // Not asked of the host: `cap-std`'s own walk would refuse a link to a directory.
+    // Check here instead of passing `O_DIRECTORY`, with which `cap-std`'s fallback resolver rejects
+    // links to directories.
     if plan.directory && !metadata.is_dir() {
         return Err(Errno::Notdir);
     }
@@ -118,9 +119,9 @@ impl OpenPlan {
         Ok(plan)
     }
 
-    /// Opens a file or directory, and says whether it was created.
+    /// Opens a file or directory and returns whether it was created.
     ///
-    /// What exists is opened first without creating it, so that only new entries are booked.
+    /// Tries without `O_CREAT` first, so that only new entries count against the disk quota.
     fn open(
         &self,
         directory: &Directory,
@@ -128,7 +129,7 @@ impl OpenPlan {
         remaining_bytes: u64,
     ) -> Result<(File, bool), Errno> {
         if (self.writable || self.truncate) && directory.read_only {
-            // The kernel's order: what does not exist, or is a directory, says so first.
+            // As on Linux, `ENOENT` and `EISDIR` take precedence over `EROFS`.
             let metadata = directory.dir.metadata(path);
             return Err(match metadata {
                 Ok(metadata) if metadata.is_dir() => Errno::Isdir,
@@ -166,7 +167,7 @@ impl OpenPlan {
         flags.set(OFlags::APPEND, append);
         let mut options = OpenOptions::new();
         options
-            // The host opens nothing without access; the descriptor's own flags decide.
+            // The host requires an access mode. Guest access is enforced by the descriptor's flags.
             .read(self.readable || !self.writable)
             .write(self.writable || self.truncate || create)
             .truncate(self.truncate)
@@ -231,8 +232,8 @@ pub(super) fn path_filestat_set_times(
     set_times(&directory.dir, &path, follow, &times)
 }
 
-/// Resolves everything but the last name beneath `dir`, then sets the times of that name without
-/// following it: a link put there meanwhile gets the times itself.
+/// Resolves the parent beneath `dir`, then sets the times of the last component without following
+/// it. A link swapped in concurrently therefore cannot redirect the update.
 fn set_times(dir: &Dir, path: &str, follow: bool, times: &Timestamps) -> Result<(), Errno> {
     let canonical = if follow { Some(dir.canonicalize(path)?) } else { None };
     let path = canonical.as_deref().unwrap_or(Path::new(path));

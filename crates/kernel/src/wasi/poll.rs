@@ -1,7 +1,7 @@
-//! `poll_oneoff` and `sched_yield`: the two calls in which a guest waits.
+//! `poll_oneoff` and `sched_yield`.
 //!
-//! Files and output streams are always ready, so only clocks and standard input are waited for. A
-//! wait on the wall clock is turned into one on the monotonic clock when it begins.
+//! Files and output streams are always ready, so only clocks and standard input can block. Realtime
+//! deadlines are converted to monotonic ones when the call starts.
 
 use wasmtime::Caller;
 
@@ -22,12 +22,12 @@ const EVENT_CLOCK: u8 = 0;
 const EVENT_READ: u8 = 1;
 const EVENT_WRITE: u8 = 2;
 
-/// `subclockflags`: the timeout is a time, not a duration.
+/// `subclockflags`: the timeout is absolute.
 const CLOCK_ABSOLUTE: u16 = 1 << 0;
-/// `eventrwflags`: nothing more will come.
+/// `eventrwflags`: the stream has reached EOF.
 const HANGUP: u16 = 1 << 0;
 
-/// Where `poll_oneoff` finds its subscriptions and puts its events.
+/// Arguments of `poll_oneoff`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PollRequest {
     pub(super) subscriptions: u32,
@@ -36,7 +36,7 @@ pub(super) struct PollRequest {
     pub(super) result: u32,
 }
 
-/// One subscription, as it stood when the call began.
+/// A subscription and its state at the start of the call.
 #[derive(Clone, Copy, Debug)]
 struct Subscription {
     user_data: u64,
@@ -46,13 +46,13 @@ struct Subscription {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// Over when the monotonic clock shows this.
+    /// Ready when the monotonic clock reaches this time.
     Until(u64),
     Ready {
         bytes: u64,
         flags: u16,
     },
-    /// Standard input, over when there is some or it has ended.
+    /// Ready when standard input has data or reaches EOF.
     Input,
     Failed(Errno),
 }
@@ -89,8 +89,8 @@ pub(super) async fn poll_oneoff<T: WasiView>(
     free(caller, |view, memory| finish(view, memory, request, &subscriptions))
 }
 
-/// Reads the subscriptions, checks where the events go, and counts both, so that a call is charged
-/// before it waits: it may never come back.
+/// Reads the subscriptions and bounds-checks the event buffer. Counts the bytes of both up front,
+/// because the call may never return.
 fn begin<T: WasiView>(
     view: &mut T,
     memory: &mut GuestMemory<'_>,
@@ -144,7 +144,7 @@ fn field<const N: usize>(bytes: &[u8; SUBSCRIPTION_BYTES as usize], at: usize) -
     field
 }
 
-/// When a timeout is over, on the monotonic clock.
+/// Converts a timeout to a deadline on the monotonic clock.
 fn deadline<T: WasiView>(view: &mut T, clock: Clock, timeout_ns: u64, flags: u16) -> u64 {
     let left_ns = if flags & CLOCK_ABSOLUTE != 0 {
         timeout_ns.saturating_sub(clock.now_ns(view))
@@ -171,7 +171,7 @@ fn readiness(context: &mut WasiContext, kind: u8, fd: u32) -> State {
     }
 }
 
-/// Writes an event for each subscription that is over, in the order of the subscriptions.
+/// Writes an event for each ready subscription, in subscription order.
 fn finish<T: WasiView>(
     view: &mut T,
     memory: &mut GuestMemory<'_>,
@@ -202,7 +202,7 @@ fn finish<T: WasiView>(
         memory.write(request.events + count * EVENT_BYTES, &event)?;
         count += 1;
     }
-    // Only a guest that is being ended may wake for nothing.
+    // Only a guest that is being killed may wake without an event.
     assert!(count > 0 || now_ns == u64::MAX, "BUG: poll_oneoff woke for nothing");
     memory.write_u32(request.result, count)
 }

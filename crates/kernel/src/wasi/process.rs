@@ -1,8 +1,8 @@
-//! `proc_exit`, and the error by which it ends a guest.
+//! The error with which `proc_exit` unwinds a guest.
 
 use thiserror::Error;
 
-/// A guest ended itself by `proc_exit`. Calls into it return this as their error:
+/// The error returned from a guest that called `proc_exit`. Detect it with
 /// `error.downcast_ref::<Exit>()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the guest exited with code {0}")]

@@ -11,7 +11,7 @@ use super::errno::Errno;
 use super::memory::{GuestBytes, GuestMemory};
 use super::{RandomSource, limits};
 
-/// The generator of a source; the operating system is asked once.
+/// Creates the generator for `source`. OS randomness is read only once, as the seed.
 pub(super) fn generator(source: RandomSource) -> io::Result<ChaCha20Rng> {
     let key = match source {
         RandomSource::Seeded(key) => key,

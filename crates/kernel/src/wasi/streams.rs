@@ -1,4 +1,4 @@
-//! Waiting for the other end of a standard stream.
+//! Blocking and broken-pipe handling for stdio.
 
 use wasmtime::Caller;
 
@@ -8,10 +8,10 @@ use super::process::Exit;
 use super::{WasiView, limits};
 use crate::pause::Pause;
 
-/// What a shell says of a program that `SIGPIPE` ended.
+/// The exit code that shells report for a process killed by `SIGPIPE`.
 const SIGPIPE_EXIT: u32 = 128 + 13;
 
-/// Waits until a read of `fd` returns at once, which files always do.
+/// Waits until `fd` is readable. Regular files always are.
 pub(super) async fn await_input<T: WasiView>(caller: &mut Caller<'_, T>, fd: u32) {
     let must_wait = |wasi: &mut WasiContext| {
         matches!(wasi.descriptors.get(fd), Ok(Descriptor::Stdin)) && !wasi.stdin.is_ready()
@@ -24,7 +24,7 @@ pub(super) fn is_output<T: WasiView>(caller: &mut Caller<'_, T>, fd: u32) -> boo
     matches!(caller.data_mut().wasi().descriptors.get(fd), Ok(Descriptor::Output(_)))
 }
 
-/// Waits until what the guest wrote before is read, as far as the queue has room.
+/// Waits until the output queue has space.
 pub(super) async fn await_room<T: WasiView>(caller: &mut Caller<'_, T>) {
     await_while(caller, Pause::Room, |wasi| wasi.output.is_full()).await;
 }
@@ -38,14 +38,14 @@ async fn await_while<T: WasiView>(
         return;
     }
     T::before_wait(caller);
-    // The clock of a guest that is being ended stands at the end of time: its call returns.
+    // A killed guest's clock reads `u64::MAX`, which ends the wait.
     while must_wait(caller.data_mut().wasi()) && caller.data_mut().monotonic_ns() < u64::MAX {
         let pause = caller.data_mut().pause(pause);
         pause.await;
     }
 }
 
-/// Ends a guest that goes on writing although nobody reads.
+/// Terminates a guest that keeps writing to a closed stream.
 pub(super) fn check_reader<T: WasiView>(caller: &mut Caller<'_, T>) -> wasmtime::Result<()> {
     if caller.data_mut().wasi().broken_writes < limits::BROKEN_WRITES_MAX {
         return Ok(());

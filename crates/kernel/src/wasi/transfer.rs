@@ -1,4 +1,4 @@
-//! Reading and writing: bytes go straight between the host and the guest's own memory.
+//! Vectored reads and writes that operate directly on guest memory.
 
 use std::io::{Seek, Write};
 
@@ -11,7 +11,7 @@ use super::files::{FLAG_APPEND, check_end};
 use super::limits;
 use super::memory::{GuestBytes, GuestMemory, Vectors};
 
-/// The array of buffers of one call, and where the number of bytes goes.
+/// A call's `iovec` array and the pointer that receives the byte count.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     pub(super) vectors: u32,
@@ -88,7 +88,7 @@ pub(super) fn fd_write(
     memory.write_u32(transfer.result, total)
 }
 
-/// With `APPEND` it writes at the end, as Linux does.
+/// Writes at `offset`, or at the end of the file if `APPEND` is set, as on Linux.
 pub(super) fn fd_pwrite(
     context: &mut WasiContext,
     memory: &mut GuestMemory<'_>,
@@ -163,14 +163,14 @@ fn append(
     })
 }
 
-/// The part of `bytes` that the process may still write; nothing left is an error.
+/// Truncates `bytes` to the remaining disk quota. Returns `EDQUOT` if none remains.
 fn affordable<'a>(disk: &DiskBudget, bytes: &'a [u8]) -> Result<&'a [u8], Errno> {
     let remaining = usize::try_from(disk.remaining_bytes()).unwrap_or(usize::MAX);
     if remaining == 0 { Err(Errno::Dquot) } else { Ok(&bytes[..bytes.len().min(remaining)]) }
 }
 
-/// Fills the guest's buffers in order, with as many bytes as one call may move. `read` gets each
-/// buffer and the bytes moved before it, and returns how many bytes it put there.
+/// Fills the guest's buffers in order, up to the per-call limit. `read` receives each buffer and
+/// the byte count so far, and returns the number of bytes read.
 fn fill(
     memory: &mut GuestMemory<'_>,
     vectors: Vectors,
@@ -179,7 +179,7 @@ fn fill(
     each(memory, vectors, |memory, buffer, done| read(memory.slice_mut(buffer)?, done))
 }
 
-/// As [`fill`], from the guest's buffers.
+/// Passes the guest's buffers to `write` in order. The counterpart of [`fill`].
 fn drain(
     memory: &mut GuestMemory<'_>,
     vectors: Vectors,
@@ -202,7 +202,7 @@ fn each(
         }
         let moved = match transfer(memory, buffer, u64::from(total)) {
             Ok(moved) => u32::try_from(moved).map_err(|_| Errno::Overflow)?,
-            // What was moved before the error is reported now, the error at the next call.
+            // Report the partial transfer now; the next call reports the error.
             Err(_) if total > 0 => break,
             Err(error) => return Err(error),
         };

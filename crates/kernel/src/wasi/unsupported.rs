@@ -1,9 +1,9 @@
-//! The calls of preview 1 that this shim does not serve, and the record of who asked for them.
+//! Stubs for unsupported WASI calls. Each records that the guest attempted it.
 
 use super::context::WasiContext;
 use super::errno::Errno;
 
-/// Calls that are refused whatever their arguments.
+/// WASI calls that always fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unsupported {
     FdFdstatSetRights,
@@ -41,14 +41,14 @@ pub(super) fn proc_raise(context: &mut WasiContext) -> Result<(), Errno> {
     Err(Errno::Nosys)
 }
 
-/// Rights are not kept, so they cannot be given away.
+/// Returns `ENOTSUP`: rights are not stored, so they cannot be dropped.
 pub(super) fn fd_fdstat_set_rights(context: &mut WasiContext, fd: u32) -> Result<(), Errno> {
     context.descriptors.get(fd)?;
     context.note_unsupported(Unsupported::FdFdstatSetRights);
     Err(Errno::Notsup)
 }
 
-/// No descriptor is a socket.
+/// Implements all `sock_*` calls: returns `ENOTSOCK` for any open descriptor.
 pub(super) fn socket(context: &mut WasiContext, call: Unsupported, fd: u32) -> Result<(), Errno> {
     context.note_unsupported(call);
     context.descriptors.get(fd)?;

@@ -1,4 +1,4 @@
-//! The table of descriptors: numbers, bounds, closing and renumbering.
+//! Descriptor allocation, limits, closing and renumbering.
 
 use maxwell_kernel::wasi::Stream;
 
@@ -59,7 +59,7 @@ fn renumbering_moves_over_what_is_open() {
     assert_eq!(std::fs::read(sandbox.host("file")).unwrap(), b"to the file");
 }
 
-/// What Yosys does around ABC, with numbers as they come.
+/// Reproduces how Yosys redirects and restores stdout around ABC.
 #[test]
 fn a_stream_moves_away_and_back() {
     let mut sandbox = Sandbox::new();
@@ -104,7 +104,7 @@ fn preopens_are_found_by_name() {
     assert_eq!(guest.open("file", CREATE, READ), Err(EBADF));
 }
 
-/// Every call on a descriptor that is closed, and on one of the largest number.
+/// Every `fd_*` call returns `EBADF` for a closed descriptor and for `u32::MAX`.
 #[test]
 fn closed_descriptors_are_bad_everywhere() {
     let mut sandbox = Sandbox::new();

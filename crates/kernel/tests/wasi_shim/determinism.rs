@@ -1,11 +1,12 @@
-//! Deterministic mode: two hosts that differ in every accident show a guest the same.
+//! Tests that deterministic mode hides host-dependent file metadata.
 
 use std::fs::{File, FileTimes};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::harness::*;
 
-/// Makes the same tree in another order, with other times, after other files took inodes.
+/// Creates a fixed directory tree. `reverse` changes its creation order, times, inodes and link
+/// counts.
 fn tree(reverse: bool) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let inside = folder.path().join("inside");
@@ -32,7 +33,7 @@ fn tree(reverse: bool) -> tempfile::TempDir {
     folder
 }
 
-/// All that a guest can learn by looking: listings, stats by path and by descriptor.
+/// Returns everything that the guest can observe: listings, file metadata and random bytes.
 fn look(sandbox: &mut Sandbox) -> Vec<u8> {
     let guest = &mut sandbox.guest;
     let mut seen = Vec::new();

@@ -12,7 +12,7 @@ struct Entry {
     name: String,
 }
 
-/// One call: the bytes it used, and the entries that are whole in them.
+/// Calls `fd_readdir` once and returns the bytes used and the complete entries.
 fn readdir(guest: &mut Guest, fd: u32, length: u32, cookie: u64) -> (u32, Vec<Entry>) {
     let args = [
         i64::from(fd),
@@ -41,7 +41,7 @@ fn readdir(guest: &mut Guest, fd: u32, length: u32, cookie: u64) -> (u32, Vec<En
     (used, entries)
 }
 
-/// Lists as C libraries do: again from the last whole entry while the buffer comes back full.
+/// Lists a directory as libc does, continuing from the last complete entry until a read is short.
 fn list(guest: &mut Guest, fd: u32, length: u32) -> Vec<Entry> {
     let mut all: Vec<Entry> = Vec::new();
     loop {
@@ -98,7 +98,7 @@ fn every_buffer_size_lists_the_same() {
     }
 }
 
-/// A buffer that does not come back full is the end for C libraries, however large it is.
+/// libc treats a short read as the end of the directory, so large buffers must not be capped.
 #[test]
 fn a_large_buffer_takes_the_whole_listing() {
     let mut sandbox = Sandbox::new();
@@ -181,7 +181,7 @@ fn directories_are_not_files() {
     assert_eq!(guest.get(RESULT, 1), [3]);
 }
 
-/// Listings kept for many descriptors stay within 4 MiB, and their readers still reach the end.
+/// Listing can continue on every descriptor after the 4 MiB cache limit forces evictions.
 #[test]
 fn listings_are_bounded_over_descriptors() {
     let mut sandbox = Sandbox::new();

@@ -99,7 +99,7 @@ fn descriptors_do_what_they_were_opened_for() {
         assert_eq!(guest.read(fd, 1), Err(EBADF));
         assert_eq!(at(guest, "fd_pread", fd, 1, 0), Err(EBADF));
     }
-    // Creation needs a writable descriptor of the host; the guest's stays what it asked for.
+    // Creating a file needs a writable host descriptor, but the guest's must stay read-only.
     let created = guest.open("new", CREATE, READ).unwrap();
     assert_eq!(guest.write(created, b"x"), Err(EBADF));
 }
@@ -211,7 +211,7 @@ fn the_disk_budget_counts_bytes_and_entries() {
     assert_eq!(guest.path_call("path_create_directory", 3, "d", &[]), EEXIST);
     assert_eq!(guest.write(fd, &[1; 60]), Ok(60));
     assert_eq!(guest.store.data().wasi.disk_written_bytes(), 2 * 4096 + 60);
-    // What fits is written, as on a full disk.
+    // The write is short, as on a full disk.
     assert_eq!(guest.write(fd, &[2; 5000]), Ok(4096 + 40));
     assert_eq!(guest.write(fd, &[3; 1]), Err(EDQUOT));
     assert_eq!(guest.open("another", CREATE, READ), Err(EDQUOT));
@@ -225,7 +225,7 @@ fn the_disk_budget_counts_bytes_and_entries() {
     assert_eq!(std::fs::read_dir(sandbox.host("")).unwrap().count(), 3);
 }
 
-/// A guest cannot make a file that looks larger than what it may write.
+/// A guest cannot create a sparse file larger than its disk quota.
 #[test]
 fn holes_stay_within_the_budget() {
     let mut sandbox = Sandbox::with(|config| config.disk_bytes_max = 10_000);

@@ -1,4 +1,4 @@
-//! The guest that calls one function at a time, and the slice loop that runs it.
+//! Test harness: a guest that makes one WASI call at a time, and a minimal executor.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -99,7 +99,7 @@ pub(crate) const DIRECTORY: i64 = 2;
 pub(crate) const EXCLUSIVE: i64 = 4;
 pub(crate) const TRUNCATE: i64 = 8;
 
-/// Where tests put things in the guest's memory, which has [`MEMORY_BYTES`].
+/// Addresses of test data in guest memory, whose size is [`MEMORY_BYTES`].
 pub(crate) const RESULT: u32 = 64;
 pub(crate) const VECTORS: u32 = 4096;
 pub(crate) const PATH: u32 = 16 << 10;
@@ -107,7 +107,7 @@ pub(crate) const OTHER_PATH: u32 = 24 << 10;
 pub(crate) const BUFFER: u32 = 64 << 10;
 pub(crate) const MEMORY_BYTES: u32 = 48 * (64 << 10);
 
-/// The wall clock when the monotonic one shows 0.
+/// Wall-clock time at monotonic time 0.
 pub(crate) const EPOCH_NS: u64 = 1_000_000_000_000;
 
 pub(crate) struct Process {
@@ -146,25 +146,25 @@ pub(crate) struct Guest {
     memory: Option<Memory>,
     slot: PauseSlot,
     pub(crate) clock_ns: Arc<AtomicU64>,
-    /// What the guest waited for, in order.
+    /// The guest's pauses, in order.
     pub(crate) pauses: Vec<Pause>,
     pub(crate) output: Output,
 }
 
-/// What a guest printed: read when it waits for room, or when a test looks.
+/// Captured guest output. The queue is drained when the guest blocks on it or a test reads it.
 pub(crate) struct Output {
     pub(crate) queue: OutputQueue,
     read: Vec<Piece>,
 }
 
 impl Output {
-    /// Everything since the last look, in the order in which it was written.
+    /// Returns all output since the last call, in write order.
     pub(crate) fn pieces(&mut self) -> Vec<Piece> {
         self.read();
         std::mem::take(&mut self.read)
     }
 
-    /// What went to one stream since the last look at both.
+    /// Drains both streams and returns the bytes written to `stream`.
     pub(crate) fn take(&mut self, stream: Stream) -> Vec<u8> {
         let pieces = self.pieces().into_iter().filter(|piece| piece.stream == stream);
         pieces.flat_map(|piece| piece.data).collect()
@@ -212,7 +212,7 @@ impl Guest {
         Self::with_module(config, true)
     }
 
-    /// A guest without a memory of its own.
+    /// Creates a guest that has no linear memory.
     pub(crate) fn without_memory() -> Self {
         Self::with_module(WasiConfig::default(), false)
     }
@@ -244,7 +244,7 @@ impl Guest {
         Self { store, instance, memory, slot, clock_ns, pauses, output }
     }
 
-    /// Makes one call; `proc_exit` and host failures are the errors.
+    /// Makes one call. Returns an error for `proc_exit` or a host failure.
     pub(crate) fn try_call(&mut self, name: &str, args: &[i64]) -> wasmtime::Result<u32> {
         let (_, letters) = SIGNATURES.into_iter().find(|(known, _)| *known == name).unwrap();
         assert_eq!(letters.len(), args.len(), "{name} takes {letters}");
@@ -345,7 +345,7 @@ impl Guest {
         }
     }
 
-    /// Writes `bytes` at once and returns how many the guest is told.
+    /// Writes `bytes` in one call and returns the reported byte count.
     pub(crate) fn write(&mut self, fd: u32, bytes: &[u8]) -> Result<u32, u32> {
         self.put(BUFFER, bytes);
         self.put_vectors(&[(BUFFER, u32::try_from(bytes.len()).unwrap())]);
@@ -371,7 +371,7 @@ impl Guest {
     }
 }
 
-/// Polls a call as a slice loop does: again when the reason of its pause is over.
+/// Polls a call to completion, resolving each pause as the scheduler would.
 fn block<R>(
     slot: &PauseSlot,
     clock_ns: &AtomicU64,
@@ -410,7 +410,7 @@ impl Sandbox {
         Self::with(|_| {})
     }
 
-    /// A sandbox whose configuration `change` has changed.
+    /// Creates a sandbox, applying `change` to the default configuration.
     pub(crate) fn with(change: impl FnOnce(&mut WasiConfig)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("inside")).unwrap();
@@ -423,7 +423,7 @@ impl Sandbox {
         Self { guest: Guest::new(config), folder }
     }
 
-    /// The same over a folder that exists.
+    /// Creates a sandbox in an existing temporary directory.
     pub(crate) fn over(folder: TempDir, change: impl FnOnce(&mut WasiConfig)) -> Self {
         let mut config = WasiConfig {
             preopens: vec![preopen("/", &folder.path().join("inside"))],
@@ -434,12 +434,12 @@ impl Sandbox {
         Self { guest: Guest::new(config), folder }
     }
 
-    /// A path of the host beneath the guest's root.
+    /// Returns the host path of a file inside the guest's root.
     pub(crate) fn host(&self, path: &str) -> PathBuf {
         self.folder.path().join("inside").join(path)
     }
 
-    /// A path of the host that the guest must not reach.
+    /// Returns a host path outside the guest's root.
     pub(crate) fn outside(&self, path: &str) -> PathBuf {
         self.folder.path().join(path)
     }

@@ -1,11 +1,11 @@
-//! Paths: what leads out of a preopen, what is not a file, links, renames, read-only preopens.
+//! Path confinement, special files, links, renames and read-only preopens.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use super::harness::*;
 
-/// A secret beside the guest's root, and links in the root that lead to it.
+/// Creates a sandbox with a secret file outside the guest's root and links that point to it.
 fn sandbox() -> Sandbox {
     let sandbox = Sandbox::new();
     std::fs::write(sandbox.outside("secret"), "secret").unwrap();
@@ -55,7 +55,7 @@ fn no_path_leads_out() {
     assert_eq!(std::fs::read_dir(sandbox.outside("vault")).unwrap().count(), 0);
 }
 
-/// Calls that do not follow a last link still may not pass through one, or climb.
+/// Calls that do not follow a final link still cannot escape through an intermediate link or `..`.
 #[test]
 fn no_change_happens_outside() {
     let mut sandbox = sandbox();
@@ -83,7 +83,7 @@ fn no_change_happens_outside() {
     assert_eq!(std::fs::read(sandbox.host("d/file")).unwrap(), b"contents");
 }
 
-/// A directory that was opened keeps to itself: its paths do not climb to its own parent.
+/// Paths relative to an opened directory cannot reach its parent.
 #[test]
 fn an_opened_directory_is_a_root_of_its_own() {
     let mut sandbox = sandbox();
@@ -150,7 +150,7 @@ fn renames_replace() {
     assert!(!sandbox.host("d/file").exists());
 }
 
-/// Opening a pipe or device must neither wait nor succeed.
+/// Opening a FIFO or socket fails without blocking.
 #[test]
 fn what_is_no_file_is_refused() {
     let mut sandbox = sandbox();

@@ -1,14 +1,14 @@
-//! Hostile pointers: each call answers `EFAULT` and nothing else happens.
+//! Tests that invalid pointers return `EFAULT` and have no side effects.
 
 use maxwell_kernel::wasi::WasiConfig;
 
 use super::harness::*;
 
-/// Pointers that cannot hold even a byte, and the last one that can.
+/// Addresses at or beyond the end of guest memory.
 const BAD_POINTERS: [u32; 4] = [MEMORY_BYTES, MEMORY_BYTES + 1, 0x8000_0000, u32::MAX];
 
-/// Calls whose pointer argument at an index must be valid, with the rest of the arguments good.
-/// The guest has `file` open as descriptor 4.
+/// Returns `(function, valid arguments, index of a pointer argument)` cases. Assumes that `file` is
+/// open as descriptor 4.
 fn pointer_calls() -> Vec<(&'static str, Vec<i64>, usize)> {
     let (result, path, buffer) = (i64::from(RESULT), i64::from(PATH), i64::from(BUFFER));
     let vectors = i64::from(VECTORS);
@@ -100,7 +100,7 @@ fn results_that_straddle_the_end_of_memory_fault() {
         let mut args = args.clone();
         args[index] = i64::from(MEMORY_BYTES - 1);
         let errno = guest.call(name, &args);
-        // One byte holds nothing of these but a preopen's name of one byte.
+        // Only the one-byte preopen name fits in the last byte of memory.
         let expected = if name == "fd_prestat_dir_name" { SUCCESS } else { EFAULT };
         assert_eq!(errno, expected, "{name} {args:x?}");
     }
@@ -166,7 +166,7 @@ fn a_read_over_its_own_vectors_stays_in_memory() {
     guest.put_vectors(&[(VECTORS + 8, 8), (BUFFER, 8)]);
     let args = [4, i64::from(VECTORS), 2, i64::from(RESULT)];
     assert_eq!(guest.call("fd_seek", &[4, 0, 0, i64::from(RESULT)]), SUCCESS);
-    // What was read before the bad buffer is reported, as for any error after the first byte.
+    // The call reports a partial read, as for any error after the first byte.
     assert_eq!(guest.call("fd_read", &args), SUCCESS);
     assert_eq!(guest.get_u32(RESULT), 8);
     assert_eq!(guest.get(MEMORY_BYTES - 1, 1), [0]);

@@ -1,4 +1,4 @@
-//! Arguments, environment, randomness, exit, and the calls that are not served.
+//! Arguments, environment, randomness, exit and unsupported calls.
 
 use std::path::PathBuf;
 
@@ -67,7 +67,7 @@ fn seeded_bytes_repeat_and_others_do_not() {
     assert_eq!(seeded, random(RandomSource::Seeded([1; 32]), &[64, 32]));
     assert_ne!(seeded, random(RandomSource::Seeded([2; 32]), &[64, 32]));
     assert_ne!(random(RandomSource::Os, &[32]), random(RandomSource::Os, &[32]));
-    // The first bytes of ChaCha20 under a key of ones, so that a change of generator shows.
+    // A shorter read with the same seed returns a prefix of the same stream.
     assert_eq!(seeded[..8], random(RandomSource::Seeded([1; 32]), &[8])[..]);
 }
 

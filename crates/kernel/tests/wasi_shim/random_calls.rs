@@ -1,8 +1,8 @@
-//! A guest that calls anything with anything.
+//! Fuzzes WASI with random call sequences.
 //!
-//! Goal: no sequence of calls panics the host, traps, is charged twice, or touches a file outside
-//! the preopen. Method: arguments are drawn from numbers that mean something (open descriptors,
-//! pointers to paths and buffers, flags, edges), so that most calls get far.
+//! No sequence may panic the host, trap, be charged twice or touch a file outside the preopen.
+//! Arguments are biased towards meaningful values (open descriptors, valid pointers, flags,
+//! boundaries) so that most calls pass validation.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::harness::*;
 
 const PATHS: [&str; 8] = ["file", "d", "d/file", "link", "../secret", "/etc/passwd", ".", "new"];
 
-/// Where each path lies in the guest's memory, and its length.
+/// Returns each test path with its address in guest memory.
 fn path_slots() -> impl Iterator<Item = (u32, &'static str)> {
     PATHS.into_iter().enumerate().map(|(index, path)| (PATH + 64 * index as u32, path))
 }
@@ -45,7 +45,7 @@ fn large_argument() -> impl Strategy<Value = i64> {
     ]
 }
 
-/// A path argument that fits its length more often than chance would have it.
+/// Generates a path pointer with its matching length.
 fn path_pair() -> impl Strategy<Value = (i64, i64)> {
     select(path_slots().collect::<Vec<_>>())
         .prop_map(|(pointer, path)| (i64::from(pointer), path.len() as i64))
@@ -121,7 +121,7 @@ proptest! {
             let outcome = sandbox.guest.try_call(name, &arguments);
             prop_assert_eq!(outcome.is_err(), name == "proc_exit", "{} {:?}", name, arguments);
             prop_assert!(outcome.unwrap_or(0) < 77);
-            // One call moves a mebibyte and its arrays at most; a listing, four.
+            // A call transfers at most 1 MiB plus its arrays, or 4 MiB for a listing.
             prop_assert!(sandbox.guest.charged_bytes() < 6 << 20);
         }
         let process = sandbox.guest.store.data();

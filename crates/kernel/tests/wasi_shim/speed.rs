@@ -1,5 +1,5 @@
-//! What a call costs: the bytes that it moves, and no more pauses than it asks for. How long it
-//! takes is printed by `cargo test --release -- --ignored --nocapture speed`.
+//! Checks the bytes charged for common calls, and that they do not pause. To print timings, run
+//! `cargo test --release -- --ignored --nocapture speed`.
 
 use std::time::Instant;
 
@@ -10,15 +10,16 @@ use super::harness::*;
 
 const CALLS: u32 = 200_000;
 
-/// A call of the guest in [`per_call`].
+/// The cost of one call, as measured by [`per_call`].
 struct Cost {
     name: &'static str,
-    /// Bytes that it moves.
+    /// Bytes transferred.
     bytes: u64,
     ns: f64,
 }
 
-/// Measures a guest that makes one call [`CALLS`] times, so that entering the guest costs nothing.
+/// Measures a call by repeating it [`CALLS`] times inside the guest, which amortises the entry
+/// cost.
 fn per_call(name: &'static str, params: &str, call: &str) -> Cost {
     let (function, _) = name.split_once(' ').unwrap_or((name, ""));
     let text = format!(
@@ -62,12 +63,11 @@ fn measure() -> [Cost; 3] {
     ]
 }
 
-/// Goal: small calls move what they say, however many there were. None may pause: `finish` refuses
-/// that.
+/// Small calls are charged a constant number of bytes however often they are repeated.
 #[test]
 fn small_calls_stay_small() {
     let bytes = measure().map(|cost| (cost.name, cost.bytes));
-    // A time; an array of one buffer, the buffer, and their length; random bytes.
+    // A timestamp; one iovec, its data and the byte count; the random bytes.
     let expected = [
         ("clock_time_get", 8),
         ("fd_write of 32 bytes", 8 + 32 + 4),
@@ -89,7 +89,7 @@ fn report_speed() {
     }
 }
 
-/// The longest that single calls take a cell away from its other guests.
+/// Measures the worst-case time for which single calls block a cell, in µs.
 fn measure_largest(deterministic: bool) -> Vec<(&'static str, f64)> {
     let mut sandbox = Sandbox::with(|config| config.deterministic = deterministic);
     std::fs::write(sandbox.host("file"), vec![1; 2 << 20]).unwrap();

@@ -24,7 +24,7 @@ fn output_keeps_the_order_of_both_streams() {
     assert_eq!(guest.output.queue.written_bytes(), 15);
 }
 
-/// Goal: a guest that prints more than is read waits, and nothing is lost.
+/// A guest blocks when its output queue is full, and no output is lost.
 #[test]
 fn what_does_not_fit_waits_until_it_is_read() {
     let config = WasiConfig { output_bytes_max: 200, ..WasiConfig::default() };
@@ -40,7 +40,7 @@ fn what_does_not_fit_waits_until_it_is_read() {
     assert_eq!(guest.output.take(Stream::Stdout), printed);
 }
 
-/// Goal: a guest whose reader left is told so, and one that does not listen ends as by `SIGPIPE`.
+/// Writes to a closed stream return `EPIPE`. A guest that keeps writing exits as if by `SIGPIPE`.
 #[test]
 fn nobody_reads_any_more() {
     let mut guest = Guest::new(WasiConfig::default());
@@ -112,7 +112,7 @@ fn streams_have_a_direction_and_no_offset() {
         assert_eq!(guest.call("fd_filestat_get", &[fd, result]), SUCCESS);
         assert_eq!(guest.get_u64(RESULT + 16), 0, "filetype unknown");
         assert_eq!(guest.call("fd_fdstat_get", &[fd, result]), SUCCESS);
-        // What `isatty` of wasi-libc asks: a character device that cannot seek or tell.
+        // wasi-libc's `isatty` checks for a character device without seek and tell rights.
         let is_terminal = guest.get(RESULT, 1) == [2] && guest.get_u64(RESULT + 8) & 0x24 == 0;
         assert_eq!(is_terminal, fd == 1, "only standard output is written line by line");
         assert_eq!(guest.path_call("path_unlink_file", fd as u32, "x", &[]), ENOTDIR);
