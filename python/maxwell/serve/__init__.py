@@ -1,6 +1,5 @@
-"""A node that stays up: `maxwell up`, and what speaks with it.
+"""The `maxwell up` daemon and its clients.
 
-`server` drives the engine; `desk` obeys the verbs of `verbs`, which the HTTP child (`web`) passes
-on over a socket pair (`link`), and clients (`client`, `aio`) speak as the interface of `api`.
-`state` says where a node is found, `logs` keeps what its processes print.
+`server` runs the engine loop. A separate API process serves HTTP and forwards requests to the
+engine over a socket pair. The synchronous and asyncio clients use that HTTP API.
 """

@@ -1,4 +1,4 @@
-"""The accounts of a node that stays up: opened from the default one, with a part of its income."""
+"""Manages the daemon's accounts, which take funds and income from the default account."""
 
 from __future__ import annotations
 
@@ -20,20 +20,15 @@ if TYPE_CHECKING:
     from maxwell.serve.books import Books
 
 HOUR_S: Final = 3_600
-"""Income that an account has not spent in so long expires."""
+"""An account may accumulate this many seconds of income; the excess expires."""
 UNUSED_S: Final = 86_400.0
-"""An account that came with a submission goes when nobody has lived on it for so long."""
+"""Idle time after which an account created by a submission is closed."""
 CHECK_S: Final = 60.0
 _PPM: Final = 1_000_000
 
 
 class AccountBook:
-    """Knows who has which part of the income, and opens accounts.
-
-    Args:
-        engine: the node.
-        books: know the accounts of its last life.
-    """
+    """Opens and closes accounts and tracks each account's share of the node's income."""
 
     def __init__(self, engine: Engine, books: Books) -> None:
         self._engine = engine
@@ -43,10 +38,10 @@ class AccountBook:
         has_income = economy.shares_ppm[DEFAULT_ACCOUNT] > 0
         self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
         self._used_s: dict[str, float] = {}
-        """When those that came with submissions were last used."""
+        """Last-use time of each account that a submission created."""
         self._checked_s = time.monotonic()
         self._numbers: list[int] = []
-        """Of accounts that are closed: cells remember whoever has bid."""
+        """Numbers of closed accounts, reused because cells retain state for every bidder."""
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
             self._shares[name] = row.share_ppm if has_income else 0
@@ -57,11 +52,7 @@ class AccountBook:
             economy.set_shares(self._shares)
 
     def require(self, name: str) -> str:
-        """Returns the name of an account that is here.
-
-        Raises:
-            NodeError: MX2002 when there is none.
-        """
+        """Returns `name` if the account exists, or raises `NodeError` (MX2002)."""
         if name not in self._shares:
             raise NodeError(
                 f"no account {name!r}", code="MX2002", hint=choices_hint(name, self._shares)
@@ -69,11 +60,7 @@ class AccountBook:
         return name
 
     def require_funds(self, name: str, credits: int) -> None:
-        """Sees to it that an account holds so much.
-
-        Raises:
-            InsufficientEnergy: MX1301 when it does not.
-        """
+        """Raises `InsufficientEnergy` (MX1301) if the balance is below `credits`."""
         balance = self._engine.economy.ledger.balance(name)
         if balance < credits:
             raise InsufficientEnergy(
@@ -82,11 +69,11 @@ class AccountBook:
             )
 
     def records(self) -> list[api.Account]:
-        """Returns how all accounts stand."""
+        """Returns the status of every account."""
         return [self.record(name) for name in self._shares]
 
     def record(self, name: str) -> api.Account:
-        """Returns how an account stands."""
+        """Returns the status of one account."""
         living = self._engine.living.current.values()
         return api.Account(
             name=name,
@@ -96,28 +83,28 @@ class AccountBook:
         )
 
     def give(self, name: str, credits: int) -> None:
-        """Moves credits from the default account.
+        """Transfers credits from the default account to the named account.
 
         Raises:
-            InsufficientEnergy: MX1301 when it holds less.
-            NodeError: MX2002 when there is no such account.
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
+            NodeError: MX2002 if the account does not exist.
         """
         self._engine.economy.ledger.move(DEFAULT_ACCOUNT, self.require(name), credits)
 
     def open(
         self, accounts: Iterable[AccountConfig], *, escrows_uj: int = 0, is_brought: bool = False
     ) -> None:
-        """Opens accounts with funds and income of the default one: all of them, or none.
+        """Atomically opens accounts, taking funds and income from the default account.
 
         Args:
-            accounts: new ones.
-            escrows_uj: what the default account must hold besides, for sponsors.
-            is_brought: whether they came with a submission.
+            accounts: the accounts to create.
+            escrows_uj: additional balance that the default account needs for sponsor escrows.
+            is_brought: whether a submission created the accounts, so that they expire when idle.
 
         Raises:
-            ConfigError: MX1014 when less of the income is left.
-            InsufficientEnergy: MX1301 when the default account holds less.
-            NodeError: MX2005 when one exists.
+            ConfigError: MX1014 if the income shares exceed the unallocated share.
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
+            NodeError: MX2005 if an account already exists.
         """
         accounts = list(accounts)
         for account in accounts:
@@ -149,14 +136,9 @@ class AccountBook:
         economy.set_shares(self._shares)
 
     def bring(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
-        """Has accounts hold what a submission gives them; who is not here yet is opened.
+        """Opens a submission's new accounts and tops up its existing ones.
 
-        Args:
-            accounts: those of the submission.
-            escrows_uj: what the default account must hold besides, for sponsors.
-
-        Raises:
-            MaxwellError: as `open`.
+        See `open` for `escrows_uj` and the errors raised.
         """
         new: list[AccountConfig] = []
         short: dict[str, int] = {}
@@ -171,33 +153,28 @@ class AccountBook:
             self.give(name, credits)
 
     def close_unused(self, wanted: Iterable[ProcessConfig]) -> None:
-        """Closes what came with submissions and was not used for a day; looks once a minute.
+        """Closes submission-created accounts that have been idle for a day.
 
-        Args:
-            wanted: processes that live, wait or are being admitted.
+        Checks at most once a minute. `wanted` lists all running, pending and compiling processes.
         """
         now_s = time.monotonic()
         if now_s - self._checked_s < CHECK_S:
             return
         self._checked_s = now_s
-        payers = self._engine.economy.payers.values()  # of grants, whose rest they get back
+        payers = self._engine.economy.payers.values()  # A grant refunds its payer when it ends.
         for name in {*payers, *(process.account for process in wanted)} & self._used_s.keys():
             self._used_s[name] = now_s
         for name in [n for n, used_s in self._used_s.items() if now_s - used_s > UNUSED_S]:
             self._close(name)
 
     def close(self, name: str, wanted: Iterable[ProcessConfig]) -> api.Account:
-        """Closes an account for its owner; what it holds goes to the default one.
+        """Closes an account and moves its balance to the default account.
 
-        Args:
-            name: which.
-            wanted: processes that live, wait or are being admitted.
-
-        Returns:
-            How it stood.
+        Returns the status before closing. `wanted` lists all running, pending and compiling
+        processes.
 
         Raises:
-            NodeError: MX2002 when there is none, MX2005 when something lives on it.
+            NodeError: MX2002 if the account does not exist, MX2005 if it is in use.
         """
         record = self.record(self.require(name))
         why, hint = "", ""
@@ -220,16 +197,13 @@ class AccountBook:
         self._engine.economy.set_shares(self._shares)
 
     def check_funds(self, process: ProcessConfig, coming: Iterable[AccountConfig]) -> None:
-        """Refuses a process that its account can never pay.
+        """Rejects a process that its account can never fund.
 
-        Args:
-            process: what was submitted.
-            coming: accounts that are funded with it.
+        `coming` lists the accounts funded by the same submission.
 
         Raises:
-            InsufficientEnergy: MX1301 when the account holds less than the funds, and will not
-                have them out of its income.
-            NodeError: MX2002 when there is no such account.
+            InsufficientEnergy: MX1301 if neither the balance nor future income covers the funds.
+            NodeError: MX2002 if the account does not exist.
         """
         name = process.account
         ledger = self._engine.economy.ledger
@@ -257,11 +231,11 @@ class AccountBook:
         )
 
     def _income_most(self, name: str) -> int:
-        """Returns how many credits of income an account may keep."""
+        """Returns the maximum income, in credits, that an account may accumulate."""
         return self._engine.economy.net_mw * HOUR_S * 1_000 * self._shares[name] // _PPM
 
     def expire_income(self) -> None:
-        """Lets what an account of some income has not spent in an hour expire."""
+        """Caps the balance of each account that receives income at one hour of that income."""
         economy = self._engine.economy
         for name, share_ppm in self._shares.items():
             surplus = economy.ledger.balance(name) - self._income_most(name)

@@ -1,7 +1,7 @@
-"""Where a node is: a socket in its folder, or an address with a token.
+"""Resolves a node address: a Unix socket in its state directory, or a URL with a token.
 
-An address may end with the fingerprint of the node's certificate, `#sha256=…`: then the node is
-known by that, and nobody has to vouch for it. Browsers keep this part to themselves.
+A URL may end with `#sha256=…` to pin the node's certificate, so that no CA is needed. Browsers do
+not send the fragment to the server.
 """
 
 from __future__ import annotations
@@ -31,30 +31,30 @@ _EXAMPLE: Final = "such as https://host:7654/?token=…#sha256=…, which `maxwe
 
 
 class Address(NamedTuple):
-    """How to reach a node: by `socket`, or by `host` and `port`."""
+    """A node's endpoint (`socket`, or `host` and `port`) and the client's credentials."""
 
     socket: str = ""
     host: str = "localhost"
     port: int = 80
     token: str = ""
     is_away: bool = False
-    """Whether it is on another machine, and speaks TLS."""
+    """Whether the node is remote and uses TLS."""
     fingerprint: str = ""
-    """SHA-256 of its certificate in hexadecimal digits; others vouch for it when empty."""
+    """Hex SHA-256 of the pinned certificate; if empty, the system's CAs are used."""
     grant: str = ""
-    """What pays, and is all that is shown then."""
+    """Grant token that pays for jobs. If set, it is sent instead of `token`."""
 
     def __str__(self) -> str:
         return self.socket or self.url
 
     @property
     def url(self) -> str:
-        """Scheme, host and port."""
+        """The base URL: scheme, host and port."""
         return f"{'https' if self.is_away else 'http'}://{self.netloc}"
 
     @property
     def whole(self) -> str:
-        """All of it, the token included: what `find_node` reads."""
+        """The full URL with token and fingerprint, as accepted by `find_node`."""
         from urllib.parse import quote
 
         end = f"#sha256={self.fingerprint}" if self.fingerprint else ""
@@ -62,19 +62,19 @@ class Address(NamedTuple):
 
     @property
     def netloc(self) -> str:
-        """Host and port, as a URL has them."""
+        """The host and port in URL syntax."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.socket else f"{host}:{self.port}"
 
     @property
     def headers(self) -> dict[str, str]:
-        """What each request says of who asks."""
+        """The authentication headers for each request."""
         shown = self.grant or self.token
         return {"Authorization": f"Bearer {shown}"} if shown else {}
 
     @property
     def takes_files(self) -> bool:
-        """Whether it takes nothing of its own machine, so that files have to be sent."""
+        """Whether files must be uploaded, because the client cannot use the node's paths."""
         return self.is_away or bool(self.grant and not self.socket)
 
 
@@ -85,23 +85,22 @@ def find_node(
     token: str | None = None,
     grant: str | None = None,
 ) -> Address:
-    """Returns where to look for a node; whether one is there shows when it is asked.
+    """Resolves a node's address without connecting.
 
     Args:
-        named: its folder, its socket or its address; that of `MAXWELL_NODE` when None, else the
-            one of this user.
-        environ: the environment; the process's own when None.
-        token: for an address that has none; `MAXWELL_TOKEN` when None.
-        grant: what pays for whoever has no account; `MAXWELL_GRANT` when None.
+        named: a state directory, socket or URL; defaults to `MAXWELL_NODE`, then the user's node.
+        environ: defaults to `os.environ`.
+        token: used if the URL has no token; defaults to `MAXWELL_TOKEN`.
+        grant: a grant token to pay with; defaults to `MAXWELL_GRANT`.
 
     Raises:
-        ConfigError: MX1000 when an address is none, or a grant.
+        ConfigError: MX1000 if the address or the grant is malformed.
     """
     environ = os.environ if environ is None else environ
     text = os.fspath(named) if named else environ.get(NODE_VARIABLE, "")
     grant = (environ.get(GRANT_VARIABLE, "") if grant is None else grant).strip()
     if grant and len(grant) <= TOKEN_LENGTH_MAX:
-        # It would be taken for a node's token, and the owner's own account would pay.
+        # A truncated grant would be treated as an API token, and the owner's account would pay.
         raise ConfigError(
             f"not a grant: {grant[:8]!r}… has {len(grant)} characters, and each has hundreds",
             hint=f"was {GRANT_VARIABLE} copied to its end? `maxwell grant new` prints one",
@@ -121,7 +120,7 @@ def find_node(
 
 
 def nobody_there(address: Address, reason: str | None) -> NodeError:
-    """Says that no node answers."""
+    """Returns the error for an unreachable node."""
     why = f": {reason}" if reason and not address.socket else ""
     hint = "`maxwell up` starts one; --node or MAXWELL_NODE names another"
     if address.is_away:
@@ -163,5 +162,5 @@ def _from_url(text: str, token: str) -> Address:
 
 
 def _shown(text: str) -> str:
-    """Returns an address without what nobody should read in a message."""
+    """Strips the query string, which may contain a token, for use in error messages."""
     return text.partition("?")[0][:80]

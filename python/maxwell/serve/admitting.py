@@ -1,4 +1,4 @@
-"""Admission beside the loop: a thread has modules checked and compiled, and the loop takes them."""
+"""Validates and compiles Wasm modules in background threads, off the engine loop."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
     from maxwell.node.admission import Admitted
 
 KNOWN_MAX: Final = 1_024
-"""Modules that are known by their file: submitting one again reads nothing."""
+"""Maximum number of modules cached by path. A cache hit does not read the file."""
 
 
 class Came(NamedTuple):
-    """What came of a submission's modules."""
+    """The result of compiling a submission's modules."""
 
     number: int
     admitted: dict[str, Admitted]
-    """By the name of the process."""
+    """The admitted workloads, keyed by process name."""
     error: MaxwellError | None
 
 
@@ -51,14 +51,15 @@ class _Known(NamedTuple):
 
 
 class Admitting:
-    """Admits modules for a node that stays up. `fileno` is readable when `take` has something.
+    """The daemon's compile queue. `fileno` becomes readable when `take` has results.
 
     Args:
-        folder: the node's private folder for compiled code.
-        metering: how its guests are metered.
+        folder: the node's private directory for compiled code.
+        metering: the metering mode to compile for.
 
     Attributes:
-        has_litter: whether there is code of modules that changed since, or of too many.
+        has_litter: whether changed or evicted modules have left compiled code for `sweep` to
+            delete.
     """
 
     def __init__(self, folder: Path, metering: Metering = "counted") -> None:
@@ -72,16 +73,13 @@ class Admitting:
         self._read, self._write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def fileno(self) -> int:
-        """Descriptor to wait on."""
+        """Returns the file descriptor to poll for results."""
         return self._read
 
     def ask(self, number: int, processes: Sequence[ProcessConfig], folder: Path) -> Came | None:
-        """Admits the modules of a submission; returns what is known at once.
+        """Queues a submission's modules, or returns a cached result or an error immediately.
 
-        Args:
-            number: to know it by.
-            processes: with a module each.
-            folder: what relative paths start from.
+        `number` identifies the submission in the result. Relative paths resolve against `folder`.
         """
         try:
             paths = {p.name: resolve_module(p.module, folder) for p in processes if p.module}
@@ -96,7 +94,7 @@ class Admitting:
         return None
 
     def take(self) -> list[Came]:
-        """Returns what came since the last call."""
+        """Returns the results completed since the last call."""
         with suppress(BlockingIOError):
             os.read(self._read, 4_096)
         came: list[Came] = []
@@ -115,7 +113,7 @@ class Admitting:
         except BaseException as error:  # A Rust panic is not an `Exception`.
             came = _failed(number, error)
         self._done.append(came)
-        with suppress(OSError):  # it is full, or the node ends
+        with suppress(OSError):  # The pipe is full, or the daemon is shutting down.
             os.write(self._write, b"!")
 
     def _recall(self, path: Path) -> Admitted | None:
@@ -142,7 +140,7 @@ class Admitting:
             )
 
     def sweep(self, used: Iterable[Path]) -> None:
-        """Deletes compiled code that nobody runs or is known by; none may be under way."""
+        """Deletes compiled code that is neither used nor cached. The queue must be idle."""
         kept = {known.admitted.artifact for known in self._known.values()} | set(used)
         for file in self._folder.glob("*.cwasm"):
             if file not in kept:

@@ -1,4 +1,4 @@
-"""A node that stays up, for asyncio: `maxwell.connect()`."""
+"""The asyncio client for the daemon: `maxwell.connect()`."""
 
 from __future__ import annotations
 
@@ -45,18 +45,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
-"""A node that says nothing for so long, of what it knows at once, does not answer."""
+"""Timeout for requests that the daemon should answer immediately."""
 ENDLESS: Final = aiohttp.ClientTimeout(sock_connect=10)
 LINE_BYTES_MAX: Final = 64 << 20
-"""Of an event: a sample holds all processes."""
+"""Maximum size of an event line; a sample lists every process."""
 
 
 class AsyncNode:
-    """A node; `async with` closes what is open.
-
-    Args:
-        address: where it is; nothing is sent before the first question.
-    """
+    """An asyncio client for a node. Connects lazily; `async with` closes its connections."""
 
     def __init__(self, address: Address) -> None:
         self.address: Final = address
@@ -69,36 +65,36 @@ class AsyncNode:
         await self.close()
 
     async def close(self) -> None:
-        """Closes what is open; the node goes on, and so may whoever asks again."""
+        """Closes open connections. The node keeps running, and later requests reconnect."""
         session, self._session = self._session, None
         if session is not None:
             await session.close()
 
     async def info(self) -> Node:
-        """Returns how the node stands."""
+        """Returns the node's status."""
         return await self.ask(calls.about())
 
     async def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
     ) -> AsyncProcess:
-        """Hands in work; returns when it is admitted.
+        """Submits a job and returns once the node has admitted it.
 
         Args:
-            target: a module, or a command as a list of its words.
-            terms: how it is to run, see `maxwell.serve.work.Terms`.
+            target: a module path, or a command as an argument list.
+            terms: job options; see `maxwell.serve.work.Terms`.
 
         Raises:
-            MaxwellError: what the node refuses, as the error that it is.
-            NodeError: MX2001 when there is no node.
+            MaxwellError: the node rejected the job; the subclass matches the error code.
+            NodeError: MX2001 if the node is unreachable.
         """
         return (await self.send(submission(target, terms, is_away=self.address.is_away)))[0]
 
     async def submit_fleet(self, path: str | os.PathLike[str]) -> list[AsyncProcess]:
-        """Hands in all processes of a fleet file."""
+        """Submits every process in a fleet file."""
         return await self.send(fleet_submission(path))
 
     async def send(self, work: Submission) -> list[AsyncProcess]:
-        """Hands in work as the interface has it; a node elsewhere gets its files first."""
+        """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.takes_files or work.inputs:
             from maxwell.serve.packing import pack
 
@@ -109,54 +105,54 @@ class AsyncNode:
         return [AsyncProcess(self, name) for name in names]
 
     def process(self, name: str) -> AsyncProcess:
-        """Returns a process by its name; whether it exists shows when it is asked."""
+        """Returns a handle for the named process, without checking that it exists."""
         return AsyncProcess(self, name)
 
     async def processes(self, *, ended: bool = False) -> list[Process]:
-        """Returns how the living processes stand, and those that `ended` too if wanted."""
+        """Lists active processes, and also exited ones if `ended` is true."""
         return await self.ask(calls.processes(ended=ended))
 
     async def accounts(self) -> list[Account]:
-        """Returns who pays."""
+        """Lists the node's accounts."""
         return await self.ask(calls.accounts())
 
     async def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
-        """Opens an account; `share` is its part of the node's income."""
+        """Opens an account that receives `share` of the node's income."""
         return await self.ask(calls.open_account(NewAccount(name=name, share=share, funds=funds)))
 
     async def close_account(self, name: str) -> Account:
-        """Closes an account; what it holds goes to the account `default`."""
+        """Closes an account and moves its balance to the `default` account."""
         return await self.ask(calls.close_account(name))
 
     async def fund_account(self, name: str, energy: str) -> Account:
-        """Moves energy from the account `default` into another."""
+        """Transfers energy from the `default` account to the named account."""
         return await self.ask(calls.fund_account(name, energy))
 
     async def supply(self) -> Supply:
-        """Returns where all credits are from, and where they are."""
+        """Returns the node's credit totals by source and by current holder."""
         return await self.ask(calls.supply())
 
     async def make_grant(self, terms: NewGrant) -> MadeGrant:
-        """Sets energy apart for whoever shows the token that comes back."""
+        """Reserves energy for a new grant and returns its bearer token."""
         return await self.ask(calls.make_grant(terms))
 
     async def grants(self) -> list[Grant]:
-        """Returns what is handed over; who shows a grant gets that one."""
+        """Lists grants. A client that authenticates with a grant sees only that grant."""
         return await self.ask(calls.grants())
 
     async def revoke_grant(self, grant: str) -> Grant:
-        """Ends a grant by its id or token; what is left goes back to where it came from."""
+        """Revokes a grant by ID or token and refunds its remaining balance."""
         return await self.ask(calls.revoke_grant(grant))
 
     async def events(self, *, samples: bool = False) -> AsyncIterator[Change | Sample]:
-        """Yields what happens to processes, without end; with `samples` all figures each second."""
+        """Streams process events indefinitely; `samples` adds metrics once a second."""
         async with self.opened("GET", calls.events_path(samples=samples)) as response:
             with _broken(self.address):
                 while line := await response.content.readuntil(b"\n"):
                     yield calls.event(line)
 
     async def ask(self, call: calls.Call[T]) -> T:
-        """Asks, and returns the answer."""
+        """Sends an API request, retrying an idempotent one once if the connection breaks."""
         try:
             reply = await self._exchange(call)
         except NodeError as error:
@@ -166,7 +162,7 @@ class AsyncNode:
         return calls.answer(call, self.address, reply)
 
     async def _hand_over(self, digest: str, content: Content) -> None:
-        """Sends a file that the node does not have."""
+        """Uploads a file unless the node already has it."""
         if (await self.ask(calls.upload(digest, content.size))).is_here:
             return
         blocks = content.blocks()
@@ -187,7 +183,7 @@ class AsyncNode:
         *,
         length: int | None = None,
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
-        """Asks, and gives the answer to be read piece by piece."""
+        """Sends a request and yields the streaming response."""
         headers = None if length is None else {"Content-Length": str(length)}
         with _broken(self.address):
             response = await self._open().request(
@@ -213,7 +209,7 @@ class AsyncNode:
     def _open(self) -> aiohttp.ClientSession:
         if self._session is None:
             address = self.address
-            # A stream takes a connection as long as it lasts: their number has no bound.
+            # Each stream occupies a connection until it ends, so the pool is unlimited.
             if address.socket:
                 connector = aiohttp.UnixConnector(address.socket, limit=0)
             elif address.is_away:
@@ -232,40 +228,40 @@ class AsyncNode:
 
 
 class AsyncProcess(Handle):
-    """A process of a node, shaped like one of `asyncio.subprocess`."""
+    """A handle for a process on a node, modelled on `asyncio.subprocess.Process`."""
 
     def __init__(self, node: AsyncNode, name: str) -> None:
         super().__init__(name)
         self._node = node
 
     async def info(self) -> Process:
-        """Returns how it stands."""
+        """Returns the process's status."""
         return await self._node.ask(calls.process(self.name))
 
     async def wait(self) -> Process:
-        """Waits for its end; returns how it ended and what it cost."""
+        """Waits for the process to exit and returns its outcome and cost."""
         if self.ending is None:
             self.ending = await self._node.ask(calls.wait(self.name))
         return self.ending
 
     async def kill(self, reason: str | None = None) -> Process:
-        """Ends it."""
+        """Terminates the process."""
         return await self._node.ask(calls.kill(self.name, reason))
 
     async def fund(self, energy: str) -> Process:
-        """Moves energy such as `2 J` from its account into its purse."""
+        """Transfers energy, such as `2 J`, from the process's account to its purse."""
         return await self._node.ask(calls.fund(self.name, energy))
 
     async def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:
-        """Changes its bid: credits per microjoule, or an urgency from 0 to 1."""
+        """Sets the process's bid: credits per microjoule, or an urgency from 0 to 1."""
         return await self._node.ask(calls.bid(self.name, price=price, urgency=urgency))
 
     async def why(self) -> str:
-        """Returns why it ended, or how it lives."""
+        """Explains why the process exited, or describes its current state."""
         return await self._node.ask(calls.why(self.name))
 
     async def logs(self, *, follow: bool = True) -> AsyncIterator[str]:
-        """Yields the lines that it prints, on both streams; to its end unless told otherwise."""
+        """Yields stdout and stderr lines; with `follow`, until the process exits."""
         printed = Printed()
         async for data in self._printed(follow=follow):
             for line in printed.feed(data):
@@ -274,19 +270,19 @@ class AsyncProcess(Handle):
             yield line
 
     async def output(self, *, follow: bool = True) -> AsyncIterator[tuple[int, bytes]]:
-        """Yields what it prints as it comes: stream (see `maxwell.serve.logs`) and bytes."""
+        """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
         frames = Frames()
         async for data in self._printed(follow=follow):
             for frame in frames.feed(data):
                 yield frame
 
     async def write(self, data: bytes | AsyncIterable[bytes]) -> None:
-        """Writes all of its standard input, and ends it; for one submitted with `stdin=PIPE`."""
+        """Writes `data` to the process's stdin and closes it. Requires `stdin=PIPE`."""
         async with self._node.opened("POST", calls.process_path(self.name, "/stdin"), data):
             pass
 
     async def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
-        """Writes its input, reads all that it prints, and waits for its end."""
+        """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
         writing = None if input is None else asyncio.create_task(self.write(input))
         collected = Collected()
         try:
@@ -296,7 +292,8 @@ class AsyncProcess(Handle):
         finally:
             if writing is not None:
                 writing.cancel()
-                with suppress(NodeError, asyncio.CancelledError):  # It may not have read all.
+                # The process may exit before reading all input.
+                with suppress(NodeError, asyncio.CancelledError):
                     await writing
         return collected.both()
 
@@ -314,12 +311,12 @@ def connect(
     token: str | None = None,
     grant: str | None = None,
 ) -> AsyncNode:
-    """Returns the node of this user, or another one.
+    """Returns an asyncio client for a node, by default the current user's.
 
     Args:
-        node: its folder, its socket or its address; `MAXWELL_NODE` when None.
-        token: for an address; `MAXWELL_TOKEN` when None.
-        grant: what pays, and is all that the node is shown; `MAXWELL_GRANT` when None.
+        node: a state directory, socket or URL; defaults to `MAXWELL_NODE`.
+        token: the API token for a URL; defaults to `MAXWELL_TOKEN`.
+        grant: a grant to pay with, sent instead of the token; defaults to `MAXWELL_GRANT`.
     """
     return AsyncNode(find_node(node, token=token, grant=grant))
 
@@ -331,7 +328,7 @@ async def _reply(response: aiohttp.ClientResponse) -> calls.Reply:
 
 @contextmanager
 def _broken(address: Address) -> Generator[None]:
-    """Turns what breaks a connection into an error of ours."""
+    """Converts connection errors to `NodeError`."""
     try:
         yield
     except aiohttp.ClientSSLError as error:

@@ -1,8 +1,7 @@
-"""The records of a node's HTTP interface: what is asked, and what is answered, as JSON.
+"""JSON request and response models of the daemon's HTTP API.
 
-`web` serves them, `client` and `aio` speak them, and the OpenAPI description is made of them.
-Figures are integers with the unit in the name; quantities that people write are texts such as
-`"5 J"`.
+The server, the clients and the OpenAPI document share these models. Measurements are integers with
+the unit in the field name; user-supplied quantities are strings such as `"5 J"`.
 """
 
 from __future__ import annotations
@@ -15,62 +14,61 @@ from maxwell.gateway.bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
 API: Final = "/v1"
-"""What every path begins with."""
+"""Path prefix of the API."""
 LOGS_TYPE: Final = "application/vnd.maxwell.logs"
-"""Content type of logs as `maxwell.serve.logs` frames them."""
+"""Content type of the framed log format in `maxwell.serve.logs`."""
 
 
 class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Work for a node: one process, or all of a fleet file."""
+    """A request to run one process or all processes of a fleet file."""
 
     id: str = ""
-    """Made by the client, at most 64 characters: submitting twice with one id counts once."""
+    """Client-generated idempotency key of at most 64 characters."""
     process: dict[str, object] | None = None
-    """The keys of a `[[process]]` table; without `name` the node finds one that is free."""
+    """The keys of a `[[process]]` table. If `name` is omitted, the node picks a unique one."""
     fleet: str | None = None
     """The path of a fleet file on the node's machine."""
     files: dict[str, str] = {}
-    """Uploaded files that stand for paths, as `module`, `stdin` and `fleet` name them: the SHA-256
-    of each."""
+    """Maps paths used in `module`, `stdin` and `fleet` to the SHA-256 of uploaded files."""
     inputs: dict[str, str] = {}
-    """What a module finds at its paths, read-only: for each a name in `files`."""
+    """Read-only input files of a module: maps each guest path to a key of `files`."""
     folder: str = "/"
-    """What relative paths start from."""
+    """Base directory for relative paths."""
     attach: bool = False
     """Whether the client writes the standard input of the process."""
     carry: bool = False
-    """Whether a command's folder goes along when another node of a cluster runs it."""
+    """Whether to copy the command's directory if another cluster node runs it."""
     masked_files: list[str] = []
     """Files, besides `.env`, whose provider keys a confined command must not see. Relative paths
     start from the command's directory."""
 
 
 class Upload(msgspec.Struct, kw_only=True, frozen=True):
-    """A file that was sent to a node, or may be."""
+    """The status of a file in the node's upload store."""
 
     digest: str
-    """Its SHA-256 in hexadecimal digits."""
+    """Hex SHA-256 of the file."""
     bytes: int
     is_here: bool
 
 
 class Process(msgspec.Struct, kw_only=True, frozen=True):
-    """A process, as it stands or as it ended."""
+    """The current or final status of a process."""
 
     name: str
     pid: int
-    """Never given twice by one node."""
+    """Process ID; a node never reuses one."""
     account: str
     state: ProcessState
     kind: Literal["module", "command"]
     what: str
-    """The module or the command, as it was given."""
+    """The module or command line, as submitted."""
     submitted_at: str
-    """In UTC, ISO 8601."""
+    """Submission time in UTC, ISO 8601."""
     age_ms: int
-    """Since it was submitted; until its end when it has ended."""
+    """Time from submission until now, or until the process exited."""
     balance_credits: int
-    """What is left in its purse."""
+    """Credits remaining in the process's purse."""
     paid_credits: int
     earned_credits: int
     energy_uj: int
@@ -80,15 +78,15 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     memory_bytes: int
     results: int = 0
     bankrupt_in_ms: int | None = None
-    """At its present rate; None when its purse is not falling."""
+    """Time until the purse is empty at the current rate; None if it is not falling."""
     outcome: Outcome | None = None
-    """How it ended; None while it lives."""
+    """How the process ended; None while it is active."""
     reason: str | None = None
     exit_code: int | None = None
     restarts: int = 0
-    """How often it was started again."""
+    """Number of times the process was restarted."""
     node: str | msgspec.UnsetType = msgspec.UNSET
-    """Where it runs, when the node is one of a cluster."""
+    """The node that runs the process; set only in a cluster."""
     used_uj: int = 0
     """The energy that counts against `energy_max`: all charges and model calls of all attempts."""
     models: tuple[ModelBill, ...] = ()
@@ -103,94 +101,94 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
 
 
 class Submitted(msgspec.Struct, kw_only=True, frozen=True):
-    """What came of a submission."""
+    """The response to a submission."""
 
     processes: list[str]
-    """Names by which the node knows them."""
+    """Names of the created processes."""
 
 
 class Account(msgspec.Struct, kw_only=True, frozen=True):
-    """Who pays."""
+    """An account that pays for processes."""
 
     name: str
     balance_credits: int
     share_ppm: int
-    """Of the node's income."""
+    """The account's share of the node's income."""
     processes: int
-    """That live."""
+    """Number of active processes that the account pays for."""
 
 
 class NewAccount(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """An account to be opened."""
+    """A request to open an account."""
 
     name: str
     share: str = "0 %"
-    """Of the node's income; it is taken from what the account `default` gets."""
+    """Share of the node's income, deducted from the `default` account's share."""
     funds: str = "0 J"
-    """Taken from the account `default`."""
+    """Opening balance, transferred from the `default` account."""
 
 
 class Grant(msgspec.Struct, kw_only=True, frozen=True):
-    """Energy that an account has handed over."""
+    """An energy budget that an account has delegated to the bearer of a token."""
 
     id: str
     holder: str
-    """For whom it was made."""
+    """Name of the intended recipient."""
     account: str
-    """Who has paid for it, and gets back what is left at its end."""
+    """The account that funded the grant and is refunded when it ends."""
     energy_uj: int
-    """What was set apart, or what a part of it allows."""
+    """Energy reserved for the grant, or the limit of a narrowed grant."""
     left_uj: int
-    """What may still be drawn."""
+    """Energy still available."""
     cost_microusd: int | None = None
-    """What model calls may cost; None when nothing limits it."""
+    """Spending limit for model calls; None if unlimited."""
     spent_microusd: int = 0
-    """What they did cost."""
+    """Amount spent on model calls."""
     expires_at: str
-    """In UTC, ISO 8601."""
+    """Expiry time in UTC, ISO 8601."""
     processes: int = 0
-    """That live on it."""
+    """Number of active processes that the grant pays for."""
 
 
 class NewGrant(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A grant to be made."""
+    """A request to create a grant."""
 
     energy: str
     holder: str = "anybody"
-    """For whom it is, as a name."""
+    """Name of the intended recipient."""
     account: str = "default"
-    """Who pays."""
+    """The account that funds the grant."""
     expires: str = "7 d"
-    """After which time."""
+    """Duration until the grant expires."""
     spend_max: str | None = None
-    """What model calls may cost, such as `1 USD`."""
+    """Spending limit for model calls, such as `1 USD`."""
     modules: list[str] = []
-    """What may be run, as `sha256:…`; anything when empty."""
+    """Allowed module digests, as `sha256:…`; empty allows any workload."""
 
 
 class MadeGrant(msgspec.Struct, kw_only=True, frozen=True):
-    """A grant that was made."""
+    """A newly created grant and its token."""
 
     token: str
-    """Whoever has it can use it; it is shown once."""
+    """The grant's bearer token, which is returned only once."""
     grant: Grant
 
 
 class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A grant to be ended."""
+    """A request to revoke a grant."""
 
     grant: str
-    """Its id or its token; the token of a narrowed one ends that part."""
+    """A grant ID or token. A narrowed token revokes only that sub-grant."""
 
 
 class Fund(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """Energy for a process, from its account; or for an account, from the account `default`."""
+    """A request to fund a process from its account, or an account from `default`."""
 
     energy: str
 
 
 class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Another bid of a process: one of the two."""
+    """A request to change a process's bid. Set either `price` or `urgency`."""
 
     price: float | None = None
     """Credits per microjoule."""
@@ -199,101 +197,101 @@ class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_field
 
 
 class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Why a process is to end."""
+    """A request to terminate a process."""
 
     reason: str = "ended by its owner"
 
 
 class Node(msgspec.Struct, kw_only=True, frozen=True):
-    """The node itself."""
+    """The status of a node."""
 
     version: str
     started_at: str
-    """In UTC, ISO 8601."""
+    """Daemon start time in UTC, ISO 8601."""
     uptime_ms: int
     cells: int
     power_cap_mw: int | None
-    """None under a budget."""
+    """The power cap; None if the node runs on a fixed budget."""
     power_mw: int
-    """What it draws now."""
+    """Current power draw."""
     price_ppm: int
     """Mean price of the last slices, in millionths of a credit per microjoule."""
     energy_uj: int
-    """Metered since the start."""
+    """Energy metered since the daemon started."""
     provenance: str
-    """`silicon` where a counter measures, `modelled` elsewhere."""
+    """`silicon` if a hardware counter measures energy, otherwise `modelled`."""
     minted_credits: int
     burned_credits: int
     processes: int
-    """That live."""
+    """Number of active processes."""
     ended: int
-    """Processes that have ended since the start."""
+    """Number of processes that have exited since the daemon started."""
     state: str
-    """Its folder."""
+    """Path of the state directory."""
 
 
 class Supply(msgspec.Struct, kw_only=True, frozen=True):
-    """All credits of the node, over all its lives."""
+    """The node's credit totals, cumulative across restarts."""
 
     opening_credits: int
-    """What it began with: an allowance of its operator."""
+    """Credits minted as the opening balance, on the operator's authority."""
     budget_credits: int
-    """What `--budget` minted: likewise."""
+    """Credits minted by `--budget`, on the operator's authority."""
     power_credits: int
-    """What its power cap left for processes."""
+    """Credits minted from the part of the power cap available to processes."""
     cap_uj: int
-    """What the cap allowed meanwhile: power times time."""
+    """Total energy that the power cap allowed: power multiplied by time."""
     provenance: str
     """Whether the joules are measured or modelled, as in `Node`."""
     held_credits: int
-    """In accounts, without grants;"""
+    """Credits held in accounts, excluding grants."""
     granted_credits: int
-    """in grants;"""
+    """Credits held in grants."""
     leased_credits: int
-    """with processes;"""
+    """Credits leased to processes."""
     escrowed_credits: int
-    """set apart for sponsors and requests;"""
+    """Credits in escrow for sponsors and requests."""
     burned_credits: int
-    """gone;"""
+    """Credits burned to pay for energy."""
     commons_credits: int
-    """paid to the commons;"""
+    """Credits paid to the commons."""
     expired_credits: int
-    """and not spent in time."""
+    """Credits that expired unspent."""
 
 
 class Moment(msgspec.Struct, kw_only=True, frozen=True):
-    """The node at a time that has passed."""
+    """A historical sample of the node's price and power."""
 
     at_ms: int
-    """Since 1970."""
+    """Unix time in milliseconds."""
     price_ppm: int
     power_mw: int
 
 
 class Error(msgspec.Struct, kw_only=True, frozen=True):
-    """Why something was refused."""
+    """An API error response."""
 
     code: str
-    """Such as `MX2002`; `maxwell explain` has a paragraph on each."""
+    """An error code such as `MX2002`, documented by `maxwell explain`."""
     message: str
     hint: str | None = None
     more: list[Error] = []
-    """What else is wrong with the same file."""
+    """Additional errors in the same file."""
 
 
 class Sample(msgspec.Struct, kw_only=True, frozen=True):
-    """The node once a second, for who follows it."""
+    """A snapshot of the node and its processes, sent to subscribers once a second."""
 
     node: Node
     processes: list[Process]
 
 
 What: TypeAlias = Literal["submitted", "started", "ended", "restarted"]
-"""What can happen to a process."""
+"""The kinds of process lifecycle event."""
 
 
 class Change(msgspec.Struct, kw_only=True, frozen=True):
-    """Something that happened to a process."""
+    """A process lifecycle event."""
 
     change: What
     process: Process

@@ -1,9 +1,8 @@
-"""Copies of a node's books, and what keeps an old one from passing for the present.
+"""Backs up and restores the state database, and detects accidental rollbacks.
 
-Beside the books is a small file, the fence, that says how far they had come. Books that are behind
-it are a copy that somebody has put in their place, and so are those that bear a backup's mark: a
-node refuses them, since whatever was earned and spent since would be forgotten in silence.
-`maxwell restore` accepts that.
+A fence file next to the database records its latest version. The daemon refuses a database that is
+older than the fence or marked as a backup, because later earnings and charges would be lost
+silently. `maxwell restore` accepts the rollback explicitly.
 """
 
 from __future__ import annotations
@@ -30,34 +29,30 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 EVERY_S: Final = 60.0
-"""The fence follows the books after so long."""
+"""Minimum interval between updates of the fence file."""
 PIDS_BETWEEN: Final = 1_000_000
-"""More processes than a node starts while its fence is behind."""
+"""Upper bound on the process IDs issued between fence updates; a restore skips this many."""
 KEPT_FILE: Final = f"{BOOKS_FILE}.replaced"
-"""The books that a backup took the place of."""
+"""File name under which a restore saves the previous database."""
 _MARK: Final = "backup"
 _TABLE: Final = "progress"
 _ROW: Final = "node"
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far books have come."""
+    """A version marker for the state database."""
 
     boot: int = 0
     written_s: int = 0
-    """When they were last written, in seconds since 1970; it never falls."""
+    """Unix time of the last write; never decreases."""
     last_pid: int = 0
 
 
 class Fence:
-    """Follows the books of a node that lives.
-
-    Args:
-        folder: of the node.
-        store: the books.
+    """Records the state database's version in a separate file, to detect rollbacks.
 
     Raises:
-        NodeError: MX2010 when the books are older than the fence.
+        NodeError: MX2010 if the database is older than the fence or is a backup.
     """
 
     def __init__(self, folder: Path, store: Store) -> None:
@@ -81,23 +76,23 @@ class Fence:
 
     @property
     def boot(self) -> int:
-        """The highest number that a life of the node ever had."""
+        """The highest boot number that the node has used."""
         return self._progress.boot
 
     def move(self, life: Life) -> None:
-        """Notes that the books are written now; call it before each transaction."""
+        """Advances the version stored in the database. Call before each transaction."""
         now_s = max(self._progress.written_s, int(time.time()))
         progress = Progress(life.boot, now_s, life.last_pid)
         if progress != self._progress:
             self._progress = self._rows[_ROW] = progress
 
     def follow(self, *, at_once: bool = False) -> None:
-        """Raises the fence to what is on disk; call it after transactions."""
+        """Periodically writes the committed version to the fence file. Call after commits."""
         now_s = time.monotonic()
         if self._raised_s and now_s - self._raised_s < EVERY_S and not at_once:
             return
         self._raised_s = now_s
-        with suppress(OSError):  # a full disk: it follows later
+        with suppress(OSError):  # If the disk is full, a later call retries.
             put_file(self._path, msgspec.json.encode(self._progress), mode=0o600)
 
 
@@ -233,7 +228,7 @@ def _pass_fence(database: Path, fence: Progress) -> tuple[str, str]:
 
 
 def _fold(books: Path) -> None:
-    """Puts what the write-ahead log has into the file itself."""
+    """Checkpoints the write-ahead log into the database file and removes the log."""
     if books.exists():
         with suppress(NodeError):
             Store(books).close()

@@ -1,4 +1,4 @@
-"""How a life of a node begins: the last one is closed, and all of that is one transaction."""
+"""Daemon startup: recovers the previous boot and records the new one in one transaction."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Begun(NamedTuple):
-    """What outlives a life of the node, and what the last one has left."""
+    """The persistent stores opened at startup, and the state recovered from them."""
 
     store: Store
     books: Books
@@ -47,19 +47,19 @@ def begin_life(
     usage_days: int,
     keep: Keep | None,
 ) -> Begun:
-    """Closes the last life of the node on a folder, and begins the next one.
+    """Opens the state directory's stores, recovers the previous boot and starts a new one.
 
     Args:
-        stack: closes what was opened.
-        state: the folder.
-        opening_uj: what a new node opens with.
-        budget_uj: what is minted in all, besides that; what was minted before counts.
-        sponsors: those of the node's own file.
-        usage_days: so many days of what accounts used are kept.
-        keep: how much of its records stays.
+        stack: closes the opened resources.
+        state: the state directory.
+        opening_uj: opening balance, minted on the first boot only.
+        budget_uj: total additional budget, including budget minted by earlier boots.
+        sponsors: the sponsors in the node's configuration file.
+        usage_days: days of usage history to retain.
+        keep: retention policy for audit records.
 
     Raises:
-        NodeError: the books cannot be kept, or the last life does not end.
+        NodeError: the database is unusable, or orphaned processes do not exit.
     """
     end_leftovers(state.path)
     store = Store(state.books)

@@ -1,9 +1,9 @@
-"""The node's money and work on disk: what the ledger and the engine know, row by row.
+"""Persists ledger and process state in the state database.
 
-A row is written when it has changed: at once when somebody is told of credits that he did not have
-before, or that something was done; otherwise once a second. A crash therefore finds every credit
-that anybody ever heard of. What living processes have spent since is in their meters, which outlive
-the node's death, but not the machine's (`maxwell.serve.meters`).
+Changes that add credits or complete a request are committed before they are acknowledged, so a
+crash never loses acknowledged credits. Other changes are committed once a second. Spending since
+the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
+(`maxwell.serve.meters`).
 """
 
 from __future__ import annotations
@@ -31,48 +31,48 @@ if TYPE_CHECKING:
     from maxwell.serve.store import Store
 
 PERIOD_S: Final = 1.0
-"""What living processes have spent is on disk after so long."""
+"""Interval between commits of running processes' spending."""
 BETWEEN: Final = "\x1f"
-"""Stands between a reward and a result; no name has it."""
+"""Separator between reward name and result key; cannot occur in a name."""
 NODE: Final = "node"
-"""The only key of tables with one row."""
+"""The key used in single-row tables."""
 
 
 class Life(msgspec.Struct, frozen=True):
-    """One life of the node, from its start to the next."""
+    """The record of one daemon boot."""
 
     boot: int = 0
-    """Raised by each start: nothing of an earlier life is taken for one of this."""
+    """Incremented on every start, to distinguish state from earlier boots."""
     machine: str = ""
-    """The boot of the machine on which it began: meters outlive no other."""
+    """The Linux boot ID. Meters are valid only while it is unchanged."""
     last_pid: int = 0
 
 
 class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
-    """What a process holds. New fields go to the end."""
+    """A process's persisted lease. Encoded as an array, so append new fields."""
 
     number: int
-    """The process's; the key is the number of its purse."""
+    """The process number. The row's key is the purse ID."""
     place: int
-    """Where its meter is."""
+    """Index of the process's meter slot."""
     balance: int
     results: int
     lease: Lease
 
 
 class ProcessRow(msgspec.Struct, frozen=True):
-    """What a process is, as far as another life of the node must know."""
+    """The state needed to resume a process after a daemon restart."""
 
     config: ProcessConfig
     digest: str
-    """Of its module."""
+    """Digest of the process's module."""
     admission_credits: int
     folder: Path
-    """What its relative paths start from."""
+    """Base directory for relative paths."""
     restarts: int = 0
     taken_in_s: float = 0.0
     due_s: float = 0.0
-    """When it is to start at the earliest, by the machine's calendar."""
+    """Earliest start time, as Unix time."""
     is_attached: bool = False
     """Whether a client writes its standard input."""
     prior: JobUsage = NO_USAGE
@@ -83,50 +83,46 @@ class ProcessRow(msgspec.Struct, frozen=True):
 
 
 class AccountRow(msgspec.Struct, frozen=True):
-    """Who may pay."""
+    """A persisted account."""
 
     number: int
-    """By which cells know it."""
+    """The ID by which cells identify the account."""
     share_ppm: int
     is_brought: bool = False
-    """Whether it came with a submission, and goes when nobody has used it for a while."""
+    """Whether a submission created the account, so that it is closed when idle."""
 
 
 class GrantRow(msgspec.Struct, frozen=True):
-    """Whose energy a grant is, by its account."""
+    """A grant's payer and holder, keyed by the grant's account name."""
 
     payer: str
     holder: str
 
 
 class Submitted(msgspec.Struct, frozen=True):
-    """A submission that had an id: sending it again changes nothing."""
+    """The stored result of a submission with an idempotency key."""
 
     number: int
-    """The later, the higher."""
+    """Sequence number, used to evict the oldest records."""
     names: list[str]
 
 
 class OfferRow(msgspec.Struct, frozen=True):
-    """A reward; its options are JSON of their own, since numbers there may be large."""
+    """A persisted reward. Options are a JSON string because they may hold large integers."""
 
     reward: RewardConfig
     options: str
 
 
 class Books:
-    """Writes them.
-
-    Args:
-        store: the node's.
-        fence: says how far they have come.
+    """Writes ledger and process changes to the state database.
 
     Attributes:
-        life: this one.
-        accounts: by name.
-        sponsors: the rewards of each that came with a submission, by name.
-        endowed: what each sponsor of the node's own file was given, by name.
-        processes: by number.
+        life: the current boot record.
+        accounts: accounts by name.
+        sponsors: the rewards of each submission-created sponsor, by sponsor name.
+        endowed: credits given to each sponsor in the node's configuration file, by name.
+        processes: processes by number.
     """
 
     def __init__(self, store: Store, fence: Fence) -> None:
@@ -150,11 +146,7 @@ class Books:
         self._is_behind = False
 
     def begin(self, life: Life, ledger: Ledger) -> None:
-        """Writes how a life begins, in one transaction.
-
-        Raises:
-            NodeError: as `Store.commit`.
-        """
+        """Commits the boot record and the recovered ledger together; see `Store.commit`."""
         self._life, self._ledger = life, ledger
         self.life[NODE] = life
         self.fence.move(life)
@@ -162,12 +154,12 @@ class Books:
         self.store.commit()
 
     def open(self, living: Living, paid: Remembering) -> None:
-        """Takes what changes from now on."""
+        """Starts tracking changes to the process table and to paid results."""
         self._living = living
         self._paid = paid
 
     def take_in(self, entry: Entry, *, now_ns: int) -> None:
-        """Notes a process that is new, or whose terms have changed."""
+        """Stages a new or modified process for the next commit."""
         wait_ns = entry.config.start_after_ns - now_ns
         self.processes[entry.number] = ProcessRow(
             config=entry.config,
@@ -184,14 +176,14 @@ class Books:
         )
 
     def forget(self, entry: Entry) -> None:
-        """Drops a process that has ended."""
+        """Deletes the row of an exited process."""
         del self.processes[entry.number]
 
     def keep(self, *, at_once: bool = False) -> None:
-        """Writes what must be on disk by now; to be called before anything leaves the engine.
+        """Commits changes that are due. Call before the engine sends any message.
 
         Raises:
-            NodeError: as `Store.commit`.
+            NodeError: see `Store.commit`.
         """
         now_s = time.monotonic()
         is_due = self._is_behind or now_s - self._written_s >= PERIOD_S
@@ -205,7 +197,7 @@ class Books:
         self._is_behind, self._written_s = False, now_s
 
     def _note_money(self) -> None:
-        """Puts what the ledger says into the tables."""
+        """Stages ledger changes for the next commit."""
         changes = self._ledger.take_changes()
         if changes:
             self.sums[NODE] = self._ledger.sums
@@ -220,7 +212,7 @@ class Books:
         self._note_allowances()
 
     def _note(self) -> None:
-        """Puts all that has changed into the tables."""
+        """Stages all pending changes for the next commit."""
         self._note_money()
         if self._living.last_pid != self._life.last_pid:
             self._life = msgspec.structs.replace(self._life, last_pid=self._living.last_pid)
@@ -233,7 +225,7 @@ class Books:
                     self.results[result_name(reward, key)] = value
 
     def _note_allowances(self) -> None:
-        """Writes how much of each grant is drawn, with the balances that it was drawn from."""
+        """Stages grant usage in the same transaction as the balances it was drawn from."""
         for name, allowance in self._ledger.grants.take_changes().items():
             if allowance is None:
                 del self.allowances[name]
@@ -250,16 +242,16 @@ class Books:
 
 
 def balance_name(key: Key) -> str:
-    """Returns the name of a balance on disk."""
+    """Converts a ledger key to a database key."""
     return f"{key[0]}:{key[1]}"
 
 
 def balance_key(name: str) -> Key:
-    """Returns the balance that has a name on disk."""
+    """Converts a database key to a ledger key."""
     kind, _, rest = name.partition(":")
     return cast("Class", kind), rest
 
 
 def result_name(reward: str, key: str) -> str:
-    """Returns the name of a paid result on disk."""
+    """Returns the database key of a paid result."""
     return f"{reward}{BETWEEN}{key}"

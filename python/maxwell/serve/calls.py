@@ -1,4 +1,4 @@
-"""The requests that a node answers at once, each with the record that comes back."""
+"""Builds API requests and decodes responses for the synchronous and asyncio clients."""
 
 from __future__ import annotations
 
@@ -39,58 +39,56 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 REFUSED: Final = 400
-"""From this status on an answer says why there is none."""
+"""The lowest HTTP error status."""
 _BUSY: Final = 503
 _UNKNOWN: Final = ("MX1001", "MX1004")
-"""Codes of what another version may have."""
+"""Error codes that a version mismatch can cause."""
 
 
 class Call(NamedTuple, Generic[T]):
-    """A question."""
+    """An API request and its response type."""
 
     method: str
     path: str
     answer: type[T]
     body: bytes = b""
     waits: bool = False
-    """Whether the answer may take as long as it likes."""
+    """Whether to wait for the response without a timeout."""
     again: bool = True
-    """Whether asking twice does what asking once does."""
+    """Whether the request is idempotent and may be retried."""
 
 
 class Reply(NamedTuple):
-    """What came back."""
+    """A raw HTTP response."""
 
     status: int
     content: bytes
     server: str = ""
-    """Who says that: `maxwell/` and its version."""
+    """The `Server` header: `maxwell/VERSION`."""
 
 
 def about() -> Call[Node]:
-    """How does the node stand?"""
+    """Requests the node's status."""
     return Call("GET", f"{API}/node", Node)
 
 
 def processes(*, ended: bool = False) -> Call[list[Process]]:
-    """Which processes are there?"""
     return Call("GET", f"{API}/processes{'?all=1' if ended else ''}", list[Process])
 
 
 def submit(submission: Submission) -> Call[Submitted]:
-    """Take work; compiling may take minutes."""
+    """Builds an idempotent submit request with no timeout; compiling may take minutes."""
     if not submission.id:
         submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
     return Call("POST", f"{API}/processes", Submitted, _json(submission), waits=True)
 
 
 def process(name: str) -> Call[Process]:
-    """How does a process stand?"""
     return Call("GET", process_path(name), Process)
 
 
 def why(name: str) -> Call[str]:
-    """Why did a process end, or how does it live?"""
+    """Requests an explanation of a process's exit or current state."""
     return Call("GET", process_path(name, "/why"), str)
 
 
@@ -100,91 +98,80 @@ def bill(name: str) -> Call[str]:
 
 
 def wait(name: str) -> Call[Process]:
-    """How does a process end?"""
+    """Requests a process's final status, which the daemon sends when the process exits."""
     return Call("GET", process_path(name, "/wait"), Process, waits=True)
 
 
 def kill(name: str, reason: str | None = None) -> Call[Process]:
-    """End a process."""
     body = Kill() if reason is None else Kill(reason=reason)
     return Call("POST", process_path(name, "/kill"), Process, _json(body), again=False)
 
 
 def fund(name: str, energy: str) -> Call[Process]:
-    """Move energy from a process's account into its purse."""
+    """Requests a transfer from a process's account to its purse."""
     body = _json(Fund(energy=energy))
     return Call("POST", process_path(name, "/fund"), Process, body, again=False)
 
 
 def bid(name: str, *, price: float | None = None, urgency: float | None = None) -> Call[Process]:
-    """Change a bid."""
     body = _json(Bid(price=price, urgency=urgency))
     return Call("POST", process_path(name, "/bid"), Process, body)
 
 
 def accounts() -> Call[list[Account]]:
-    """Who pays?"""
     return Call("GET", f"{API}/accounts", list[Account])
 
 
 def open_account(account: NewAccount) -> Call[Account]:
-    """Open an account."""
     return Call("POST", f"{API}/accounts", Account, _json(account), again=False)
 
 
 def fund_account(name: str, energy: str) -> Call[Account]:
-    """Move energy from the account `default` into another."""
+    """Requests a transfer from the `default` account to the named account."""
     path = f"{API}/accounts/{quote(name, safe='')}/fund"
     return Call("POST", path, Account, _json(Fund(energy=energy)), again=False)
 
 
 def close_account(name: str) -> Call[Account]:
-    """Close an account; what it holds goes to the account `default`."""
     return Call("DELETE", f"{API}/accounts/{quote(name, safe='')}", Account, again=False)
 
 
 def supply() -> Call[Supply]:
-    """Where are all credits from, and where are they?"""
+    """Requests the node's credit totals."""
     return Call("GET", f"{API}/supply", Supply)
 
 
 def make_grant(terms: NewGrant) -> Call[MadeGrant]:
-    """Set energy apart for who shows a token."""
     return Call("POST", f"{API}/grants", MadeGrant, _json(terms), again=False)
 
 
 def grants() -> Call[list[Grant]]:
-    """What is handed over?"""
     return Call("GET", f"{API}/grants", list[Grant])
 
 
 def revoke_grant(grant: str) -> Call[Grant]:
-    """End a grant, or a part of one."""
     return Call("POST", f"{API}/grants/revoke", Grant, _json(Revocation(grant=grant)))
 
 
 def upload(digest: str, size: int) -> Call[Upload]:
-    """Is a file there, or may it come?"""
+    """Asks whether the node already has a file or can accept it."""
     return Call("GET", f"{upload_path(digest)}?bytes={size}", Upload)
 
 
 def upload_path(digest: str) -> str:
-    """Returns where a file is sent."""
     return f"{API}/uploads/{digest}"
 
 
 def process_path(name: str, what: str = "") -> str:
-    """Returns the path of a process, or of something of it."""
+    """Returns the URL path of a process or one of its subresources."""
     return f"{API}/processes/{quote(name, safe='')}{what}"
 
 
 def logs_path(name: str, *, follow: bool) -> str:
-    """Returns the path of what a process prints."""
     return process_path(name, "/logs" + ("?follow=1" if follow else ""))
 
 
 def events_path(*, samples: bool) -> str:
-    """Returns the path of what happens on the node."""
     return f"{API}/events" + ("?samples=1" if samples else "")
 
 
@@ -193,10 +180,9 @@ _lock: Final = Lock()
 
 
 def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
-    """Returns what reads a kind of answer, in any thread.
+    """Returns a cached JSON decoder for a response type. Thread-safe.
 
-    msgspec reads the fields of a structure when it first decodes one, and ends the program when two
-    threads do that at once.
+    msgspec inspects a struct's fields on first use, and crashes if two threads do so concurrently.
     """
     with _lock:
         if kind not in _decoders:
@@ -205,11 +191,7 @@ def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
 
 
 def answer(call: Call[T], address: Address, reply: Reply) -> T:
-    """Returns what a node answered.
-
-    Raises:
-        MaxwellError: what it refused, as the error that it stands for.
-    """
+    """Decodes a response, or raises the `MaxwellError` that it contains."""
     if reply.status >= REFUSED:
         raise refusal(address, reply)
     if call.answer is str:
@@ -221,15 +203,15 @@ def answer(call: Call[T], address: Address, reply: Reply) -> T:
 
 
 def event(line: bytes) -> Change | Sample:
-    """Returns what a line of the events says."""
+    """Decodes one line of the event stream."""
     kind = Change if line.startswith(b'{"change"') else Sample
     return decoder_of(kind).decode(line)
 
 
 def returncode(ended: Process) -> int | None:
-    """Returns what a program exits with that stands for a process; None while it lives.
+    """Returns the exit status that represents a process, or None while it is active.
 
-    A signal that ended a command, and why it could not start, are shown as shells show them.
+    Signals and failures to start follow shell conventions.
     """
     if ended.outcome is None:
         return None
@@ -239,7 +221,7 @@ def returncode(ended: Process) -> int | None:
 
 
 def refusal(address: Address, reply: Reply) -> MaxwellError:
-    """Returns why a node refused something."""
+    """Converts an error response to an exception."""
     try:
         error = decoder_of(Error).decode(reply.content)
     except msgspec.DecodeError:
@@ -254,13 +236,13 @@ def refusal(address: Address, reply: Reply) -> MaxwellError:
 
 
 def _strange(address: Address, what: str, reply: Reply) -> NodeError:
-    """Says that something answers as no node of this version does."""
+    """Returns the error for a response that does not match this version's API."""
     hint = _versions(reply) or "is this the address of a node, and the port right?"
     return NodeError(f"{address} does not answer as a node does: {what}", hint=hint)
 
 
 def _versions(reply: Reply) -> str:
-    """Says that the node is of another version, if it is."""
+    """Returns a hint if the daemon's version differs from the client's."""
     name, _, version = reply.server.partition("/")
     if name != "maxwell" or version == __version__:
         return ""
@@ -268,7 +250,7 @@ def _versions(reply: Reply) -> str:
 
 
 def broken(address: Address, what: str) -> NodeError:
-    """Says that a node stopped answering."""
+    """Returns the error for a connection that failed during a request."""
     return NodeError(
         f"the node at {address} did not answer to the end: {what}",
         hint="the terminal or the log of `maxwell up` says more",

@@ -1,7 +1,7 @@
-"""The certificate that a node shows to other machines: the owner's, or one that it made itself.
+"""Loads the daemon's TLS certificate, or generates a self-signed one.
 
-Nobody vouches for the latter. Clients know it by its fingerprint, which stands in the address that
-`maxwell up` prints; it is made once, and kept in the node's folder.
+A self-signed certificate is generated once and stored in the state directory. Clients pin its
+fingerprint, which is part of the URL that `maxwell up` prints.
 """
 
 from __future__ import annotations
@@ -22,34 +22,32 @@ if TYPE_CHECKING:
 CERTIFICATE_FILE: Final = "tls.crt"
 KEY_FILE: Final = "tls.key"
 FILE_BYTES_MAX: Final = 1 << 20
-"""A chain of certificates has a few kilobytes."""
+"""Size limit for PEM files; a typical chain is a few kilobytes."""
 
 
 class Certificate(NamedTuple):
-    """A certificate with its key."""
+    """The paths of a TLS certificate and its private key."""
 
     path: str
-    """With those that vouch for it, if any."""
+    """The certificate file, including any intermediate certificates."""
     key: str
     fingerprint: str = ""
-    """SHA-256 in hexadecimal digits, of one that nobody vouches for."""
+    """Hex SHA-256 of a self-signed certificate; otherwise empty."""
 
 
 def own_certificate(folder: Path, names: Sequence[str]) -> Certificate:
-    """Returns the certificate of a node's folder, which is made when it is not there.
+    """Returns the state directory's self-signed certificate, generating it if missing.
 
-    Args:
-        folder: of the node.
-        names: by which the machine is known, for clients that look at them.
+    `names` become the subject alternative names, for clients that verify host names.
 
     Raises:
-        ConfigError: MX1000 when it cannot be written, or was damaged.
+        ConfigError: MX1000 if the certificate is corrupt or cannot be written.
     """
     path, key = folder / CERTIFICATE_FILE, folder / KEY_FILE
     try:
         if not (path.exists() and key.exists()):
             _make(path, key, names)
-        # What was copied here may be open to others.
+        # A key copied into place may be world-readable.
         key.chmod(0o600)
         text = path.read_text("ascii")
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(text)).hexdigest()
@@ -66,11 +64,7 @@ def own_certificate(folder: Path, names: Sequence[str]) -> Certificate:
 
 
 def given_certificate(path: Path, key: Path) -> Certificate:
-    """Returns the certificate that the command line names.
-
-    Raises:
-        ConfigError: MX1000 when it cannot be used.
-    """
+    """Validates a user-supplied certificate; raises `ConfigError` (MX1000) if unusable."""
     given = Certificate(str(path.absolute()), str(key.absolute()))
     for file in (path, key):
         try:
@@ -86,16 +80,10 @@ def given_certificate(path: Path, key: Path) -> Certificate:
 
 
 class Shown:
-    """A certificate as a server shows it: the one that is in its file now.
-
-    Args:
-        certificate: its files.
-
-    Attributes:
-        context: for each connection.
+    """A server TLS context that can reload its certificate when the files change.
 
     Raises:
-        OSError: it cannot be used, or not be read.
+        OSError: the certificate is unreadable or invalid.
     """
 
     def __init__(self, certificate: Certificate) -> None:
@@ -104,7 +92,7 @@ class Shown:
         self.context: Final = _context(certificate)
 
     def renew(self) -> str | None:
-        """Shows a new one from now on, if there is any; returns why not when it cannot be used."""
+        """Reloads the certificate if it changed. Returns an error message on failure."""
         mark = self._look()
         if mark == self._mark:
             return None
@@ -115,12 +103,12 @@ class Shown:
                 self._certificate.path, self._certificate.key, _no_password
             )
         except OSError as error:
-            # The old one stays: the new one may be half written, or its key is still to come.
+            # Keep the old certificate: the new one or its key may not be fully written yet.
             return f"the new certificate cannot be used: {error}"
         return None
 
     def _look(self) -> list[tuple[int, int]]:
-        """Returns what changes with the files."""
+        """Returns the inode and modification time of each file, for change detection."""
         marks: list[tuple[int, int]] = []
         for path in (self._certificate.path, self._certificate.key):
             with suppress(OSError):
@@ -141,16 +129,12 @@ def _load(context: ssl.SSLContext, certificate: Certificate) -> None:
 
 
 def _no_password() -> str:
-    """Answers OpenSSL, which would ask the terminal."""
+    """Supplies an empty password so that OpenSSL does not prompt on the terminal."""
     return ""
 
 
 def _check(certificate: Certificate, hint: str) -> None:
-    """Sees whether a certificate can be shown.
-
-    Raises:
-        ConfigError: MX1000 when it cannot.
-    """
+    """Raises `ConfigError` (MX1000) if OpenSSL cannot load the certificate."""
     try:
         _context(certificate)
     except ssl.SSLError as error:
@@ -193,7 +177,7 @@ def _make(path: Path, key: Path, names: Sequence[str]) -> None:
         .issuer_name(name)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        # Clocks differ; and whoever knows it by its fingerprint does not mind its age.
+        # Allow for clock skew. A pinned certificate does not need to expire.
         .not_valid_before(datetime.now(UTC) - timedelta(days=2))
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
         .add_extension(x509.SubjectAlternativeName([known(name) for name in names]), critical=False)

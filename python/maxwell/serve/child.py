@@ -1,4 +1,4 @@
-"""The HTTP child of a node: started with its sockets, and started again when it dies."""
+"""Starts the API process with its listening sockets and restarts it if it dies."""
 
 from __future__ import annotations
 
@@ -30,23 +30,19 @@ if TYPE_CHECKING:
 
 SWEEP_S: Final = 600
 REVIVE_S: Final = 1.0
-"""A child that died is started again, once in so long."""
+"""Minimum interval between restarts of the API process."""
 
 
 class HttpChild:
-    """Speaks with clients, and with the engine over `link`.
+    """Supervises the API process, which serves clients and reaches the engine over `link`.
 
     Args:
-        state: the node's folder.
-        doors: where it is reached besides its socket; a port alone is that of its page on loopback,
-            and None has none.
-        cluster: which one it joins, as `maxwell.cluster.member.Joined` has it.
-
-    Attributes:
-        uploads: files from other machines.
+        state: the state directory.
+        doors: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        cluster: cluster settings, in the format of `maxwell.cluster.member.Joined`.
 
     Raises:
-        ConfigError: MX1000 when a port is taken.
+        ConfigError: MX1000 if a port is in use.
     """
 
     def __init__(
@@ -62,7 +58,7 @@ class HttpChild:
         self._doors.open(state.path)
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.bind(str(state.socket))
-        # Nobody can connect before it listens.
+        # No race: clients cannot connect before `listen`.
         state.socket.chmod(0o600)
         self._socket.listen(BACKLOG)
         self.uploads: Final = Uploads(state.path / FOLDER)
@@ -88,50 +84,50 @@ class HttpChild:
         joined: dict[str, str] = {}
         if self._cluster is not None:
             joined[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
-        self._process = subprocess.Popen(  # noqa: S603 - ourselves
+        self._process = subprocess.Popen(  # noqa: S603 - runs our own module
             [sys.executable, "-P", "-m", "maxwell.serve.web", msgspec.json.encode(config).decode()],
             pass_fds=[theirs.fileno(), *(door.fileno() for door in listening)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            # Everybody can read a command line, and an environment only its owner.
+            # Pass secrets in the environment, because command lines are world-readable.
             env={**child_environment(), TOKEN_VARIABLE: self._token, **joined},
             process_group=0,
         )
         theirs.close()
 
     def begin(self) -> str | None:
-        """Lets clients in; returns the address of the node's page, with its token."""
+        """Publishes the connection file and returns the web UI's URL, including the token."""
         url = self._doors.url
         self.link.put(Ready(), at_once=True)
         self._state.write_card(Card(pid=os.getpid(), url=url, token=self._token))
         return f"{url}?token={quote(self._token, safe='')}" if url else None
 
     def keep(self, processes: Iterable[ProcessConfig]) -> None:
-        """Lets uploaded files go that nobody needs; at most every few minutes, whoever calls.
+        """Deletes unused uploads, at most once every `SWEEP_S` seconds.
 
-        Args:
-            processes: all that live, wait or are to be started again; read only when it is time.
+        `processes` lists all running, pending and restarting processes, and is read only when a
+        sweep is due.
         """
         now_s = time.monotonic()
         if now_s < self._sweep_at_s:
             return
         self._sweep_at_s = now_s + SWEEP_S
         digests = self.uploads.digests_of(processes)
-        # Large files take a while to go.
+        # Deleting large files would block the engine loop.
         threading.Thread(target=self.uploads.keep, args=(digests,)).start()
 
     def flush(self) -> None:
-        """Sends what was said."""
+        """Sends queued messages to the API process."""
         if self.link.wants_write:
             self.link.flush()
 
     @property
     def is_lost(self) -> bool:
-        """Whether the child has died, and may be started again."""
+        """Whether the API process has died and its restart delay has passed."""
         return not self.link.is_open and time.monotonic() - self._started_s >= REVIVE_S
 
     def revive(self) -> None:
-        """Starts the child again; clients connect anew."""
+        """Restarts the API process. Clients must reconnect."""
         self._process.kill()
         self._process.wait()
         self.link.close()
@@ -141,7 +137,7 @@ class HttpChild:
         self.link.put(Ready(), at_once=True)
 
     def close(self) -> None:
-        """Ends the child, which tells its clients; what is held for the books is never said."""
+        """Stops the API process, which notifies clients. Uncommitted messages are dropped."""
         self.link.flush()
         self.link.close()
         self._socket.close()

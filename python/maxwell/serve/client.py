@@ -1,6 +1,6 @@
-"""A node that stays up, for programs that wait for its answers: `maxwell.connect_sync()`.
+"""The synchronous client for the daemon: `maxwell.connect_sync()`.
 
-The command line speaks through it too, so that it imports no more than an answer takes.
+The CLI uses this client too, so it keeps its imports minimal.
 """
 
 from __future__ import annotations
@@ -40,20 +40,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 ANSWER_S: Final = 30.0
-"""A node that says nothing for so long, of what it knows at once, does not answer."""
+"""Timeout for requests that the daemon should answer immediately."""
 CONNECT_S: Final = 10.0
-"""A machine that is switched off answers nothing at all."""
+"""Timeout for connecting to a remote node; a host that is down never responds."""
 _READ_BYTES: Final = 1 << 16
 
 
 class SyncNode:
-    """A node; `with` closes what is open.
-
-    Args:
-        address: where it is; nothing is sent before the first question.
+    """A synchronous client for a node. Connects lazily; `with` closes its connections.
 
     Attributes:
-        on_send: told of each file before it is sent, which may take long.
+        on_send: called before each file upload, which may be slow.
     """
 
     def __init__(self, address: Address) -> None:
@@ -69,39 +66,39 @@ class SyncNode:
         self.close()
 
     def close(self) -> None:
-        """Closes what is open; the node goes on, and so may whoever asks again."""
+        """Closes open connections. The node keeps running, and later requests reconnect."""
         while self._idle:
             self._idle.pop().close()
 
     def info(self) -> Node:
-        """Returns how the node stands."""
+        """Returns the node's status."""
         return self.ask(calls.about())
 
     def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
     ) -> SyncProcess:
-        """Hands in work; returns when it is admitted.
+        """Submits a job and returns once the node has admitted it.
 
         Args:
-            target: a module, or a command as a list of its words.
-            terms: how it is to run, see `maxwell.serve.work.Terms`.
+            target: a module path, or a command as an argument list.
+            terms: job options; see `maxwell.serve.work.Terms`.
 
         Raises:
-            MaxwellError: what the node refuses, as the error that it is.
-            NodeError: MX2001 when there is no node.
+            MaxwellError: the node rejected the job; the subclass matches the error code.
+            NodeError: MX2001 if the node is unreachable.
         """
         from maxwell.serve.work import submission
 
         return self.send(submission(target, terms, is_away=self.address.is_away))[0]
 
     def submit_fleet(self, path: str | os.PathLike[str]) -> list[SyncProcess]:
-        """Hands in all processes of a fleet file."""
+        """Submits every process in a fleet file."""
         from maxwell.serve.work import fleet_submission
 
         return self.send(fleet_submission(path))
 
     def send(self, work: Submission) -> list[SyncProcess]:
-        """Hands in work as the interface has it; a node elsewhere gets its files first."""
+        """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.takes_files or work.inputs:
             from maxwell.serve.packing import pack
 
@@ -111,53 +108,53 @@ class SyncNode:
         return [SyncProcess(self, name) for name in self.ask(calls.submit(work)).processes]
 
     def process(self, name: str) -> SyncProcess:
-        """Returns a process by its name; whether it exists shows when it is asked."""
+        """Returns a handle for the named process, without checking that it exists."""
         return SyncProcess(self, name)
 
     def processes(self, *, ended: bool = False) -> list[Process]:
-        """Returns how the living processes stand, and those that `ended` too if wanted."""
+        """Lists active processes, and also exited ones if `ended` is true."""
         return self.ask(calls.processes(ended=ended))
 
     def accounts(self) -> list[Account]:
-        """Returns who pays."""
+        """Lists the node's accounts."""
         return self.ask(calls.accounts())
 
     def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
-        """Opens an account; `share` is its part of the node's income."""
+        """Opens an account that receives `share` of the node's income."""
         return self.ask(calls.open_account(NewAccount(name=name, share=share, funds=funds)))
 
     def close_account(self, name: str) -> Account:
-        """Closes an account; what it holds goes to the account `default`."""
+        """Closes an account and moves its balance to the `default` account."""
         return self.ask(calls.close_account(name))
 
     def fund_account(self, name: str, energy: str) -> Account:
-        """Moves energy from the account `default` into another."""
+        """Transfers energy from the `default` account to the named account."""
         return self.ask(calls.fund_account(name, energy))
 
     def supply(self) -> Supply:
-        """Returns where all credits are from, and where they are."""
+        """Returns the node's credit totals by source and by current holder."""
         return self.ask(calls.supply())
 
     def make_grant(self, terms: NewGrant) -> MadeGrant:
-        """Sets energy apart for whoever shows the token that comes back."""
+        """Reserves energy for a new grant and returns its bearer token."""
         return self.ask(calls.make_grant(terms))
 
     def grants(self) -> list[Grant]:
-        """Returns what is handed over; who shows a grant gets that one."""
+        """Lists grants. A client that authenticates with a grant sees only that grant."""
         return self.ask(calls.grants())
 
     def revoke_grant(self, grant: str) -> Grant:
-        """Ends a grant by its id or token; what is left goes back to where it came from."""
+        """Revokes a grant by ID or token and refunds its remaining balance."""
         return self.ask(calls.revoke_grant(grant))
 
     def events(self, *, samples: bool = False) -> Iterator[Change | Sample]:
-        """Yields what happens to processes, without end; with `samples` all figures each second."""
+        """Streams process events indefinitely; `samples` adds metrics once a second."""
         with self.opened("GET", calls.events_path(samples=samples)) as response:
             for line in _pieces(self.address, response.readline):
                 yield calls.event(line)
 
     def ask(self, call: calls.Call[T]) -> T:
-        """Asks, and returns the answer."""
+        """Sends an API request, retrying an idempotent one once if the connection breaks."""
         try:
             reply = self._exchange(call)
         except NodeError as error:
@@ -167,7 +164,7 @@ class SyncNode:
         return calls.answer(call, self.address, reply)
 
     def _hand_over(self, digest: str, content: Content) -> None:
-        """Sends a file that the node does not have."""
+        """Uploads a file unless the node already has it."""
         if not self.ask(calls.upload(digest, content.size)).is_here:
             self.on_send(content)
             path, blocks = calls.upload_path(digest), content.blocks()
@@ -183,7 +180,7 @@ class SyncNode:
         *,
         length: int | None = None,
     ) -> Generator[HTTPResponse]:
-        """Asks on a connection of its own, and gives the answer to be read piece by piece."""
+        """Sends a request on a dedicated connection and yields the streaming response."""
         connection = self._connect(None)
         headers = {} if length is None else {"Content-Length": str(length)}
         with _broken(self.address):
@@ -211,14 +208,14 @@ class SyncNode:
                 connection.request(call.method, call.path, call.body or None, headers)
                 reply = _reply(connection.getresponse())
         except BaseException:
-            # What still comes would be taken for the next answer.
+            # A late response would be mistaken for the response to the next request.
             connection.close()
             raise
         self._idle.append(connection)
         return reply
 
     def _connect(self, timeout_s: float | None) -> HTTPConnection:
-        """Connects; raises NodeError when nobody is there."""
+        """Opens a connection, or raises `NodeError` if the node is unreachable."""
         address = self.address
         if address.is_away:
             return self._connect_away(timeout_s)
@@ -261,40 +258,40 @@ class SyncNode:
 
 
 class SyncProcess(Handle):
-    """A process of a node."""
+    """A handle for a process on a node."""
 
     def __init__(self, node: SyncNode, name: str) -> None:
         super().__init__(name)
         self._node = node
 
     def info(self) -> Process:
-        """Returns how it stands."""
+        """Returns the process's status."""
         return self._node.ask(calls.process(self.name))
 
     def wait(self) -> Process:
-        """Waits for its end; returns how it ended and what it cost."""
+        """Waits for the process to exit and returns its outcome and cost."""
         if self.ending is None:
             self.ending = self._node.ask(calls.wait(self.name))
         return self.ending
 
     def kill(self, reason: str | None = None) -> Process:
-        """Ends it."""
+        """Terminates the process."""
         return self._node.ask(calls.kill(self.name, reason))
 
     def fund(self, energy: str) -> Process:
-        """Moves energy such as `2 J` from its account into its purse."""
+        """Transfers energy, such as `2 J`, from the process's account to its purse."""
         return self._node.ask(calls.fund(self.name, energy))
 
     def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:
-        """Changes its bid: credits per microjoule, or an urgency from 0 to 1."""
+        """Sets the process's bid: credits per microjoule, or an urgency from 0 to 1."""
         return self._node.ask(calls.bid(self.name, price=price, urgency=urgency))
 
     def why(self) -> str:
-        """Returns why it ended, or how it lives."""
+        """Explains why the process exited, or describes its current state."""
         return self._node.ask(calls.why(self.name))
 
     def logs(self, *, follow: bool = True) -> Iterator[str]:
-        """Yields the lines that it prints, on both streams; to its end unless told otherwise."""
+        """Yields stdout and stderr lines; with `follow`, until the process exits."""
         from maxwell.serve.printed import Printed
 
         printed = Printed()
@@ -303,7 +300,7 @@ class SyncProcess(Handle):
         yield from printed.finish()
 
     def output(self, *, follow: bool = True) -> Iterator[tuple[int, bytes]]:
-        """Yields what it prints as it comes: stream (see `maxwell.serve.logs`) and bytes."""
+        """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
         from maxwell.serve.logs import Frames
 
         frames = Frames()
@@ -311,13 +308,13 @@ class SyncProcess(Handle):
             yield from frames.feed(data)
 
     def write(self, data: bytes | Iterable[bytes]) -> None:
-        """Writes all of its standard input, and ends it; for one submitted with `stdin=PIPE`."""
+        """Writes `data` to the process's stdin and closes it. Requires `stdin=PIPE`."""
         pieces = [data] if isinstance(data, bytes) else data
         with self._node.opened("POST", calls.process_path(self.name, "/stdin"), pieces):
             pass
 
     def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
-        """Writes its input, reads all that it prints, and waits for its end."""
+        """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
         from concurrent.futures import ThreadPoolExecutor
 
         from maxwell.serve.printed import Collected
@@ -328,7 +325,7 @@ class SyncProcess(Handle):
             for data in self._printed(follow=True):
                 collected.feed(data)
             self.wait()
-            with suppress(NodeError):  # It may have ended before it had read all.
+            with suppress(NodeError):  # The process may exit before reading all input.
                 if writing is not None:
                     writing.result()
         return collected.both()
@@ -344,18 +341,18 @@ def connect_sync(
     token: str | None = None,
     grant: str | None = None,
 ) -> SyncNode:
-    """Returns the node of this user, or another one.
+    """Returns a synchronous client for a node, by default the current user's.
 
     Args:
-        node: its folder, its socket or its address; `MAXWELL_NODE` when None.
-        token: for an address; `MAXWELL_TOKEN` when None.
-        grant: what pays, and is all that the node is shown; `MAXWELL_GRANT` when None.
+        node: a state directory, socket or URL; defaults to `MAXWELL_NODE`.
+        token: the API token for a URL; defaults to `MAXWELL_TOKEN`.
+        grant: a grant to pay with, sent instead of the token; defaults to `MAXWELL_GRANT`.
     """
     return SyncNode(find_node(node, token=token, grant=grant))
 
 
 def _pieces(address: Address, read: Callable[[], bytes]) -> Iterator[bytes]:
-    """Yields what is read until nothing comes."""
+    """Yields chunks from `read` until EOF."""
     while True:
         with _broken(address):
             data = read()
@@ -369,7 +366,7 @@ def _reply(response: HTTPResponse) -> calls.Reply:
 
 
 def _was_closed(connection: socket.socket) -> bool:
-    """Tells whether the other end has closed a connection on which nothing is awaited."""
+    """Returns whether the peer has closed an idle connection."""
     poll = select.poll()
     poll.register(connection, select.POLLIN)
     return bool(poll.poll(0))
@@ -377,7 +374,7 @@ def _was_closed(connection: socket.socket) -> bool:
 
 @contextmanager
 def _broken(address: Address) -> Generator[None]:
-    """Turns what breaks a connection into an error of ours."""
+    """Converts connection errors to `NodeError`."""
     try:
         yield
     except TimeoutError as error:

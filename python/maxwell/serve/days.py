@@ -1,7 +1,7 @@
-"""What each account used on a day: the record, and how it is read from a node's folder.
+"""Daily usage per account: the models, and a reader for the state database.
 
-Days are those of UTC. A node writes them into its store (`maxwell.serve.usage`); whoever reads
-them, be it beside the running node, sees the last commit.
+Days are in UTC. The daemon writes the rows (`maxwell.serve.usage`). Readers see the last commit,
+even while the daemon is running.
 """
 
 from __future__ import annotations
@@ -17,36 +17,35 @@ if TYPE_CHECKING:
     from datetime import date
     from pathlib import Path
 
-"""In the node's folder."""
 TABLE: Final = "usage"
 _AFTER_ALL: Final = "\U0010ffff"
-"""Behind every character that a name can have."""
+"""Sorts after every character that an account name can contain."""
 
 
 class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """What processes used; every figure only grows while they live."""
+    """Usage counters, which only increase while processes run."""
 
     energy_uj: int = 0
-    """Metered joules, those that the host drew for them included."""
+    """Metered energy, including energy that the host used on the processes' behalf."""
     paid_credits: int = 0
     earned_credits: int = 0
-    """For results."""
+    """Credits earned for results."""
     results: int = 0
-    """That were paid."""
+    """Number of paid results."""
     ended: int = 0
-    """Processes that ended, however they did."""
+    """Number of processes that exited, with any outcome."""
     cpu_ns: int = 0
     model_calls: int = 0
     model_cost_microusd: int = 0
 
     def add(self, figures: Iterable[int]) -> None:
-        """Adds a figure to each, in their order."""
+        """Adds one value to each counter, in field order."""
         for name, figure in zip(FIGURES, figures, strict=True):
             setattr(self, name, getattr(self, name) + figure)
 
     @property
     def figures(self) -> tuple[int, ...]:
-        """All of them, in their order."""
+        """The counter values in field order."""
         return tuple(getattr(self, name) for name in FIGURES)
 
 
@@ -54,24 +53,24 @@ FIGURES: Final = Used.__struct_fields__
 
 
 class AccountDay(Used, kw_only=True, omit_defaults=False):
-    """What the processes of one account used on one day."""
+    """One account's usage on one day."""
 
     day: str
-    """In UTC, such as `2026-11-02`."""
+    """The UTC date, such as `2026-11-02`."""
     account: str
 
 
 _used: Final = msgspec.json.Decoder(Used)
-"""Made before any thread reads, see `maxwell.serve.calls.decoder_of`."""
+"""Created at import time for thread safety; see `maxwell.serve.calls.decoder_of`."""
 
 
 def key_of(day: str, account: str) -> str:
-    """Returns the key of a row: days sort by themselves."""
+    """Returns a row key that sorts by date."""
     return f"{day} {account}"
 
 
 def day_of(key: str) -> tuple[str, str]:
-    """Returns day and account of a key."""
+    """Splits a row key into its date and account."""
     day, _, account = key.partition(" ")
     return day, account
 
@@ -79,15 +78,12 @@ def day_of(key: str) -> tuple[str, str]:
 def read_days(
     database: Path, since: date | None = None, until: date | None = None
 ) -> list[AccountDay]:
-    """Reads what a node has written, by day and account.
+    """Reads usage rows, sorted by date and account. The daemon may be running.
 
-    Args:
-        database: of the node, which may be running; nothing is in one that is not there yet.
-        since: the first day; from the beginning when None.
-        until: the last day; to the end when None.
+    `since` and `until` are optional inclusive bounds. A missing database has no rows.
 
     Raises:
-        NodeError: MX2008 when it cannot be read.
+        NodeError: MX2008 if the database cannot be read.
     """
     import sqlite3
 
@@ -95,7 +91,7 @@ def read_days(
         return []
     first = "" if since is None else since.isoformat()
     last = _AFTER_ALL if until is None else f"{until.isoformat()} {_AFTER_ALL}"
-    query = f"SELECT key, value FROM {TABLE} WHERE key BETWEEN ? AND ? ORDER BY key"  # noqa: S608 - a name of ours
+    query = f"SELECT key, value FROM {TABLE} WHERE key BETWEEN ? AND ? ORDER BY key"  # noqa: S608 - constant table name
     try:
         connection = sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True)
         try:

@@ -1,7 +1,7 @@
-"""Obeys the verbs that clients send, between the turns of the engine.
+"""Dispatches client requests between event-loop iterations.
 
-All but submissions (`maxwell.serve.submissions`) is answered at once. What has
-ended is kept for a while, and then forgotten.
+Most requests are handled immediately; submissions wait for compilation
+(`maxwell.serve.submissions`). A bounded history of exited processes is retained.
 """
 
 from __future__ import annotations
@@ -43,8 +43,7 @@ if TYPE_CHECKING:
     from maxwell.serve.told import Told
 
 KEPT_MAX: Final = 1_000
-"""Processes that have ended and are still known."""
-"""Why processes end that end with it."""
+"""Number of exited processes to retain."""
 SAMPLE_S: Final = 1.0
 
 
@@ -52,24 +51,14 @@ _READS: Final = (
     *(verbs.Look, verbs.Find, verbs.Explain, verbs.Accounts, verbs.About, verbs.Measure),
     *(verbs.Follow, verbs.Grants, verbs.Count, verbs.Lease, verbs.Renew, verbs.Replicated),
 )
-"""Verbs that change nothing in the books."""
+"""Request types that do not modify the state database."""
 
 
 class Desk:
-    """The engine's end of the interface.
-
-    Args:
-        engine: the node.
-        told: its journal.
-        admitting: admits modules.
-        link: to the HTTP child.
-        state: the node's folder.
-        books: what outlives the node.
-        gauges: count for who watches over it.
-        named: what processes may name of the node.
+    """Handles requests from the API process inside the engine process.
 
     Attributes:
-        trouble: why nothing can be changed now; None when all is well.
+        trouble: the storage error that currently blocks writes, if any.
     """
 
     def __init__(
@@ -119,7 +108,7 @@ class Desk:
             answer=self._put,
         )
         self._unsaid: list[int] = []
-        """Questions whose answers wait for the books."""
+        """IDs of requests whose responses are waiting for a commit."""
         self._is_leaving = False
         self._refusal: NodeError | None = None
         self._is_followed = False
@@ -127,11 +116,11 @@ class Desk:
         told.listen(engine.living)
 
     def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
-        """Takes in whom the node's last life has left.
+        """Resubmits the processes recovered from the previous boot.
 
         Args:
-            waiting: who they are, by the numbers that they had.
-            successors: the purses that they had, for those who lived.
+            waiting: the processes, by their previous number.
+            successors: the previous purse IDs of those that were running.
         """
         tell_allowed(self._engine)
         self._sponsors.restore(waiting, successors)
@@ -139,20 +128,20 @@ class Desk:
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
-        """Yields all that live, wait or are being admitted."""
+        """Yields the configuration of every running, pending or compiling process."""
         yield from (entry.config for entry in self._engine.living.current.values())
         yield from self._submissions.processes
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody lives, and nobody looks, not even at a temperature."""
+        """Whether there are no processes, no sample subscribers and no thermal control."""
         engine = self._engine
         return not engine.living.current and not self._is_followed and engine.climate is None
 
     def turn(self) -> None:
-        """Obeys what was asked, takes what was admitted, and tells who has ended."""
+        """Handles pending requests and compile results, and publishes process events."""
         for question in self._link.read():
-            self._tell()  # who has ended is gone, or started again, before anybody looks
+            self._tell()  # Reap or restart exited processes before a request sees them.
             answer = self._obey(question)
             if answer is not None:
                 self._put(question.number, answer)
@@ -164,26 +153,26 @@ class Desk:
         self._tell()
 
     def _put(self, number: int, answer: verbs.Result) -> None:
-        """Answers as soon as the books are on disk; in trouble at once, since nothing changes."""
+        """Queues a response until the next commit, or immediately if writes are blocked."""
         if self.trouble is not None and isinstance(answer, verbs.Names):
-            answer = _late(self.trouble)  # its modules were admitted meanwhile
+            answer = _late(self.trouble)  # Compilation finished while writes were blocked.
         self._link.put(verbs.Answer(number, answer), at_once=self.trouble is not None)
         self._unsaid.append(number)
 
     def suffer(self, trouble: MaxwellError) -> None:
-        """Takes no work for now, and says so to those whose answers cannot be given."""
+        """Blocks writes after a storage error, and fails requests that await a commit."""
         self.trouble = trouble
         for number in self._unsaid:
             self._link.put(verbs.Answer(number, _late(trouble)), at_once=True)
         self._unsaid.clear()
 
     def recover(self) -> None:
-        """Notes that all is on disk, and what was answered is said."""
+        """Clears the storage error and the pending request IDs after a successful commit."""
         self.trouble = None
         self._unsaid.clear()
 
     def epoch(self) -> None:
-        """Tells who ended with the epoch, lets income expire, and shows the node to followers."""
+        """Publishes process events, expires income and sends samples at the end of an epoch."""
         self._tell()
         self._checkpoints.epoch()
         self._accounts.expire_income()
@@ -195,7 +184,7 @@ class Desk:
             self._link.put(verbs.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
-        """Takes no more work, and has commands end, which may save what they have."""
+        """Rejects new work and asks running commands to shut down gracefully."""
         self._is_leaving = True
         self._refusal = NodeError(
             "the node is being stopped", hint="submit again when it is back: `maxwell up`"
@@ -206,18 +195,18 @@ class Desk:
         self._engine.placing.end_killed()
 
     def hang_up(self) -> None:
-        """The child has died, and with it whoever followed."""
+        """Stops sampling after the API process has died and its subscribers are gone."""
         self._is_followed = False
 
     def close(self) -> None:
-        """Tells who ended with the node."""
+        """Publishes the exits of processes that stopped with the daemon."""
         self._is_leaving = True
         self._tell()
 
-    # What is asked.
+    # Request handling.
 
     def _obey(self, question: verbs.Question) -> verbs.Result | None:
-        """Returns the answer; None when it comes later."""
+        """Handles a request. Returns None if the response is deferred."""
         try:
             refusal = self.trouble or self._refusal
             if refusal is not None and not isinstance(question.verb, _READS):
@@ -369,10 +358,10 @@ class Desk:
             raise ConfigError(f"{verb.name!r} was not submitted with its input open")
         return verbs.Done() if may_go_on else None
 
-    # Ends.
+    # Process exits.
 
     def _tell(self) -> None:
-        """Tells who has ended, keeps what is to be known of them, and lets the engine forget."""
+        """Publishes start and exit events, then archives and reaps exited processes."""
         living = self._engine.living
         for entry in living.take_began():
             self._tell_of("started", entry)
@@ -402,7 +391,7 @@ class Desk:
         self._link.put(verbs.Changed(api.Change(change=change, process=process_of(entry))))
 
     def _start_again(self, entry: Entry) -> bool:
-        """Takes a process in once more that ended, if it is to be; returns whether it was."""
+        """Schedules a restart if the restart policy requires one; returns whether it did."""
         pause_ns = self._restarts.pause_ns(entry)
         if pause_ns is None:
             return False
@@ -418,9 +407,9 @@ class Desk:
         return True
 
     def _leave(self, entry: Entry) -> None:
-        """Leaves a process that ended with its node to the next one, if it is to live again."""
+        """Persists a process that exited during shutdown, if the next boot should run it."""
         assert entry.death is not None
-        # Whoever ended otherwise meanwhile lives again as at any other time.
+        # A process that exited for another reason follows its normal restart policy.
         may_return = self._restarts.pause_ns(entry) is not None
         if entry.death.reason == verbs.STOPPED:
             may_return = entry.config.restart in LATER or not entry.placed
@@ -430,7 +419,7 @@ class Desk:
         entry.restarts += entry.placed
         self._books.take_in(entry, now_ns=self._engine.clock.elapsed_ns)
 
-    # The node.
+    # Node status.
 
     def _node(self) -> api.Node:
         engine = self._engine
@@ -455,7 +444,7 @@ class Desk:
 
 
 def _late(trouble: MaxwellError) -> verbs.Refused:
-    """Answers who asked for something that was done, and is not on disk."""
+    """Returns the error for a request that was applied in memory but not committed."""
     text = f"{trouble.message}; what was asked is done when there is room again"
     return verbs.Refused(trouble.code, text, trouble.hint)
 

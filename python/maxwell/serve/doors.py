@@ -1,4 +1,4 @@
-"""Where a node is reached besides its socket: a page on this machine, and other machines."""
+"""The daemon's TCP listeners: the loopback web UI and the remote TLS endpoint."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 
 class Doors:
-    """The doors of a node that is about to run, all of them open for as long as it lives.
+    """Owns the TCP listening sockets for the lifetime of the daemon.
 
     Args:
-        port: of its page on loopback; 0 takes a free one, None has no page there.
-        place: where other machines come; None lets in none.
-        files: a certificate and its key; the node makes its own when None.
+        port: loopback port for the web UI; 0 picks a free port, and None disables it.
+        place: bind address for remote clients; None disables remote access.
+        files: certificate and key paths; None uses a self-signed certificate.
 
     Attributes:
-        page: listens on loopback, in plain HTTP.
-        outside: listens for other machines.
-        is_plain: whether clients of this machine may speak plain HTTP there, because it has the
-            port of the page.
+        page: the plain HTTP listener on loopback.
+        outside: the listener for remote clients.
+        is_plain: whether the remote listener shares the web UI's port and therefore accepts plain
+            HTTP from loopback.
     """
 
     def __init__(
@@ -49,13 +49,10 @@ class Doors:
         )
 
     def open(self, folder: Path) -> None:
-        """Begins to listen.
-
-        Args:
-            folder: of the node.
+        """Starts listening. A self-signed certificate is stored in `folder` if needed.
 
         Raises:
-            ConfigError: MX1000 when a port is taken, or a certificate cannot be used.
+            ConfigError: MX1000 if a port is in use or the certificate is unusable.
         """
         if self._place is not None:
             if self._files is None:
@@ -72,7 +69,7 @@ class Doors:
 
     @property
     def setup(self) -> dict[str, object] | None:
-        """Returns what the HTTP child is told of the door to other machines."""
+        """The remote listener's settings, to pass to the API process."""
         if self.outside is None:
             return None
         return {
@@ -83,12 +80,12 @@ class Doors:
 
     @property
     def url(self) -> str:
-        """Address of the page for this machine; empty when it has none."""
+        """The local web UI's URL; empty if it is disabled."""
         door = self.outside if self.is_plain else self.page
         return "" if door is None else f"http://127.0.0.1:{door.getsockname()[1]}/"
 
     def address(self, token: str) -> Address | None:
-        """Returns how other machines reach the node."""
+        """Returns the address for remote clients, or None if remote access is disabled."""
         if self._place is None or self.certificate is None:
             return None
         return Address(
@@ -100,7 +97,6 @@ class Doors:
         )
 
     def close(self) -> None:
-        """Closes them."""
         for door in (self.page, self.outside):
             if door is not None:
                 door.close()

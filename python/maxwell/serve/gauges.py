@@ -1,7 +1,7 @@
-"""Makes the figures of a node for who watches over it, when they are asked for.
+"""Collects the daemon's monitoring metrics on demand.
 
-Nothing in it grows with time: processes and accounts that burned little are left out where there
-are many, and whoever has ended is a number.
+Cardinality is bounded: only the processes and accounts that use the most energy are listed, and
+exited processes are only counted.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.serve.usage import Usage
 
 PROCESSES_MAX: Final = 100
-"""Of those that live, these draw most."""
+"""Maximum number of processes in a snapshot; those with the highest power draw are listed."""
 ACCOUNTS_MAX: Final = 200
 PARTS: Final = ("processes", "idle", "system")
 _OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
@@ -38,23 +38,16 @@ _STATES: Final[tuple[ProcessState, ...]] = tuple(s for s in get_args(ProcessStat
 
 
 class _Warnings(logging.Handler):
-    """Counts what the node's log says at a level, or above it."""
+    """Counts log records at or above the handler's level."""
 
     count = 0
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Takes a line."""
         self.count += 1
 
 
 class Gauges:
-    """Counts what nobody else does, and puts the record together.
-
-    Args:
-        engine: the node.
-        usage: of its accounts.
-        store: of the node.
-    """
+    """Counts exits and warnings and assembles metrics snapshots."""
 
     def __init__(self, engine: Engine, usage: Usage, store: Store) -> None:
         self._engine = engine
@@ -66,26 +59,22 @@ class Gauges:
         self._most_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
     def look(self) -> None:
-        """Counts what the living have used; call it each epoch."""
+        """Records the usage of active processes. Call once per epoch."""
         self._usage.look(self._engine.living)
 
     def end(self, number: int, record: ProcessRecord) -> None:
-        """Counts an end; call it in the transaction that closes the process's lease."""
+        """Records a process exit. Call in the transaction that closes its lease."""
         self._usage.end(number, record)
         self._endings[record.outcome] += 1
 
     def read(self, node: Node) -> Measured:
-        """Returns how all stands.
-
-        Args:
-            node: the same in short.
-        """
+        """Returns a snapshot of all metrics, including the status summary `node`."""
         engine = self._engine
         self._usage.look(engine.living, at_once=True)
         reading = engine.energy.read()
         split = engine.energy.split(reading, engine.living.processes_uj)
         for part in PARTS:
-            # An estimate may take a little back, and a counter that falls is taken for a new one.
+            # Estimates can be revised downward, which Prometheus would treat as a counter reset.
             self._most_uj[part] = max(self._most_uj[part], getattr(split, part))
         living = list(engine.living.current.values())
         states = Counter(map(_state, living))
@@ -124,7 +113,7 @@ class Gauges:
 
 
 def by_provenance(reading: NodeReading) -> dict[str, int]:
-    """Tells counted joules from those of the model."""
+    """Splits metered energy into hardware-measured and modelled microjoules."""
     metered: dict[str, int] = dict.fromkeys(get_args(Provenance), 0)
     if reading.counted_uj:
         metered["silicon"] = reading.counted_uj
@@ -139,18 +128,13 @@ def _state(entry: Entry) -> ProcessState:
 
 
 def _drawn(entry: Entry) -> tuple[int, int]:
-    """Ranks a process: by what it drew in the last second, then by all."""
+    """Returns a process's sort key: energy in the last second, then total energy."""
     energies = [energy_uj for _, energy_uj, _ in entry.trend]
     return energies[-1] - energies[0] if energies else 0, entry.energy_uj
 
 
 def status_of(engine: Engine, trouble: MaxwellError | None = None) -> str:
-    """Says how a node stands, in a line for its service manager.
-
-    Args:
-        engine: the node.
-        trouble: why it takes no work.
-    """
+    """Returns a one-line status for systemd. `trouble` is the error that blocks new work."""
     if trouble is not None:
         return f"takes no work: {trouble.message}"
     count = len(engine.living.current)

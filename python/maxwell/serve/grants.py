@@ -1,8 +1,8 @@
-"""The grants of a node: energy set apart for whoever shows a token, and what became of it.
+"""Manages grants: energy budgets reserved for the bearer of a token.
 
-A grant is an account that no client can name. What runs on it leases from it like from any other,
-and each narrowed part is a limit on the same balance (`maxwell.market.allowances`). At its end its
-processes do, and what is left goes back to who has paid.
+A grant is a ledger account that clients cannot name directly. Processes lease from it as from any
+account, and each narrowed sub-grant is a limit on the same balance (`maxwell.market.allowances`).
+When a grant ends, its processes are terminated and the remainder is refunded to the payer.
 """
 
 from __future__ import annotations
@@ -37,27 +37,27 @@ if TYPE_CHECKING:
 
 GRANTS_MAX: Final = 10_000
 PARTS_MAX: Final = 10_000
-"""Narrowed parts of one grant that were ever used."""
+"""Maximum number of used sub-grants per grant."""
 ID_LENGTH_MAX: Final = 64
-"""What is longer is a token."""
+"""Maximum length of a grant ID; longer strings are parsed as tokens."""
 KNOWN_MAX: Final = 1_000
-"""Tokens whose signatures need no second look."""
+"""Size of the cache of verified tokens."""
 ENDS_MAX: Final = 10
-"""Grants that end at once: the others do a second later."""
+"""Maximum number of grants closed per expiry check."""
 EVERY_S: Final = 1.0
-"""The node looks so often whose time is over."""
+"""Interval between expiry checks."""
 
 
 class Grants:
-    """Makes them, lets processes run on them, and ends them.
+    """Issues, authorizes, revokes and expires grants.
 
     Args:
-        engine: the node.
-        books: know the grants of its last life.
-        accounts: pay for them.
-        state: the node's folder, for those who submit from within.
-        processes: yields all that live, wait or are being admitted.
-        end: ends a process for good, and says why.
+        engine: the node's engine.
+        books: persists grants across restarts.
+        accounts: the accounts that fund grants.
+        state: the state directory, passed to commands so that they can submit jobs.
+        processes: yields all running, pending and compiling processes.
+        end: terminates a process with a reason and prevents its restart.
     """
 
     def __init__(
@@ -80,16 +80,16 @@ class Grants:
         self._revoked = books.revoked
         self._known: dict[str, GrantRow] = self._rows.load()
         self._dead: dict[str, int] = self._revoked.load()
-        """When grants would have expired that were revoked, by their ids."""
+        """Original expiry time of each revoked grant, by ID."""
         for name, row in self._known.items():
             engine.economy.payers[name] = row.payer
         self._mint: Mint | None = None
         self._read: OrderedDict[str, Token] = OrderedDict()
-        # A clock that was set back makes no grant good again.
+        # Setting the clock back must not revive an expired grant.
         self._latest_s = books.store.written_s
         self._looked_s = 0.0
         self._ending: set[int] = set()
-        """Processes that were asked to end, and may still save what they have."""
+        """Processes that are in their termination grace period."""
 
     @property
     def _now_s(self) -> float:
@@ -101,13 +101,13 @@ class Grants:
             self._mint = node_mint()
         return self._mint
 
-    # The owner's.
+    # Operations for the node's owner.
 
     def make(self, asked: verbs.MakeGrant) -> api.MadeGrant:
-        """Sets energy apart; the token may be shown once that is on disk.
+        """Reserves energy and signs a token. Do not reveal the token before the commit.
 
         Raises:
-            MaxwellError: the account does not hold so much, or there is no key to sign with.
+            MaxwellError: the account's balance is too low, or the signing key is unavailable.
         """
         if len(self._known) >= GRANTS_MAX:
             raise NodeError(
@@ -133,20 +133,21 @@ class Grants:
         return api.MadeGrant(token=token, grant=self._record(name))
 
     def records(self) -> list[api.Grant]:
-        """Returns how all grants stand."""
+        """Returns the status of every grant."""
         counts = self._count_processes()
         return [self._record(name, counts) for name in self._known]
 
     def revoke(self, asked: str, holder: Grant | None = None) -> api.Grant:
-        """Ends a grant, or a part of one; returns how it stood.
+        """Revokes a grant or sub-grant and returns its previous status.
 
         Args:
-            asked: its id or its token.
-            holder: who asks, when it is not the owner: it can end what was made of its own.
+            asked: the grant's ID or token.
+            holder: the caller's grant, or None for the owner. A holder may revoke only grants
+                derived from its own.
 
         Raises:
-            GrantError: MX1620 when it is none of this node.
-            NodeError: MX2002 when there is none of this id.
+            GrantError: MX1620 if this node did not issue the token.
+            NodeError: MX2002 if the ID is unknown.
         """
         if len(asked) > ID_LENGTH_MAX:
             grant = read_grant(asked, self._own_mint().name)
@@ -169,14 +170,10 @@ class Grants:
         return record
 
     def settle(self, asked: str, credits: int) -> list[api.Grant]:
-        """Ends a grant whose process ran on another node, and has its payer pay for that.
+        """Closes the grant with ID `asked` and charges its payer for a job run remotely.
 
-        Args:
-            asked: its id.
-            credits: what the process has paid there.
-
-        Returns:
-            How it stood; nothing when it is over, and nothing more is paid.
+        Returns the grant's previous status. If it has already ended, charges nothing and returns an
+        empty list.
         """
         name = f"{PREFIX}{asked}"
         row = self._known.get(name)
@@ -189,7 +186,7 @@ class Grants:
         self._ledger.expire(row.payer, min(credits, self._ledger.balance(row.payer)))
         return [record]
 
-    # The holder's.
+    # Operations for grant holders.
 
     def serve(
         self,
@@ -197,18 +194,15 @@ class Grants:
         find: Callable[[str], api.Process],
         answer: Callable[[int, verbs.Verb], verbs.Result | None],
     ) -> verbs.Result | None:
-        """Answers who shows a grant: it can submit, and do as it likes with what runs on it.
+        """Handles a request from a grant holder, who may submit and manage its own jobs.
 
-        Args:
-            question: of the holder.
-            find: finds a process by its name.
-            answer: answers the owner.
+        `find` looks up a process by name, and `answer` executes an authorized request.
 
         Raises:
-            MaxwellError: the grant is not good, or not good for this.
+            MaxwellError: the grant is invalid or does not permit the request.
         """
         verb = question.verb
-        # What became of its processes, a holder may know when the grant is over, too.
+        # Holders may still inspect their processes after the grant has ended.
         is_read = isinstance(verb, verbs.Look | verbs.Find | verbs.Explain)
         holder = self._signed(question.grant).grant if is_read else self.show(question.grant)
         match verb:
@@ -247,11 +241,7 @@ class Grants:
                 )
 
     def show(self, text: str) -> Grant:
-        """Returns what a token says that is good here.
-
-        Raises:
-            GrantError: MX1620 when it is not.
-        """
+        """Validates a token and returns its grant, or raises `GrantError` (MX1620)."""
         token = self._signed(text)
         grant = token.grant
         if grant.id in self._dead:
@@ -272,7 +262,7 @@ class Grants:
         return grant
 
     def _signed(self, text: str) -> Token:
-        """Returns a token that this node has signed."""
+        """Parses a token and verifies this node's signature, caching the result."""
         token = self._read.get(text)
         if token is None:
             token = self._read[text] = Token(text, self._own_mint().name)
@@ -281,15 +271,15 @@ class Grants:
         return token
 
     def record_of(self, grant: Grant) -> api.Grant:
-        """Returns how a grant stands that somebody shows."""
+        """Returns the status of a grant presented by a client."""
         opened = self._open(grant)
         record = self._record(grant.accounts[-1])
-        for name in reversed(opened):  # who looks uses nothing
+        for name in reversed(opened):  # A query must not count against the sub-grant limit.
             self._ledger.grants.drop(name)
         return record
 
     def owns(self, grant: Grant, account: str) -> bool:
-        """Returns whether a process of an account runs on a grant, or on a part of it."""
+        """Returns whether `account` belongs to the grant or one of its sub-grants."""
         own = grant.accounts[-1]
         is_whole = len(grant.blocks) == 1
         return own in self._ledger.grants.line(account) or (
@@ -297,11 +287,11 @@ class Grants:
         )
 
     def take(self, work: verbs.Submit, text: str) -> verbs.Submit:
-        """Returns a submission as it is paid from a grant.
+        """Rewrites a submission so that the grant token `text` pays for it.
 
         Raises:
-            ConfigError: MX1009 when it is more than one process, or names who else pays.
-            InsufficientEnergy: MX1301 when the grant has less than the funds left.
+            ConfigError: MX1009 if it has several processes or names another payer.
+            GrantError: MX1620 if the grant is invalid.
         """
         if len(work.processes) != 1 or work.accounts or work.sponsors:
             raise ConfigError(
@@ -317,7 +307,7 @@ class Grants:
                 hint="leave out --account, or unset MAXWELL_GRANT",
             )
         if process.spend_max_microusd is not None:
-            # It holds for what the process submits, too.
+            # Narrow the token so that the limit also covers jobs that this process submits.
             text = narrow(text, Terms(cost_microusd=process.spend_max_microusd))
         grant = self.show(text)
         self._open(grant)
@@ -334,10 +324,10 @@ class Grants:
     def check(
         self, text: str, processes: Iterable[ProcessConfig], admitted: Mapping[str, Admitted]
     ) -> None:
-        """Checks what is known once modules are admitted.
+        """Revalidates a grant after compilation, when module digests are known.
 
         Raises:
-            GrantError: MX1620 when the grant is not good for them, or is over by now.
+            GrantError: MX1620 if the grant does not allow a module or has since ended.
         """
         self.show(text)
         for process in processes:
@@ -345,7 +335,7 @@ class Grants:
             self._signed(text).check(now_s=self._now_s, module=digest)
 
     def _environment(self, env: dict[str, str], text: str) -> dict[str, str]:
-        """Returns the variables of a command that can hand parts of its grant to helpers."""
+        """Returns an environment that lets a command delegate its grant to child jobs."""
         from maxwell.gateway.environment import with_providers
 
         commands = self._engine.commands
@@ -355,10 +345,10 @@ class Grants:
         return {**env, GRANT_VARIABLE: text, NODE_VARIABLE: str(self._state)}
 
     def _open(self, grant: Grant) -> list[str]:
-        """Has all parts of a grant counted from now on; returns those that are new."""
+        """Registers a token's sub-grants in the ledger and returns the new ones."""
         grants = self._ledger.grants
         for parent, name in pairwise(grant.accounts):
-            # Who made up a signature with the id of another part would be counted there.
+            # A signature crafted to collide with another sub-grant's ID would be charged to it.
             if name in grants and grants[name].parent != parent:
                 raise GrantError("a part of this grant has the id of another one")
         for name, block in zip(grant.accounts, grant.blocks, strict=True):
@@ -385,13 +375,13 @@ class Grants:
         return [grant.accounts[at] for at in missing]
 
     def _nearest(self, grant: Grant) -> str:
-        """Returns the narrowest part of a grant that is known here."""
+        """Returns the token's narrowest sub-grant that is registered in the ledger."""
         return next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
 
-    # Ends.
+    # Expiry.
 
     def turn(self) -> None:
-        """Ends grants whose time is over; now and then."""
+        """Closes expired grants, at most once every `EVERY_S` seconds."""
         if self._known and time.monotonic() - self._looked_s >= EVERY_S:
             self._look()
 
@@ -418,7 +408,7 @@ class Grants:
         if self._ledger.close_grant(name, row.payer) is None:
             return
         del self._known[name], self._rows[name], self._engine.economy.payers[name]
-        # What processes got from others besides comes back, too, and was never of the grant.
+        # The refund may include credits that processes earned elsewhere; do not log those.
         self._tell("grant_ended", name, row.payer, (whole.energy_uj or 0) - whole.drawn_uj)
 
     def _tell(self, event: str, name: str, payer: str, credits: int) -> None:
@@ -426,7 +416,7 @@ class Grants:
         self._engine.journal.event(event, now_ns, grant=name, account=payer, credits=credits)
 
     def _count_processes(self) -> Counter[str]:
-        """Returns how many live on each grant, and on each part."""
+        """Counts the active processes of each grant and sub-grant."""
         line, living = self._ledger.grants.line, self._engine.living.current.values()
         return Counter(name for entry in living for name in line(entry.config.account))
 

@@ -1,4 +1,4 @@
-"""What programs hold of a node's process, whether they wait with `await` or without."""
+"""The base class of synchronous and asyncio process handles."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ if TYPE_CHECKING:
 
 
 class Handle:
-    """A process of a node.
+    """A client-side handle for a process on a node.
 
     Attributes:
-        name: by which the node knows it.
-        ending: how it ended, once `wait` has returned.
+        name: the process's name on the node.
+        ending: the final status, once `wait` has returned.
     """
 
     def __init__(self, name: str) -> None:
@@ -27,5 +27,5 @@ class Handle:
 
     @property
     def returncode(self) -> int | None:
-        """What `maxwell submit --wait` exits with; None before `wait` has returned."""
+        """The exit status, as for `maxwell submit --wait`; None until `wait` returns."""
         return None if self.ending is None else returncode(self.ending)

@@ -1,8 +1,8 @@
-"""Ends what a killed node has left running: its cells, its HTTP child, and commands with keepers.
+"""Kills orphans of a crashed daemon: cells, the API process, supervisors and commands.
 
-All of them end by themselves when their node is gone, most at once. Whatever a node starts has the
-node's mark in its environment, and so has whatever that starts: who bears it and lives is ended
-before the next node counts what was spent, or opens its port.
+They normally exit on their own. Every descendant of the daemon inherits a marker environment
+variable. The next daemon kills any marked survivors before it reads their meters or binds its
+ports.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 GRACE_S: Final = 0.3
-"""Keepers end their commands meanwhile."""
+"""Grace period for supervisors to terminate their own commands."""
 END_S_MAX: Final = 10.0
 _LOOK_S: Final = 0.01
 _ENDED: Final = frozenset("ZX")
 
 
 def mark_of(state: Path) -> str:
-    """Returns the mark of the node on a folder."""
+    """Returns the environment marker for the daemon of a state directory."""
     return hashlib.sha256(os.fsencode(state)).hexdigest()
 
 
 def end_leftovers(state: Path) -> int:
-    """Ends all that bears the mark of the node on a folder; returns how many had to be killed.
+    """Terminates a state directory's orphans and returns how many needed SIGKILL.
 
     Raises:
-        NodeError: MX2003 when one of them does not end.
+        NodeError: MX2003 if a process does not exit within the timeout.
     """
     wanted = f"{MARK_VARIABLE}={mark_of(state)}".encode()
     start_s = time.monotonic()
@@ -60,7 +60,7 @@ def end_leftovers(state: Path) -> int:
 
 
 def _bearers(wanted: bytes) -> set[int]:
-    """Returns the processes that live and bear a mark, but for this one and who started it."""
+    """Returns the PIDs of live marked processes, except this process and its ancestors."""
     spared = _ancestors()
     found: set[int] = set()
     for name in os.listdir("/proc"):
@@ -90,6 +90,6 @@ def _ancestors() -> set[int]:
 
 
 def _status(pid: str) -> list[str]:
-    """Returns a process's state, its parent, and more."""
+    """Returns the fields of `/proc/PID/stat`, starting with the state and parent PID."""
     with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
         return file.read().rpartition(")")[2].split()

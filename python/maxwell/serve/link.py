@@ -1,4 +1,4 @@
-"""Records over a socket: MessagePack in frames with a length in front, never waiting."""
+"""A non-blocking message channel: length-prefixed MessagePack over a socket."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 FRAME_BYTES_MAX: Final = 64 << 20
 BACKLOG_BYTES_MAX: Final = 64 << 20
-"""Who does not read for so long is taken for dead."""
+"""Maximum unsent backlog; beyond it, the peer is considered dead."""
 _READ_BYTES: Final = 1 << 18
 _LENGTH_BYTES: Final = 4
 
@@ -21,16 +21,16 @@ T = TypeVar("T")
 
 
 class Link(Generic[T]):
-    """One end of a socket pair.
+    """One end of a message channel over a socket pair.
 
     Args:
-        ours: the socket.
-        kind: what comes over it.
-        holds: whether what is put waits for `release`: the engine says nothing before its books
-            are on disk.
+        ours: the local socket.
+        kind: the type of incoming messages.
+        holds: whether to hold outgoing messages until `release`, so that the engine can commit its
+            state first.
 
     Attributes:
-        is_open: whether the other end is there.
+        is_open: whether the peer is connected.
     """
 
     def __init__(self, ours: socket.socket, kind: type[T], *, holds: bool = False) -> None:
@@ -40,7 +40,7 @@ class Link(Generic[T]):
         self.renew(ours)
 
     def renew(self, ours: socket.socket) -> None:
-        """Goes on with another socket; what waited for the other end of the last one is lost."""
+        """Switches to a new socket and discards all buffered data."""
         ours.setblocking(False)
         self._socket = ours
         self._incoming = bytearray()
@@ -49,28 +49,27 @@ class Link(Generic[T]):
         self.is_open = True
 
     def fileno(self) -> int:
-        """Descriptor to wait on."""
         return self._socket.fileno()
 
     @property
     def wants_write(self) -> bool:
-        """Whether something waits to be sent."""
+        """Whether queued data is ready to send."""
         return bool(self._outgoing)
 
     def put(self, record: object, *, at_once: bool = False) -> None:
-        """Queues a record for the next `flush`, or for the next `release` before that."""
+        """Queues a message for `flush`. `at_once` skips the wait for `release`."""
         body = self._encoder.encode(record)
         queue = self._held if self._holds and not at_once else self._outgoing
         queue += len(body).to_bytes(_LENGTH_BYTES, "little") + body
 
     def release(self) -> None:
-        """Lets go of what was held."""
+        """Moves held messages to the send queue."""
         if self._held:
             self._outgoing += self._held
             self._held.clear()
 
     def flush(self) -> None:
-        """Sends what is queued, as far as the other end takes it."""
+        """Sends as much queued data as possible without blocking."""
         while self._outgoing and self.is_open:
             try:
                 sent = self._socket.send(self._outgoing)
@@ -85,7 +84,7 @@ class Link(Generic[T]):
             self.is_open = False
 
     def read(self) -> list[T]:
-        """Returns the records that have come; `is_open` is False after the last."""
+        """Returns the complete messages received so far. Clears `is_open` at EOF."""
         while self.is_open:
             try:
                 data = self._socket.recv(_READ_BYTES)
@@ -116,12 +115,11 @@ class Link(Generic[T]):
         return records
 
     def close(self) -> None:
-        """Closes this end."""
         self.is_open = False
         self._socket.close()
 
 
 def _decode_path(kind: type[Path], text: str) -> Path:
-    """Reads the one thing in a record that MessagePack has no form for."""
+    """Decodes `Path`, the only field type that MessagePack does not support."""
     assert kind is Path
     return Path(text)

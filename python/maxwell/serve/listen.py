@@ -1,4 +1,4 @@
-"""The addresses at which other machines reach a node: `maxwell up --http ADDRESS`."""
+"""Parses and binds the address given to `maxwell up --http ADDRESS`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from maxwell.errors import ConfigError
 
 PORT: Final = 7654
-"""Where a node is looked for that was told no other port."""
+"""The daemon's default TCP port."""
 BACKLOG: Final = 512
 EVERYWHERE: Final = "::"
 _EXAMPLE: Final = "such as 0.0.0.0:7654, [::]:7654, or 7654 for every address"
@@ -19,7 +19,7 @@ _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,252}")
 
 
 class Place(NamedTuple):
-    """Where to listen."""
+    """A bind address."""
 
     host: str
     port: int
@@ -29,20 +29,20 @@ class Place(NamedTuple):
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether that is every address of this machine."""
+        """Whether the host is a wildcard address."""
         return _is_everywhere(self.host)
 
     @property
     def holds_loopback(self) -> bool:
-        """Whether a client of this machine reaches it by 127.0.0.1."""
+        """Whether the listener is reachable at 127.0.0.1."""
         return self.is_everywhere or self.host == "127.0.0.1"
 
 
 def parse_place(text: str) -> Place:
-    """Reads `0.0.0.0:7654`, `[::]:7654`, `host:port`, a port alone, or a host alone.
+    """Parses `0.0.0.0:7654`, `[::]:7654`, `host:port`, a bare port or a bare host.
 
     Raises:
-        ConfigError: MX1000 when it is none of these.
+        ConfigError: MX1000 if the address is malformed.
     """
     text = text.strip()
     if text.isascii() and text.removeprefix(":").isdecimal():
@@ -64,10 +64,10 @@ def parse_place(text: str) -> Place:
 
 
 def listen(place: Place) -> socket.socket:
-    """Returns a socket that listens there.
+    """Returns a listening socket bound to `place`.
 
     Raises:
-        ConfigError: MX1000 when the address is not of this machine, or its port is taken.
+        ConfigError: MX1000 if the address is not local or the port is in use.
     """
     try:
         family, kind, number, _, address = socket.getaddrinfo(
@@ -79,7 +79,7 @@ def listen(place: Place) -> socket.socket:
             if error.errno != errno.EAFNOSUPPORT or place.host != EVERYWHERE:
                 raise
             # This machine has no IPv6.
-            return listen(Place("0.0.0.0", place.port))  # noqa: S104 - what was asked for
+            return listen(Place("0.0.0.0", place.port))  # noqa: S104 - the user asked for a wildcard
         try:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
@@ -97,13 +97,13 @@ def listen(place: Place) -> socket.socket:
 
 
 def own_name() -> str:
-    """Returns the name of this machine, which others may know it by."""
+    """Returns this machine's host name, or `localhost` if the name is invalid."""
     name = socket.gethostname()
     return name if _HOST.fullmatch(name) is not None else "localhost"
 
 
 def is_loopback(host: str) -> bool:
-    """Tells whether an address or a name leads to this machine alone."""
+    """Returns whether `host` is `localhost` or a loopback address."""
     if host.lower() == "localhost":
         return True
     address = _address(host)

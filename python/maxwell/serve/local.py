@@ -1,6 +1,6 @@
-"""A private node for tests and notebooks: `maxwell.local_node()`.
+"""A temporary node for tests and notebooks: `maxwell.local_node()`.
 
-It is `maxwell up` in a temporary folder, as a child that ends with its parent, however that ends.
+Runs `maxwell up` with a temporary state directory, in a child that exits when its parent dies.
 """
 
 from __future__ import annotations
@@ -26,18 +26,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 BEGIN_S_MAX: Final = 600
-"""A machine that is new to Maxwell is measured first."""
+"""Startup timeout, long enough to calibrate a new machine."""
 END_S_MAX: Final = 30
 _LOOK_S: Final = 0.01
 _LOG_FILE: Final = "up.log"
 
 
 class LocalNode:
-    """A node of one's own, for `with` and for `async with`.
-
-    Args:
-        options: of `maxwell up`.
-    """
+    """A sync and async context manager that runs `maxwell up` with the given options."""
 
     def __init__(self, options: list[str]) -> None:
         self._options = options
@@ -76,15 +72,11 @@ class LocalNode:
         return Address(socket=str(self._folder / SOCKET_FILE))
 
     def _begin(self) -> Iterator[None]:
-        """Starts the node; yields while it is not ready.
-
-        Raises:
-            NodeError: it could not start; says why.
-        """
+        """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         self._folder = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
         options = ["--state", str(self._folder), "--no-page", *self._options]
         with (self._folder / _LOG_FILE).open("wb") as log:
-            self._child = subprocess.Popen(  # noqa: S603 - ourselves
+            self._child = subprocess.Popen(  # noqa: S603 - runs our own module
                 [sys.executable, "-P", "-m", __name__, str(os.getpid()), *options],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
@@ -122,15 +114,15 @@ class LocalNode:
 def local_node(
     *, power: str | None = None, budget: str | None = None, cells: int | None = None
 ) -> LocalNode:
-    """Returns a node of one's own, which lives as long as its `with` or `async with`.
+    """Returns a temporary node that runs for the duration of a `with` or `async with` block.
 
         with maxwell.local_node() as node:
             print(node.submit("agent.wasm", funds="5 J").wait().outcome)
 
     Args:
-        power: its cap, such as `12 W`.
-        budget: energy minted once instead.
-        cells: cores that guests run on.
+        power: the power cap, such as `12 W`.
+        budget: a fixed energy budget, instead of a power cap.
+        cells: the number of cores that run guests.
     """
     given = {"--power": power, "--budget": budget, "--cells": cells}
     options = [[name, str(value)] for name, value in given.items() if value is not None]
@@ -138,7 +130,7 @@ def local_node(
 
 
 def main() -> int:
-    """Is the child: `PARENT OPTIONS…`."""
+    """Entry point of the child process, whose arguments are `PARENT_PID OPTIONS…`."""
     from maxwell.cli import main as run
     from maxwell.node.admit import die_with_parent
 

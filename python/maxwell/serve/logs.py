@@ -1,8 +1,8 @@
-"""What a node's processes print: a file each, of frames that say which stream they are.
+"""Process logs: one file per process, with frames that identify the stream.
 
-A frame is a byte (1 for standard output, 2 for standard error, 0 for what the node says of lost
-output), the length of its data in four bytes, the highest first, and the data. Files are written by
-the engine and read by whoever asks; the same bytes go over the network.
+A frame is a stream byte (1 for stdout, 2 for stderr, 0 for a daemon message about lost output), a
+four-byte big-endian length, and the data. The engine writes the files, and the HTTP API sends the
+same bytes.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LOG_BYTES_MAX: Final = 16 << 20
-"""Of what a process prints, so much is kept,"""
+"""Maximum log size per process."""
 ATTACHED_BYTES_MAX: Final = 1 << 30
-"""and so much where a client has its input and wants all of its output."""
+"""Maximum log size for a process with an attached client, which needs all its output."""
 HEAD_BYTES: Final = 5
 STDOUT: Final = 1
 STDERR: Final = 2
 NOTE: Final = 0
 LOGS_MAX: Final = 10_000
-"""Logs of processes that ended."""
+"""Maximum number of retained logs of exited processes."""
 _SUFFIX: Final = ".log"
 
 
 def frame(stream: int, data: bytes) -> bytes:
-    """Returns a frame."""
+    """Encodes a log frame."""
     return bytes((stream,)) + len(data).to_bytes(4, "big") + data
 
 
 class Frames:
-    """Cuts what comes of a log into frames."""
+    """An incremental decoder for log frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yields the frames that `data` completes: stream and content."""
+        """Yields `(stream, content)` for each frame that `data` completes."""
         self._buffer += data
         start = 0
         while len(self._buffer) - start >= HEAD_BYTES:
@@ -59,18 +59,17 @@ class Frames:
 
 
 class Logs:
-    """Writes the logs of a node.
+    """Writes process logs and enforces their retention policy.
 
-    Those of processes that ended stay, over restarts too, until all of them are too large, too old
-    or too many.
+    Logs of exited processes survive daemon restarts until they exceed the size, age or count limit.
 
     Args:
-        folder: made if need be.
-        keep: the bounds on the logs of processes that ended.
-        now: the calendar, in seconds since 1970.
+        folder: the log directory; created if missing.
+        keep: retention policy for the logs of exited processes.
+        now: returns Unix time in seconds.
 
     Attributes:
-        lost: why the last that a process printed is not in its log.
+        lost: the error message of each process whose latest write failed.
     """
 
     def __init__(
@@ -85,16 +84,16 @@ class Logs:
         self.lost: dict[int, str] = {}
         left = sorted(_logs_in(folder))
         self._ended = deque((pid, size, written_s) for written_s, pid, size in left)
-        """Number, length and time of the last line, the oldest first."""
+        """PID, size and last write time of each finished log, oldest first."""
         self._ended_bytes = sum(max(size, FILE_BYTES_LEAST) for _, size, _ in self._ended)
         self._sweep()
 
     def attach(self, pid: int) -> None:
-        """Keeps more of what a process prints."""
+        """Raises a process's log size limit to `ATTACHED_BYTES_MAX`."""
         self._attached.add(pid)
 
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
-        """Keeps what a process printed; returns the length of its log when it grew."""
+        """Appends output and returns the log's new size, or None if nothing was written."""
         length = self._lengths.get(pid, 0)
         most = ATTACHED_BYTES_MAX if pid in self._attached else LOG_BYTES_MAX
         if length >= most:
@@ -108,7 +107,7 @@ class Logs:
         try:
             self._append(log_path(self._folder, pid), length, whole)
         except OSError as error:
-            # A full disk, or a folder that was taken away: the process goes on.
+            # A full disk or a deleted directory must not stop the process.
             self.lost[pid] = f"some of what it printed is lost: {error.strerror}"
             return None
         self.lost.pop(pid, None)
@@ -117,7 +116,7 @@ class Logs:
 
     @staticmethod
     def _append(path: Path, length: int, whole: bytes) -> None:
-        """Writes all or nothing: a part of a frame would spoil what comes after it."""
+        """Appends all bytes or none, because a partial frame would corrupt later frames."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)
         try:
@@ -128,7 +127,7 @@ class Logs:
             os.close(descriptor)
 
     def end(self, pid: int) -> None:
-        """Notes that a process has ended: its log stays as long as there is room."""
+        """Makes an exited process's log subject to the retention policy."""
         size = self._lengths.get(pid)
         if size is not None:
             self._ended.append((pid, size, self._now()))
@@ -136,13 +135,13 @@ class Logs:
             self._sweep()
 
     def forget(self, pid: int) -> None:
-        """Keeps nothing in mind of a process that ended."""
+        """Drops the in-memory state of an exited process."""
         self.lost.pop(pid, None)
         self._attached.discard(pid)
         self._lengths.pop(pid, None)
 
     def _sweep(self) -> None:
-        """Removes the oldest logs until the others are within bounds."""
+        """Deletes the oldest logs until the retention limits are met."""
         oldest_s = self._now() - self._keep.age_ns / 1e9
         while self._ended:
             pid, size, ended_s = self._ended[0]
@@ -156,7 +155,7 @@ class Logs:
 
 
 def _logs_in(folder: Path) -> Iterator[tuple[float, int, int]]:
-    """Yields when a log was last written to, whose it is, and its length."""
+    """Yields the modification time, PID and size of each log."""
     with os.scandir(folder) as entries:
         for entry in entries:
             number, suffix = os.path.splitext(entry.name)
@@ -166,5 +165,4 @@ def _logs_in(folder: Path) -> Iterator[tuple[float, int, int]]:
 
 
 def log_path(folder: Path, pid: int) -> Path:
-    """Returns where a process's log is."""
     return folder / f"{pid}{_SUFFIX}"

@@ -1,4 +1,4 @@
-"""The last figures of a process that lived when its node ended without settling."""
+"""Reconstructs the final receipt of a process that was running when the daemon crashed."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 def figures_of_lost(
     last: Receipt | None, books: Statement, slot: Slot | None
 ) -> dict[int, dict[int, int | str]]:
-    """Returns what its last receipt says: credits by the books, all else as far as it is known.
+    """Returns the final receipt values: credits from the ledger, others as last known.
 
     Args:
-        last: its receipt before; None when it had none.
-        books: the ledger's statement, its lease closed.
-        slot: its meter; None when that is gone.
+        last: the process's previous receipt, if any.
+        books: its ledger statement after the lease was closed.
+        slot: its meter, if that survived.
     """
     known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_of(slot, books)}
     if slot is not None:
@@ -48,12 +48,12 @@ def figures_of_lost(
     uncollected = max(int(energy[2]), 0 if slot is None else slot.uncollected_uj)
     energy |= {1: books.burned + uncollected, 2: uncollected}
     if last is None:
-        energy[3] = energy[1]  # nothing says how well it was metered
+        energy[3] = energy[1]  # The metering accuracy is unknown.
     return figures
 
 
 def _latest(field: Field, before: Figures, now: Figures) -> int | str:
-    """Returns a figure as it is known by now; what only grows never falls."""
+    """Returns a field's latest known value. Cumulative fields never decrease."""
     if field.kind == "text":
         return before.get(field.key, "modelled")
     value, was = (int(figures.get(field.key, 0)) for figures in (now, before))

@@ -1,4 +1,4 @@
-"""The figures of a node for who watches over it, as the engine hands them to the HTTP child."""
+"""The metrics snapshot that the engine sends to the API process."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from maxwell.serve.days import Used
 
 
 class Commits(msgspec.Struct, frozen=True, kw_only=True):
-    """How the node's store has fared."""
+    """Commit statistics of the state database."""
 
     count: int
     total_ns: int
     by_ms: dict[int, int]
-    """Commits by their time in milliseconds, rounded up to a power of two."""
+    """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
 
 class AccountMeasure(msgspec.Struct, frozen=True, kw_only=True):
-    """An account, and what its processes used since the node started."""
+    """An account's balance, and its usage since the daemon started."""
 
     name: str
     balance_credits: int
@@ -27,18 +27,18 @@ class AccountMeasure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Measured(msgspec.Struct, frozen=True, kw_only=True, tag="measured"):
-    """All figures."""
+    """A snapshot of all daemon metrics."""
 
     node: Node
     parts_uj: dict[str, int]
-    """Who used the node's joules; each only grows."""
+    """Monotonic energy counters by consumer: processes, idle and system."""
     unattributed_uj: int
     metered_uj: dict[str, int]
-    """The node's joules by their provenance; each only grows."""
+    """Monotonic energy counters by provenance (measured or modelled)."""
     hours: int
-    """That were metered, the present one included."""
+    """Number of metered hours, including the current one."""
     modelled_hours: int
-    """Those in which the counters had a gap."""
+    """Number of hours with a gap in the hardware counters."""
     credits: Credits
     states: dict[str, int]
     endings: dict[str, int]

@@ -1,7 +1,7 @@
-"""Where a node's meters are: in shared memory, in a folder that outlives the node.
+"""Stores process meters in a shared-memory directory that survives a daemon crash.
 
-A node that was killed finds there what each process had spent, to the last slice. When the machine
-went down, too, nothing is there, and the books alone count.
+Recovery reads each process's spending from there, accurate to the last slice. After a reboot the
+meters are gone and only the state database is used.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from maxwell.node.place import SHARED_MEMORY
 ORPHAN_S: Final = 3_600.0
 _PREFIX: Final = "maxwell-node-"
 _OWNER: Final = "node"
-"""A file that names the node's folder."""
+"""Name of the file that holds the owning daemon's state directory path."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 def machine_boot() -> str:
-    """Returns what tells this boot of the machine from all others."""
+    """Returns the Linux boot ID, or an empty string if it is unavailable."""
     try:
         return BOOT_ID.read_text("ascii").strip()
     except OSError:
@@ -33,12 +33,7 @@ def machine_boot() -> str:
 
 
 class Meters:
-    """Finds the meters of each life of a node.
-
-    Args:
-        state: the node's folder.
-        shared: the machine's shared memory.
-    """
+    """Manages a state directory's meter files, one per daemon boot, under `shared`."""
 
     def __init__(self, state: Path, *, shared: Path = SHARED_MEMORY) -> None:
         mark = hashlib.sha256(os.fsencode(state)).hexdigest()[:24]
@@ -47,35 +42,34 @@ class Meters:
             _sweep(shared)
             (self._folder / _OWNER).write_bytes(os.fsencode(state))
         else:
-            # Somebody else has taken the name, or there is no shared memory.
+            # Another user owns that path, or shared memory is unavailable.
             self._folder = state / "meters"
             self._folder.mkdir(mode=0o700, exist_ok=True)
 
     def path(self, boot: int) -> Path:
-        """Returns where the meters of a life are."""
         return self._folder / f"slots-{boot}"
 
     def read(self, boot: int) -> Slots | None:
-        """Returns the meters of an earlier life; None when they are gone."""
+        """Opens the meters of an earlier boot, or returns None if they are gone."""
         try:
             return Slots.open(self.path(boot))
         except (KernelError, OSError):
             return None
 
     def clear(self) -> None:
-        """Removes the meters of all lives before the next one makes its own."""
+        """Deletes the meters of earlier boots. Call before creating new meters."""
         for path in self._folder.iterdir():
             if path != self._folder / _OWNER:
                 path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Removes all, when everything is settled."""
+        """Deletes the meter directory. Call only after all leases are settled."""
         with suppress(OSError):
             shutil.rmtree(self._folder)
 
 
 def _sweep(shared: Path) -> None:
-    """Removes the meters of killed nodes whose own folder is there no more."""
+    """Deletes the meters of crashed daemons whose state directory no longer exists."""
     for folder in shared.glob(f"{_PREFIX}{os.getuid()}-*"):
         with suppress(OSError):
             owner = folder / _OWNER

@@ -1,4 +1,4 @@
-"""What a process may name of its node: what the node's own file has."""
+"""Checks a process's resource references against the node's configuration file."""
 
 from __future__ import annotations
 
@@ -16,11 +16,7 @@ if TYPE_CHECKING:
 
 
 class Named:
-    """Knows the requests, models and rewards of a node.
-
-    Args:
-        fleet: what the node's file says.
-    """
+    """The names of the request rules, models and rewards configured on a node."""
 
     def __init__(self, fleet: FleetConfig) -> None:
         self._requests = {rule.name for rule in fleet.requests}
@@ -28,24 +24,18 @@ class Named:
         self._rewards = {reward.name.removeprefix(OWN) for reward in fleet.rewards}
 
     def check_again(self, process: ProcessConfig) -> None:
-        """Refuses a process of the node's last life, whose file may have had more.
-
-        Raises:
-            ConfigError: as `check`.
-        """
+        """Runs `check` on a recovered process, since the configuration may have changed."""
         own = [name for name in process.rewards if not name.startswith(OWN)]
         names = tuple(name.removeprefix(OWN) for name in process.rewards)
         self.check(replace(process, rewards=names), own)
 
     def check(self, process: ProcessConfig, rewards: Collection[str]) -> None:
-        """Refuses a process that names what is not here.
+        """Rejects a process that refers to an unknown request rule, model or reward.
 
-        Args:
-            process: the process.
-            rewards: those that came with it.
+        `rewards` lists additional rewards defined by the same submission.
 
         Raises:
-            ConfigError: MX1008, with what the node has.
+            ConfigError: MX1008, with the available names as a hint.
         """
         for noun, names, known in (
             ("request rule", process.requests, self._requests),

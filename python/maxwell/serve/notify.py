@@ -1,7 +1,7 @@
-"""How a node tells the service manager that started it how it stands: systemd's `sd_notify`.
+"""Reports daemon status to systemd with the `sd_notify` protocol.
 
-Messages are lines such as `READY=1`, sent to the socket that `NOTIFY_SOCKET` names. Where it names
-none, nothing is sent. The variables are taken out of the environment: they are not for commands.
+Messages such as `READY=1` go to `NOTIFY_SOCKET`, if it is set. The protocol's variables are removed
+from the environment so that commands do not inherit them.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
 
 STATUS_NS: Final = 10_000_000_000
-"""A manager that watches nothing hears so often how the node stands."""
+"""Interval between status updates, unless the watchdog needs a shorter one."""
 _US: Final = 1_000_000
 _LOG: Final = logging.getLogger("maxwell")
 
 
 class Manager:
-    """Whoever started this node as a service, if somebody did.
+    """Sends readiness, status and watchdog notifications to systemd.
 
     Args:
-        environ: where its address is, and whether it watches.
-        clock_ns: monotonic time.
+        environ: holds the socket address and the watchdog settings.
+        clock_ns: a monotonic clock.
 
     Attributes:
-        is_there: whether somebody did, and hears.
+        is_there: whether a notification socket is configured and has not failed.
     """
 
     def __init__(
@@ -42,31 +42,29 @@ class Manager:
         address = environ.pop("NOTIFY_SOCKET", "")
         watch_us = environ.pop("WATCHDOG_USEC", "")
         is_watched = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        # A name that begins with @ is in no folder; others, such as `vsock:…`, are a host's.
+        # A leading @ denotes an abstract socket. Other forms, such as `vsock:…`, are for VM hosts.
         self._address = address.replace("@", "\0", 1) if address[:1] == "@" else address
         self.is_there = address[:1] in ("/", "@")
         self._clock_ns = clock_ns
         self._every_ns = STATUS_NS
         self._watches = is_watched and watch_us.isdecimal() and int(watch_us) > 0
         if self._watches:
-            # Its manual asks for half of what it waits; an idle loop turns once a second.
+            # systemd recommends half the timeout; use a third, as an idle loop wakes once a second.
             self._every_ns = min(STATUS_NS, int(watch_us) * 1_000 // 3)
-            # It ends a node that hangs with SIGABRT: the log then says where that was.
+            # systemd sends SIGABRT on a watchdog timeout; log a traceback of the hang.
             if not faulthandler.is_enabled():
                 faulthandler.enable()
         self._next_ns = 0
 
     def ready(self, status: str = "") -> None:
-        """Says that the node takes work; whoever waited for that goes on."""
+        """Notifies systemd that the daemon is accepting requests."""
         self._send("READY=1", _status(status))
 
     def beat(self, status: Callable[[], str] = str) -> None:
-        """Says now and then that the node lives; call it in each turn of the loop.
+        """Sends a heartbeat if one is due. Call on every loop iteration.
 
-        A manager that does not hear this in time ends the node and starts it again.
-
-        Args:
-            status: how it stands, in a line; asked for when it is sent.
+        systemd restarts a daemon that misses the watchdog timeout. `status` returns a status line
+        and is called only when a heartbeat is due.
         """
         if not self.is_there or self._clock_ns() < self._next_ns:
             return
@@ -75,15 +73,15 @@ class Manager:
             self._next_ns = self._clock_ns() + self._every_ns
 
     def extend(self, seconds: int, status: str = "") -> None:
-        """Asks for so much time from now on, for a start or an end that takes longer."""
+        """Extends the startup or shutdown timeout to `seconds` from now."""
         self._send(f"EXTEND_TIMEOUT_USEC={seconds * _US}", _status(status))
 
     def stopping(self, status: str = "") -> None:
-        """Says that the node is about to end."""
+        """Notifies systemd that the daemon is shutting down."""
         self._send("STOPPING=1", _status(status))
 
     def _send(self, *lines: str, flags: int = 0) -> bool:
-        """Sends a message; returns whether it has left. What watches a node must not end it."""
+        """Sends a message; returns False if it should be retried. Errors are never fatal."""
         if not self.is_there:
             return True
         message = "\n".join(filter(None, lines)).encode("utf-8", "replace")

@@ -1,4 +1,4 @@
-"""The OpenAPI description of a node, made of its routes and of the records that they carry."""
+"""Generates the OpenAPI document from the route table and the API models."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _BINARY: Final = "application/octet-stream"
 
 
 def describe() -> dict[str, object]:
-    """Returns the description as an OpenAPI 3.1 document."""
+    """Returns the OpenAPI 3.1 document."""
     kinds: list[object] = [api.Error]
     for route in ROUTES:
         kinds += _records(route.answer) + _records(route.body)
@@ -75,7 +75,7 @@ def describe() -> dict[str, object]:
 
 
 def _describe_fields(properties: dict[str, dict[str, object]], record: type) -> None:
-    """Adds to each field what the record's source says below it."""
+    """Copies a model's field docstrings into its schema properties."""
     (source,) = ast.parse(inspect.getsource(record)).body
     assert isinstance(source, ast.ClassDef)
     for field, below in pairwise(source.body):
@@ -90,7 +90,7 @@ def _describe_fields(properties: dict[str, dict[str, object]], record: type) -> 
 
 
 def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str, object]:
-    """Describes a route."""
+    """Returns the OpenAPI operation object for a route."""
     answer: dict[str, object] = {"description": route.text}
     if isinstance(route.answer, Lines):
         kinds = [schemas[repr(kind)] for kind in route.answer.kinds]
@@ -122,7 +122,7 @@ def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str,
 
 
 def _anything(kind: type) -> dict[str, object]:
-    """Describes values of any form, such as those of the keys of a fleet file."""
+    """Returns the schema for untyped values, such as fleet file settings."""
     assert kind is object, kind
     return {"description": "Any value"}
 
@@ -149,7 +149,7 @@ def _in_query(parameter: Parameter) -> dict[str, object]:
 
 
 def _records(content: object) -> list[object]:
-    """Returns the records of a body or an answer."""
+    """Returns the model types used by a request or response body."""
     if isinstance(content, Lines):
         return list(content.kinds)
     return [] if content in (None, bytes) or isinstance(content, Types) else [content]

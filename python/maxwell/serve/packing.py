@@ -1,4 +1,4 @@
-"""Work for a node on another machine: which files go with it, and what has to stay here."""
+"""Selects the files to upload with a submission, and rejects local-only paths."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FILE_KEYS: Final = ("module", "stdin")
 """Keys of a process whose files are uploaded."""
 BLOCK_BYTES: Final = 1 << 18
 _KIND: Final = re.compile(r"[a-z]{2,16}:")
-"""Begins names such as `samples:hello.wasm`, which each machine finds by itself."""
+"""Matches the prefix of names such as `samples:hello.wasm`, which each node resolves."""
 _FOLDERS: Final = ("cache:", "pypi:")
 _FOLDER_HINT: Final = (
     "--input FILE:/path/there sends a file; cache:NAME and pypi:PACKAGE/NAME are the node's own"
@@ -34,17 +34,13 @@ _COMMAND_HINT: Final = (
 
 
 class Content(NamedTuple):
-    """A file that is sent."""
+    """A local file to upload."""
 
     path: Path
     size: int
 
     def blocks(self) -> Generator[bytes]:
-        """Yields it.
-
-        Raises:
-            ConfigError: MX2022 when it has become shorter.
-        """
+        """Yields the file in blocks; raises `ConfigError` (MX2022) if it was truncated."""
         left = self.size
         with self.path.open("rb") as file:
             while left:
@@ -60,22 +56,18 @@ class Content(NamedTuple):
 
 
 class Parcel(NamedTuple):
-    """What is sent."""
+    """A submission and the files to upload with it."""
 
     work: Submission
     files: Mapping[str, Content]
-    """Files that the node must have first, by their SHA-256."""
+    """Files to upload before submitting, keyed by SHA-256."""
 
 
 def pack(work: Submission, *, is_away: bool) -> Parcel:
-    """Finds the files that have to be sent with work.
-
-    Args:
-        work: the work.
-        is_away: whether the node is on another machine.
+    """Collects the files that a submission needs. `is_away` is true for a remote node.
 
     Raises:
-        ConfigError: MX2023 when it needs a folder of this machine; MX1101 for a missing file.
+        ConfigError: MX2023 if a remote job needs a local directory, MX1101 if a file is missing.
     """
     files: dict[str, Content] = {}
     names: dict[str, str] = {}
@@ -111,14 +103,14 @@ def pack(work: Submission, *, is_away: bool) -> Parcel:
 
 
 def process_tables(tables: Mapping[str, object]) -> list[dict[str, object]]:
-    """Returns the processes of a fleet file, as far as it has the right form."""
+    """Returns a fleet file's `[[process]]` tables, skipping malformed entries."""
     given = tables.get("process")
     processes = cast("list[object]", given) if isinstance(given, list) else []
     return [cast("dict[str, object]", one) for one in processes if isinstance(one, dict)]
 
 
 def _check(process: Mapping[str, object], where: str) -> None:
-    """Refuses what a node elsewhere could only misunderstand."""
+    """Rejects directory settings that would be meaningless on a remote node."""
     dirs = process.get("dirs") or ()
     hosts = cast("dict[str, object]", dirs).values() if isinstance(dirs, dict) else dirs
     for entry in cast("Iterable[object]", hosts):

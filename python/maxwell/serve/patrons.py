@@ -1,7 +1,6 @@
-"""The sponsors of a node's own file: they are there in each of its lives, whoever works for them.
+"""Sponsors from the node's configuration file, which exist independently of any job.
 
-Inside the node their names begin with `node:`, which no submission can write, so that two sponsors
-or rewards of one name are no trouble.
+Their internal names start with `node:`. Submissions cannot use that prefix, so names never collide.
 """
 
 from __future__ import annotations
@@ -24,19 +23,17 @@ OWN: Final = "node:"
 
 
 def own_rewards(fleet: FleetConfig) -> FleetConfig:
-    """Returns what a node's file says, with its sponsors and rewards as the node calls them."""
+    """Returns the configuration with `node:` prefixed to sponsor and reward names."""
     sponsors = [replace(sponsor, name=OWN + sponsor.name) for sponsor in fleet.sponsors]
     rewards = [replace(r, name=OWN + r.name, sponsor=OWN + r.sponsor) for r in fleet.rewards]
     return replace(fleet, sponsors=tuple(sponsors), rewards=tuple(rewards))
 
 
 def endow(books: Books, ledger: Ledger, sponsors: Sequence[SponsorConfig]) -> list[str]:
-    """Sees to it that each sponsor has been given its escrow, once over all lives of the node.
+    """Funds each configured sponsor's escrow, once across all boots, and returns warnings.
 
-    It comes from the account `default`, and goes back there when a file has the sponsor no more.
-
-    Returns:
-        What the node's operator should know.
+    The escrow comes from the `default` account, which is refunded if the sponsor is removed from
+    the configuration.
     """
     warnings: list[str] = []
     given = books.endowed.load()
@@ -46,7 +43,7 @@ def endow(books: Books, ledger: Ledger, sponsors: Sequence[SponsorConfig]) -> li
             left = ledger.sponsor_balance(name)
             ledger.endow(DEFAULT_ACCOUNT, name, -left)
             ledger.close_sponsor(name)
-            # What it has paid counts when it comes back.
+            # Remember the amount paid out, in case the sponsor is configured again.
             books.endowed[name] = given[name] - left
     for sponsor in sponsors:
         name = sponsor.name

@@ -1,4 +1,4 @@
-"""What a process of a node printed, as lines of text."""
+"""Decodes a framed process log into text lines or separate output streams."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 
 
 class Printed:
-    """Joins what comes of a log into lines; the streams are told apart while a line is open."""
+    """Decodes log frames into lines, buffering partial lines per stream."""
 
     def __init__(self) -> None:
         self._frames = Frames()
         self._open: dict[int, bytes] = {}
 
     def feed(self, data: bytes) -> Iterator[str]:
-        """Yields the lines that `data` completes, without their ends."""
+        """Yields the lines that `data` completes, without line terminators."""
         for stream, content in self._frames.feed(data):
             *lines, rest = (self._open.pop(stream, b"") + content).split(b"\n")
             if rest:
@@ -26,20 +26,19 @@ class Printed:
             yield from map(_text, lines)
 
     def finish(self) -> Iterator[str]:
-        """Yields the last lines, when they had no end."""
+        """Yields any remaining unterminated lines."""
         yield from map(_text, self._open.values())
         self._open.clear()
 
 
 class Collected:
-    """Keeps what a process printed: the two streams apart."""
+    """Collects stdout and stderr separately from a framed log."""
 
     def __init__(self) -> None:
         self._frames = Frames()
         self._pieces: dict[int, list[bytes]] = {STDOUT: [], STDERR: []}
 
     def feed(self, data: bytes) -> None:
-        """Takes what comes of a log."""
         for stream, content in self._frames.feed(data):
             self._pieces.get(stream, []).append(content)
 

@@ -1,7 +1,7 @@
-"""What a node writes down for good: its events, and receipts of what every process has paid.
+"""The daemon's audit log: events and signed receipts for every process's charges.
 
-All of it goes through the node's store, in the transaction that covers the money it speaks of, and
-from there into segments on disk (`maxwell.records.segments`). `maxwell audit` follows them.
+Each record is committed to the state database in the same transaction as the charges it describes,
+then copied to segment files (`maxwell.records.segments`). `maxwell audit` verifies the segments.
 """
 
 from __future__ import annotations
@@ -42,37 +42,40 @@ if TYPE_CHECKING:
 
 NS: Final = 1_000_000_000
 EPOCH_NS: Final = 60 * NS
-"""Least time between two receipts of a process that lives,"""
+"""Minimum interval between receipts for a running process."""
 PROCESSES_PER_EPOCH: Final = 240
-"""which grows above so many: 4 receipts a second, 3 KB, at most, and one for each that ends."""
+"""Process count above which the receipt interval grows.
+
+This caps the rate at 4 receipts (3 KB) per second, plus one per exit.
+"""
 BATCH_NS: Final = NS
-"""Events and last receipts wait so long for a signature,"""
+"""Maximum time that events and final receipts wait to be signed."""
 BATCH_BYTES: Final = 64 << 10
-"""or until there are so many bytes of events."""
+"""Size of pending events at which a batch is signed immediately."""
 SEGMENT_BYTES: Final = 64 << 20
 SEGMENT_NS: Final = 86_400 * NS
 BACKLOG_BYTES_MAX: Final = 64 << 20
-"""When the files fail, so much waits in the store for them. What is more is lost, and said so."""
+"""Maximum database backlog while segment files are unwritable; overflow is logged as a gap."""
 LEFT_OUT: Final = frozenset({"sample", "income", "output"})
-"""Events of runs whose number grows with time: a node's receipts, books and logs have them."""
+"""High-volume events to omit; receipts, the database and process logs already cover them."""
 
 
 class Recorder(Accounting):
-    """Writes the records of a node.
+    """Writes the daemon's audit log.
 
     Args:
-        store: of the node.
-        folder: of the records; made when something is written.
-        keep: how much of them stays.
-        signer: in place of the user's key, for tests.
-        dates: the calendar.
-        segment_bytes: when a segment is full.
-        backlog_bytes: how much waits for files that fail.
-        files: in place of those in `folder`, for tests.
-        executor: waits for the disk.
+        store: the state database.
+        folder: the audit log directory; created on the first write.
+        keep: the retention policy.
+        signer: overrides the user's signing key, for tests.
+        dates: the wall clock.
+        segment_bytes: size at which a segment is rotated.
+        backlog_bytes: maximum backlog while segment files are unwritable.
+        files: overrides the files in `folder`, for tests.
+        executor: runs blocking disk I/O.
 
     Raises:
-        ConfigError: MX1601 when the node's key cannot be had.
+        ConfigError: MX1601 if the signing key is unavailable.
     """
 
     def __init__(
@@ -118,17 +121,17 @@ class Recorder(Accounting):
         self._digest = sha256()
         self._piece = Piece(segment=0, events_at=0, receipts_at=0)
         self._key = 0
-        """Of the piece in the outbox; 0 while it is empty."""
+        """Outbox key of the current batch; 0 while the batch is empty."""
         self._bytes = 0
-        """Of events in it."""
+        """Size of the events in the current batch."""
         self._settled_ns = 0
         self._dropped = 0
-        """Pieces that are lost since the last that was written."""
+        """Number of batches dropped since the last successful write."""
         self._dates.follow(place.t_ns)
         self._go_on(signer.public_key)
 
     def listen(self, warn: Callable[[str], None]) -> None:
-        """Says from now on what goes wrong, and what did before."""
+        """Sets the warning callback and replays earlier warnings to it."""
         self._tell = warn
         untold, self._untold = self._untold, []
         for text in untold:
@@ -137,7 +140,7 @@ class Recorder(Accounting):
     def _warn(self, text: str) -> None:
         self._untold.append(text) if self._tell is None else self._tell(text)
 
-    # What others tell.
+    # Recording.
 
     def event(self, name: str, fields: Mapping[str, object]) -> None:
         """Writes an event."""
@@ -151,7 +154,7 @@ class Recorder(Accounting):
             self._sign()
 
     def placed(self, entry: Entry) -> None:
-        """Takes note of a lease that was opened."""
+        """Registers a process whose lease was just opened."""
         if not self._book.knows(entry.pid):
             self._book.introduce(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
 
@@ -163,7 +166,7 @@ class Recorder(Accounting):
         ledger: Ledger,
         reading: NodeReading,
     ) -> None:
-        """Makes a receipt of everybody who lives, when it is time; see `Accounting`."""
+        """Writes a receipt for every running process, if due; see `Accounting`."""
         del t_ns
         now_ns = self._dates.now_ns()
         length_ns = EPOCH_NS * max(1, -(-len(entries) // PROCESSES_PER_EPOCH))
@@ -184,30 +187,30 @@ class Recorder(Accounting):
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Makes the last receipt of a process, after its lease was closed."""
+        """Writes a process's final receipt. Its lease must already be closed."""
         del t_ns
         self._add(entry, slot, ledger, reading, ending)
 
     def lost(
         self, process: int, books: Statement, slot: Slot | None, *, name: str, reason: str
     ) -> None:
-        """Makes the last receipt of a process that lived when its node ended without settling.
+        """Writes the final receipt and exit event of a process lost in a daemon crash.
 
-        It belongs into the transaction that closes its lease.
+        Call in the transaction that closes its lease.
 
         Args:
-            process: its number, as its lease has it.
-            books: the ledger's statement, its lease closed.
-            slot: its meter as it stood; None when that is gone, as after a power cut.
-            name: for the event of its end,
-            reason: and why it ended.
+            process: the process ID in the lease.
+            books: the ledger statement after the lease was closed.
+            slot: the last meter reading; None if lost, as after a power failure.
+            name: the process name for the exit event.
+            reason: the reason for the exit event.
         """
         if self._book.knows(process):
             self._make(process, figures_of_lost(self._book.last(process), books, slot), "lost")
         self.event("died", {"process": name, "outcome": "lost", "reason": reason})
 
     def turn(self) -> None:
-        """Signs what waits, and begins a new segment when this one is full or old."""
+        """Signs pending records and rotates the segment if it is full or old."""
         place, now_ns = self._book.place, self._dates.now_ns()
         if self._key and now_ns - place.t_ns >= BATCH_NS:
             self._sign()
@@ -222,13 +225,13 @@ class Recorder(Accounting):
             self._begin_segment()
 
     def stop(self) -> None:
-        """Signs the last of it and seals the segment; the store's next transaction writes it."""
+        """Signs pending records and seals the segment. The next commit persists both."""
         self._finish_segment()
 
     # Segments.
 
     def _go_on(self, public_key: bytes) -> None:
-        """Begins a new segment after what the former life of the node has left."""
+        """Starts a new segment and carries over the previous boot's unsigned records."""
         place = self._book.place
         left = [key for key, piece in self._outbox.pieces.items() if not piece.is_signed]
         pieces = [self._outbox.pieces[key] for key in left]
@@ -253,7 +256,7 @@ class Recorder(Accounting):
             self._changed()
 
     def _find_newer(self) -> str:
-        """Goes on behind files that the store knows nothing of: it is a backup."""
+        """Skips segments newer than a restored database; returns the gap's reason, if any."""
         place = self._book.place
         newest = max(segments_in(self._folder), default=0)
         there = self._folder / f"{place.segment:06}" / "receipts.cbor"
@@ -278,7 +281,7 @@ class Recorder(Accounting):
         )
         self._outbox.put(opening)
         self._next_piece()
-        # What the database still has of a segment can only be added to what is there.
+        # Retain segments that the outbox still has to append to.
         first = next(iter(self._outbox.pieces.values())).segment
         sweep(self._folder, self._keep, current=first, now_ns=self._dates.now_ns())
 
@@ -302,7 +305,7 @@ class Recorder(Accounting):
         )
 
     def _give_up(self) -> str:
-        """Drops what the files do not take; returns what the next segment must say of that."""
+        """Drops unwritten batches and returns a gap description for the next segment."""
         place, outbox = self._book.place, self._outbox
         keys = outbox.unwritten()
         first = outbox.pieces[keys[0]]
@@ -312,7 +315,7 @@ class Recorder(Accounting):
             )
         for key in keys:
             outbox.drop(key)
-        # An opening that was never written leaves its number to the next one, and what it told of.
+        # If a segment's header was never written, the next inherits its number and drop count.
         is_opening = first.receipts_at == 0
         place.segment = first.segment - is_opening
         place.last = first.previous
@@ -321,7 +324,7 @@ class Recorder(Accounting):
         outbox.failure, outbox.is_removed = None, False
         return f"{self._dropped:,} batches could not be written: {why}"
 
-    # Pieces.
+    # Batches.
 
     def _add(
         self, entry: Entry, slot: Slot, ledger: Ledger, reading: NodeReading, ending: str | None
@@ -358,7 +361,7 @@ class Recorder(Accounting):
         self._key = self._bytes = 0
 
     def _sign(self, books: dict[str, int] | None = None) -> None:
-        """Signs what came since the last call; `books` say where all credits are."""
+        """Signs the current batch, optionally including the ledger totals in `books`."""
         piece, place = self._piece, self._book.place
         events = "".join(piece.lines).encode()
         self._digest.update(events)

@@ -1,4 +1,4 @@
-"""Processes as clients see them: living ones by the engine, and those that have ended."""
+"""Builds client-facing status and explanations for active and exited processes."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 TEXT_WIDTH = 100
 RESERVE_PPM = 1_000_000
-"""A node's lowest price."""
+"""The node's minimum price."""
 
 
 class Gone(msgspec.Struct, frozen=True):
-    """A process that has ended."""
+    """The retained record of an exited process."""
 
     process: Process
     record: ProcessRecord
@@ -30,7 +30,7 @@ class Gone(msgspec.Struct, frozen=True):
 
 
 def process_of(entry: Entry) -> Process:
-    """Returns how a process stands."""
+    """Returns a process's status as an API model."""
     config, view, slot = entry.config, entry.view(), entry.slot
     words = config.command or (shown_name(config.module), *config.args)
     seconds = view.bankrupt_in_s
@@ -49,7 +49,7 @@ def process_of(entry: Entry) -> Process:
         earned_credits=view.earned_credits,
         energy_uj=view.energy_uj,
         power_mw=view.power_mw,
-        # Its cell takes a new bid when it runs next.
+        # Prefer the configured bid: the cell applies a new one only when it next runs.
         bid_ppm=config.bid_ppm or view.bid_ppm,
         price_ppm=view.price_ppm,
         memory_bytes=0 if slot is None else slot.memory_bytes,
@@ -70,17 +70,15 @@ def process_of(entry: Entry) -> Process:
 
 
 def gone_of(entry: Entry) -> Gone:
-    """Returns what is kept of a process that has ended."""
+    """Builds the record to retain for an exited process."""
     record = entry.record()
     return Gone(process_of(entry), record, _history(entry))
 
 
 def explanation_of(process: Gone | Entry, before: Gone | None = None) -> str:
-    """Explains how a process ended, or how it lives, in words.
+    """Explains why a process exited, or describes its current state.
 
-    Args:
-        process: the process.
-        before: its last life, when it was started again.
+    `before` is the previous attempt, if the process was restarted.
     """
     from rich.console import Console
 
@@ -142,7 +140,7 @@ def _living_text(entry: Entry) -> str:
 
 
 def _history(entry: Entry) -> ProcessHistory:
-    """Returns the last second of its life, which is what the engine keeps."""
+    """Returns a process's last second of samples, which is all that the engine retains."""
     slot = entry.slot
     bid_ppm, price_ppm = (0, 0) if slot is None else (slot.bid_ppm, slot.price_ppm)
     samples = [

@@ -1,9 +1,9 @@
-"""What a node finds of its last life: money, work that goes on, and what was lost.
+"""Crash recovery: restores the ledger and the processes of the previous boot.
 
-Every lease that the last life left open is closed by the meter of its process, which is exact to
-one slice; after a power cut there is none, and the last settlement counts. What was in flight
-outside, such as a model call, is charged whole. All that and the number of the new life is one
-transaction: a start that is killed leaves everything as it was for the next one.
+Each open lease is settled from its process's meter, which is accurate to one slice. After a power
+failure there are no meters, so the last settlement is used. External operations in flight, such as
+model calls, are charged in full. Recovery commits in one transaction with the new boot number, so
+it is safe to interrupt.
 """
 
 from __future__ import annotations
@@ -35,42 +35,42 @@ REASON: Final = "its node ended without settling"
 
 
 class Lost(NamedTuple):
-    """A process that lived when its node ended."""
+    """A process that was running when the daemon crashed."""
 
     number: int
     pid: int
     gone: Gone
     statement: Statement
-    """Its account by the books, closed."""
+    """The process's final ledger statement."""
     slot: Slot | None
-    """Its meter; None after a power cut."""
+    """The process's meter; None after a power failure."""
 
 
 class Recovered(NamedTuple):
-    """What the new life goes on with."""
+    """The state recovered from the previous boot."""
 
     life: Life
     ledger: Ledger
     lost: list[Lost]
     waiting: dict[int, ProcessRow]
-    """Processes to be taken in, by the number that each had: it waited, or lives again."""
+    """Pending and restartable processes to resubmit, by their previous number."""
     successors: dict[int, int]
-    """Of those who lived, the pid of the last life by that number."""
+    """Previous PIDs of the processes in `waiting` that were running, by the same key."""
     warnings: list[str]
 
 
 class _Known(NamedTuple):
-    """What is known of a module that is not here."""
+    """Stored metadata that stands in for a module that is not loaded."""
 
     digest: str
     admission_credits: int
 
 
 def recover(books: Books, meters: Meters) -> Recovered:
-    """Closes the last life of a node; `Books.begin` writes it down, and the next one begins.
+    """Settles the previous boot's leases in memory. `Books.begin` commits the result.
 
     Raises:
-        NodeError: MX2008 when the books cannot be read, or do not add up.
+        NodeError: MX2008 if the database is unreadable or the ledger does not balance.
     """
     last = books.life.load().get(NODE) or Life()
     machine = machine_boot()
@@ -145,7 +145,7 @@ def _read_ledger(books: Books, leases: dict[int, LeaseRow]) -> Ledger:
 
 
 def _meter(slots: Slots | None, pid: int, row: LeaseRow) -> Slot | None:
-    """Returns the meter of a process, if it was ever begun."""
+    """Returns a process's meter, or None if it is missing or was never initialized."""
     if slots is None or row.place >= slots.capacity:
         return None
     slot = slots.read(row.place)
@@ -156,7 +156,7 @@ def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> 
     try:
         return ledger.close(pid, slot)
     except InternalError as error:
-        # A meter that does not fit the books is worth less than they are.
+        # If the meter contradicts the ledger, trust the ledger.
         warnings.append(f"a process's meter was not used: {error.message}")
         return ledger.close(pid, None)
 
@@ -164,7 +164,7 @@ def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> 
 def _gone(
     lease: LeaseRow, row: ProcessRow, slot: Slot | None, returned: int, ended_s: float
 ) -> Gone:
-    """Returns what is to be known of a process that lived when its node ended."""
+    """Builds the exit record of a process lost in a daemon crash."""
     admitted = cast("Admitted", _Known(row.digest, row.admission_credits))
     entry = Entry(lease.number, row.config, admitted)
     entry.placed = entry.started = True
@@ -184,7 +184,7 @@ def _gone(
 
 
 def _settled(row: LeaseRow) -> SimpleNamespace:
-    """Returns a meter as the last settlement knew it."""
+    """Reconstructs a meter from the last settlement."""
     lease = row.lease
     known = {
         "energy_uj": lease.burned,

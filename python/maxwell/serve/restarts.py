@@ -1,7 +1,7 @@
-"""Which processes a node starts again after their end, and when.
+"""Restart policies with exponential backoff.
 
-The pause before it doubles each time, so that what fails at once costs little; who has lived for a
-while starts over with a short one. The next life is paid like the first, by the same account.
+The delay doubles after each exit, which keeps crash loops cheap, and resets after a stable run. The
+same account funds every attempt.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 PAUSE_NS_MIN: Final = 100_000_000
 PAUSE_NS_MAX: Final = 60_000_000_000
 STEADY_NS: Final = 10_000_000_000
-"""Who lived so long is not failing at once."""
+"""Run time after which the backoff resets."""
 LATER: Final = frozenset({"lost", "always"})
-"""Policies of processes that live again when their node does."""
+"""Restart policies under which a process resumes after a daemon restart."""
 _WANTED: Final[dict[str, frozenset[Outcome] | None]] = {
     "never": frozenset(),
     "lost": frozenset({"lost"}),
@@ -26,20 +26,20 @@ _WANTED: Final[dict[str, frozenset[Outcome] | None]] = {
 
 
 class Restarts:
-    """Remembers how processes with a restart policy fared."""
+    """Tracks restart backoff for each process."""
 
     def __init__(self) -> None:
         self._pauses_ns: dict[int, int] = {}
-        """The last pause before each life that was not the first, by number."""
+        """The delay that preceded each restarted attempt, by process number."""
         self._unwanted: set[int] = set()
 
     def refrain(self, entry: Entry) -> None:
-        """Notes that somebody ended a process: it is not started again."""
+        """Prevents the restart of a process that was killed deliberately."""
         if entry.config.restart != "never":
             self._unwanted.add(entry.number)
 
     def pause_ns(self, entry: Entry) -> int | None:
-        """Returns how long to wait before a process that ended lives again; None for never."""
+        """Returns the delay before restarting an exited process, or None for no restart."""
         last_ns = self._pauses_ns.pop(entry.number, 0)
         is_unwanted = entry.limit_reached or entry.number in self._unwanted
         self._unwanted.discard(entry.number)
@@ -53,5 +53,5 @@ class Restarts:
         return min(max(PAUSE_NS_MIN, 2 * last_ns), PAUSE_NS_MAX)
 
     def began(self, entry: Entry, pause_ns: int) -> None:
-        """Notes another life."""
+        """Records the backoff delay of a new attempt."""
         self._pauses_ns[entry.number] = pause_ns

@@ -1,8 +1,8 @@
-"""The serving driver: a node that stays up, and takes work while it runs.
+"""The daemon's main loop.
 
-One loop owns all state. It waits for cells, for the HTTP child, for modules that are being admitted
-and for the end of the epoch; an empty node has no epochs. At the end of each turn the books are
-written, and only then is anything said to cells and clients.
+One loop owns all state. It waits for cells, the API process, compile results and the end of the
+epoch; an idle node runs no epochs. Each iteration commits state before sending messages to cells or
+clients.
 """
 
 from __future__ import annotations
@@ -48,34 +48,33 @@ if TYPE_CHECKING:
     from maxwell.serve.state import StateFolder
 
 PLACES: Final = 10_000
-"""Processes that may live at once."""
+"""Maximum number of concurrent processes."""
 OPENING_S: Final = 60
-"""The first account opens with the income of so long, so that a new node can take work at once."""
+"""Seconds of income in the opening balance, so that a new node can run jobs immediately."""
 DRAIN_NS: Final = 7_000_000_000
-"""Commands have so long when the node is stopped: five seconds, and what their ends take."""
+"""Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
 IDLE_S: Final = 1.0
-"""An empty node looks at its clock so often."""
+"""Wake-up interval of an idle node."""
 AGAIN_S: Final = 0.5
-"""Books that a full disk did not take are written again after so long."""
+"""Interval between commit retries while the disk is full."""
 
 _log = logging.getLogger(__name__)
 
 
 class Server:
-    """A node that stays up.
+    """The `maxwell up` daemon.
 
     Args:
-        config: of the node; without power or budget its cap is what all its cells draw.
-        state: its folder.
-        given: what its file has besides.
-        doors: where it is reached besides its socket; a port alone is that of its page on loopback,
-            and None has none.
-        on_ready: told of the page's address when the node takes work.
-        on_measure: told when the start waits for this machine to be measured.
-        usage_days: so many days of what accounts used are kept.
-        records_kept: how much of its events and receipts.
-        logs_kept: and how much of the logs of processes that have ended.
-        cluster: which one it joins; see `HttpChild`.
+        config: node settings. Without a power cap or budget, the cap is the full-load power.
+        state: the state directory.
+        given: the remaining sections of the node's configuration file.
+        doors: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        on_ready: called with the web UI's URL once the daemon accepts requests.
+        on_measure: called if startup has to wait for calibration.
+        usage_days: days of usage history to retain.
+        records_kept: retention policy for events and receipts.
+        logs_kept: retention policy for the logs of exited processes.
+        cluster: cluster settings; see `HttpChild`.
 
     Raises:
         MaxwellError: the node cannot be set up.
@@ -122,19 +121,16 @@ class Server:
         self._tried_s = 0.0
 
     def stop(self) -> None:
-        """Ends the node, everything settled, at the end of this turn."""
+        """Requests a graceful shutdown, which settles all leases."""
         self._stopping = True
         with suppress(OSError):
-            os.write(self._rope, b"!")  # an idle node looks up once a second
+            os.write(self._rope, b"!")  # Wake the loop, which may sleep for a second.
 
     def run(self, base: Path) -> None:
-        """Serves until it is stopped.
-
-        Args:
-            base: what relative paths of the configuration start from.
+        """Serves until stopped. Relative configuration paths resolve against `base`.
 
         Raises:
-            MaxwellError: the node cannot start, its books cannot be kept, or an invariant failed.
+            MaxwellError: startup failed, the database is unwritable, or an invariant was violated.
         """
         fleet = self._fleet(base)
         with ExitStack() as stack:
@@ -182,7 +178,7 @@ class Server:
             for text in begun.recovered.warnings:
                 engine.warn(text)
             desk.resume(begun.recovered.waiting, begun.recovered.successors)
-            # Each command, and each process whose input a client writes, takes a few.
+            # Each command and each attached process needs several file descriptors.
             _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
             resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
             engine.secure = lambda: self._keep(books, desk, at_once=True)
@@ -192,7 +188,7 @@ class Server:
                 self._serve(engine, desk, child, books)
                 self._manager.stopping("settles all accounts")
             if desk.trouble is not None:
-                # Nothing can be settled: the next life does it, from the meters.
+                # Settlement cannot be committed; the next boot recovers it from the meters.
                 raise desk.trouble
             engine.stop("killed", STOPPED)
             desk.close()
@@ -203,7 +199,7 @@ class Server:
             begun.meters.close()
 
     def _fleet(self, base: Path) -> FleetConfig:
-        """Returns what is there from the beginning: whoever pays when nobody else does."""
+        """Returns the engine's initial configuration, with the default account."""
         has_income = self.config.power_mw is not None
         account = AccountConfig(
             name=DEFAULT_ACCOUNT, funds_uj=0, income_share_ppm=1_000_000 if has_income else 0
@@ -254,16 +250,16 @@ class Server:
                 crew.watch(child.link.fileno())
 
     def _is_over(self, engine: Engine, drained_ns: int) -> bool:
-        """Returns whether the node was stopped, and no command still saves what it has."""
+        """Returns whether shutdown has drained all commands or timed out."""
         if not drained_ns or time.monotonic_ns() > drained_ns:
             return drained_ns > 0
         return not any(e.config.command and e.placed for e in engine.living.current.values())
 
     def _keep(self, books: Books, desk: Desk, *, at_once: bool = False) -> bool:
-        """Writes what must be on disk before anything is said; returns whether it is.
+        """Commits pending state and returns whether queued messages may be sent.
 
         Raises:
-            NodeError: MX2008 when the disk fails: the next life goes on from what it holds.
+            NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
         """
         if desk.trouble is not None and time.monotonic() - self._tried_s < AGAIN_S:
             return False
@@ -285,7 +281,7 @@ class Server:
 
 @contextmanager
 def _marked(state: Path) -> Generator[None]:
-    """Marks whatever is started as the node's."""
+    """Sets the environment marker that identifies this daemon's descendants."""
     before = os.environ.get(MARK_VARIABLE)
     os.environ[MARK_VARIABLE] = mark_of(state)
     try:
@@ -298,7 +294,7 @@ def _marked(state: Path) -> Generator[None]:
 
 @contextmanager
 def _signals(stop: Callable[[], None]) -> Generator[None]:
-    """Lets Ctrl-C, SIGTERM and a closed terminal end the node; a second Ctrl-C does not wait."""
+    """Calls `stop` on SIGINT, SIGTERM or SIGHUP. A second SIGINT aborts immediately."""
     count = 0
 
     def heard(number: int, frame: FrameType | None) -> None:

@@ -1,6 +1,6 @@
-"""Sponsors on a node that stays up: they come with those who work for them, and go with the last.
+"""Sponsors created by submissions. Each is closed when its last worker process exits.
 
-Two submissions may name their sponsors and rewards alike; each has its own.
+Sponsor and reward names are scoped to their submission.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class _Sponsor:
-    """One sponsor, and how many processes may still earn something from it."""
+    """A sponsor's rewards and the number of processes that can still earn them."""
 
     def __init__(self, rewards: frozenset[str], workers: int) -> None:
         self.rewards = rewards
@@ -32,12 +32,7 @@ class _Sponsor:
 
 
 class Sponsors:
-    """Opens and closes the sponsors of submissions.
-
-    Args:
-        economy: the node's.
-        books: know the sponsors of its last life.
-    """
+    """Opens, persists and closes the sponsors of submissions."""
 
     def __init__(self, economy: Economy, books: Books) -> None:
         self._economy = economy
@@ -47,11 +42,11 @@ class Sponsors:
         self._rewards: set[str] = set()
 
     def restore(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
-        """Takes in the sponsors of the last life for whom somebody still works; others close.
+        """Restores the previous boot's sponsors and closes those without workers.
 
         Args:
-            waiting: processes that are to be taken in.
-            successors: the purses that they had, by the same numbers.
+            waiting: the processes to resume, by their previous number.
+            successors: their previous purse IDs, by the same key.
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
@@ -69,14 +64,14 @@ class Sponsors:
         self._economy.recall(paid, successors.values())
 
     def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
-        """Takes in those for whom somebody works; their escrows come from the default account.
+        """Opens a submission's sponsors that have workers, funded by the default account.
 
         Returns:
-            The processes, with their rewards as the node knows them.
+            The processes, with reward names replaced by their node-wide unique names.
 
         Raises:
-            ConfigError: MX1012 when a reward makes no sense.
-            InsufficientEnergy: MX1301 when the account holds less.
+            ConfigError: MX1012 if a reward is invalid.
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
         """
         processes = list(processes)
         rewards = [replace(o.reward, options=json.loads(o.options)) for o in work.offers]
@@ -107,7 +102,7 @@ class Sponsors:
         return replace(reward, name=name, sponsor=sponsor)
 
     def let_go(self, rewards: Sequence[str]) -> None:
-        """A process that worked for some rewards has ended for good."""
+        """Releases a finished process's rewards and closes sponsors left without workers."""
         if not rewards:
             return
         for name, sponsor in list(self._sponsors.items()):
@@ -127,7 +122,7 @@ class Sponsors:
 
 
 def _free(name: str, taken: Collection[str]) -> str:
-    """Returns a name that nobody has, with a number if need be."""
+    """Returns `name`, with a numeric suffix if needed to make it unique."""
     free, count = name, 1
     while free in taken:
         count += 1

@@ -1,7 +1,7 @@
-"""Where a node keeps its state, and how it is found.
+"""Locates and locks a node's state directory.
 
-A node has one folder. In it are its socket (`node.sock`), the address and the token of its web page
-(`node.json`), a lock that says whether it lives, and what its processes print (`logs`).
+The directory holds the Unix socket (`node.sock`), the web UI's URL and token (`node.json`), a lock
+held while the daemon runs, and process logs (`logs`).
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 NODE_VARIABLE: Final = "MAXWELL_NODE"
-"""A node's folder, its socket, or its address."""
+"""Environment variable that selects a node by state directory, socket or URL."""
 TOKEN_LENGTH_MAX: Final = 256
-"""A node's token is no longer, and a grant always is."""
+"""Maximum length of an API token. Grant tokens are always longer."""
 GRANT_VARIABLE: Final = "MAXWELL_GRANT"
-"""What pays for whoever has no account: see `maxwell grant`."""
+"""Environment variable with a grant token to pay with; see `maxwell grant`."""
 TOKEN_VARIABLE: Final = "MAXWELL_TOKEN"  # noqa: S105 - the variable's name
 CLUSTER_VARIABLE: Final = "MAXWELL_CLUSTER"
-"""Tells a node's HTTP child which cluster it joins."""
+"""Environment variable that passes cluster settings to the API process."""
 SOCKET_FILE: Final = "node.sock"
 CARD_FILE: Final = "node.json"
 LOCK_FILE: Final = "node.lock"
@@ -43,20 +43,20 @@ _OWN: Final = {
     "uploads.pins",
 }
 SOCKET_PATH_BYTES_MAX: Final = 107
-"""The system's limit for the name of a socket."""
+"""Linux's limit on the length of a Unix socket path."""
 
 
 class Card(msgspec.Struct, frozen=True, kw_only=True):
-    """What a client must know of a living node."""
+    """Connection details that a running daemon publishes for clients."""
 
     pid: int
     url: str
-    """Of its web page, without the token."""
+    """The web UI's URL, without the token."""
     token: str
 
 
 def default_folder(environ: Mapping[str, str] | None = None) -> Path:
-    """Returns the folder of a node that was given none: where this user's programs keep state."""
+    """Returns the user's default state directory, following the XDG convention."""
     environ = os.environ if environ is None else environ
     state = environ.get("XDG_STATE_HOME", "")
     if os.path.isabs(state):
@@ -68,14 +68,11 @@ def default_folder(environ: Mapping[str, str] | None = None) -> Path:
 
 
 class StateFolder:
-    """The folder of a node that is about to run.
-
-    Args:
-        path: of the folder; made for its owner alone.
+    """Creates a state directory with mode 0700 and locks it for one daemon.
 
     Raises:
-        ConfigError: MX1000 when it cannot be made, is somebody else's, or holds other things.
-        NodeError: MX2003 when a node runs on it.
+        ConfigError: MX1000 if it cannot be created, belongs to another user or has unrelated files.
+        NodeError: MX2003 if a daemon is already using it.
     """
 
     def __init__(self, path: Path) -> None:
@@ -94,7 +91,7 @@ class StateFolder:
                     f"the node's folder holds other things: {self.path / min(others)}",
                     hint="name a new one with --state: a node closes its folder to everybody else",
                 )
-            # What was there may be open to others: the socket and the logs are not for them.
+            # An existing directory may be world-readable; the socket and logs must be private.
             self.path.chmod(0o700)
             self._lock = os.open(
                 self.path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
@@ -125,29 +122,29 @@ class StateFolder:
 
     @property
     def socket(self) -> Path:
-        """Where clients connect."""
+        """Path of the API's Unix socket."""
         return self.path / SOCKET_FILE
 
     @property
     def books(self) -> Path:
-        """Where money and work are."""
+        """Path of the state database."""
         return self.path / BOOKS_FILE
 
     @property
     def records(self) -> Path:
-        """Where its events and receipts are."""
+        """Directory of audit events and receipts."""
         return self.path / RECORDS_FOLDER
 
     @property
     def logs(self) -> Path:
-        """Where processes' output is."""
+        """Directory of process logs."""
         return self.path / LOGS_FOLDER
 
     def write_card(self, card: Card) -> None:
-        """Lets clients find the node.
+        """Atomically publishes the daemon's connection details.
 
         Raises:
-            ConfigError: MX1000 when the folder cannot be written, as on a full disk.
+            ConfigError: MX1000 if the directory is unwritable, as on a full disk.
         """
         draft = self.path / f"{CARD_FILE}.new"
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -162,9 +159,9 @@ class StateFolder:
             ) from error
 
     def close(self) -> None:
-        """Lets go of the folder; what a client would look for is removed."""
+        """Removes the socket and the connection file, and releases the lock."""
         with suppress(OSError):
-            # Somebody may have removed it, and another node have made it anew.
+            # The directory may have been deleted and recreated by another daemon.
             if os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat()):
                 for name in (SOCKET_FILE, CARD_FILE):
                     (self.path / name).unlink(missing_ok=True)
@@ -172,7 +169,7 @@ class StateFolder:
 
 
 def read_card(folder: Path) -> Card | None:
-    """Returns what is known of the node on a folder; None when there is none."""
+    """Reads a state directory's connection file; returns None if missing or invalid."""
     try:
         return msgspec.json.decode((folder / CARD_FILE).read_bytes(), type=Card)
     except (OSError, msgspec.DecodeError):

@@ -1,12 +1,11 @@
-"""What a node keeps on disk: one SQLite database, written by one loop.
+"""The state database: key-value tables in SQLite, with a single writer.
 
-Whoever changes something that must outlive the node puts it into a table; `commit` writes all of it
-in one transaction, which is on disk when it returns. The driver commits before anything leaves the
-engine, so that nobody was ever told of credits that a crash takes back.
+Callers stage changes in tables, and `commit` writes them in one durable transaction. The daemon
+commits before sending messages, so a crash never loses acknowledged credits.
 
-An error of the disk is of two kinds. A full one writes nothing, and the same transaction is tried
-again later (`MX2007`). After any other, nobody knows what the disk holds: the node must end, and
-the next one goes on from what is there (`MX2008`).
+If the disk is full, nothing is written and the transaction is retried later (`MX2007`). Any other
+error leaves the disk's contents unknown, so the daemon must exit and recover on its next start
+(`MX2008`).
 """
 
 from __future__ import annotations
@@ -26,48 +25,44 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 APPLICATION_ID: Final = 0x4D58574C
-"""`MXWL`: tells a node's database from anybody else's."""
+"""The SQLite application ID of a state database: `MXWL` in ASCII."""
 CACHE_KIB: Final = 8 << 10
 JOURNAL_BYTES_KEPT: Final = 16 << 20
-"""A write-ahead log that was longer is cut to that."""
+"""Size to which SQLite truncates a larger write-ahead log."""
 _FULL: Final = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
 _PRIMARY_CODE: Final = 0xFF
-"""SQLite's extended codes have the kind of the error in the lowest byte."""
+"""Mask that extracts the primary code from an extended SQLite result code."""
 
 K = TypeVar("K", int, str)
 T = TypeVar("T")
 
 
 def _first(connection: sqlite3.Connection) -> None:
-    """Version 1: tables are made by whoever has one."""
+    """Migrates to version 1. Does nothing, because tables are created on demand."""
     del connection
 
 
 MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (_first,)
-"""What makes each version out of the one before it; the first makes version 1 out of nothing."""
+"""Schema migrations; entry N upgrades version N to N + 1."""
 
 
 class Figures(msgspec.Struct):
-    """How the store has fared."""
+    """Commit statistics of the state database."""
 
     commits: int = 0
     rows: int = 0
     commit_ns: int = 0
-    """Time in all commits together."""
+    """Total time spent in commits."""
     slowest_ns: int = 0
     by_ms: dict[int, int] = {}
-    """Commits by their time in milliseconds, rounded up to a power of two."""
+    """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
 
 class Table(Generic[K, T]):
-    """Rows by key. What is set is encoded by the next commit, as it is then.
+    """A key-value table. Values are serialized at commit time, not on assignment.
 
-    Args:
-        store: that it is part of.
-        name: of the table.
-        kind: of the rows.
-        is_binding: whether somebody may be told of a change as soon as it is made, so that it must
-            be on disk before that; other changes go along with the next commit.
+    If `is_binding` is true, changes must be committed before they are acknowledged. Otherwise they
+    wait for the next regular commit.
     """
 
     def __init__(self, store: Store, name: str, kind: type[T], *, is_binding: bool) -> None:
@@ -81,11 +76,7 @@ class Table(Generic[K, T]):
         self._cut: list[str] = []
 
     def load(self) -> dict[K, T]:
-        """Returns all rows that are on disk, in the order of their keys.
-
-        Raises:
-            NodeError: MX2008 when one cannot be read.
-        """
+        """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
         rows: dict[K, T] = {}
         for key, value in self._store.rows(self._name):
             try:
@@ -106,53 +97,53 @@ class Table(Generic[K, T]):
         self._dropped.add(key)
 
     def cut(self, start: str) -> None:
-        """Drops all rows whose keys begin with a text."""
+        """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
         self._cut.append(start)
 
     @property
     def is_changed(self) -> bool:
-        """Whether the next commit has something to write."""
+        """Whether the table has uncommitted changes."""
         return bool(self._changed or self._dropped or self._cut)
 
     def write(self, connection: sqlite3.Connection) -> int:
-        """Writes the changes into the open transaction; returns how many rows those are."""
+        """Writes staged changes in the open transaction and returns the row count."""
         for start in self._cut:
-            query = f"DELETE FROM {self._name} WHERE key >= ? AND key < ?"  # noqa: S608 - a name of ours
+            query = f"DELETE FROM {self._name} WHERE key >= ? AND key < ?"  # noqa: S608 - trusted table name
             connection.execute(query, (start, start[:-1] + chr(ord(start[-1]) + 1)))
-        # What was dropped may have been set again since.
+        # Delete first, because a deleted key may have been set again.
         if self._dropped:
             gone = ((key,) for key in self._dropped)
-            connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", gone)  # noqa: S608 - likewise
+            connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", gone)  # noqa: S608 - trusted table name
         if self._changed:
             kept = zip(
                 self._changed, map(self._encoder.encode, self._changed.values()), strict=True
             )
-            connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", kept)  # noqa: S608 - likewise
+            connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", kept)  # noqa: S608 - trusted table name
         return len(self._changed) + len(self._dropped)
 
     def written(self) -> None:
-        """Forgets the changes, which are on disk."""
+        """Clears the staged changes after a successful commit."""
         self._changed.clear()
         self._dropped.clear()
         self._cut.clear()
 
 
 class Store:
-    """Opens or makes the database of a node.
+    """Opens or creates a state database.
 
     Args:
-        path: of the file; its folder is locked by the caller.
-        migrations: those of this version, for tests.
-        is_read: whether it is only to be read, and may be another node's that runs.
+        path: the database file. The caller must lock its directory.
+        migrations: overrides the schema migrations, for tests.
+        is_read: whether the database is only read, in which case a daemon may be using it.
 
     Attributes:
-        written_s: when the file was last written before this, by the machine's calendar.
+        written_s: Unix time of the last write before the database was opened.
 
     Raises:
-        NodeError: MX2008 when the database cannot be read or written, or is no node's; MX2009 when
-            a newer Maxwell has written it.
+        NodeError: MX2008 if the file is inaccessible or not a state database, MX2009 if a newer
+            version of Maxwell wrote it.
     """
 
     def __init__(
@@ -229,7 +220,7 @@ class Store:
     # Tables.
 
     def table(self, name: str, kind: type[T], *, is_binding: bool = False) -> Table[Any, T]:
-        """Returns a table whose keys are numbers or texts; it is made if need be."""
+        """Returns a table with integer or string keys, creating it if missing."""
         assert name.isidentifier(), "a name of ours"
         self._connection.execute(
             f"CREATE TABLE IF NOT EXISTS {name} (key PRIMARY KEY NOT NULL, value NOT NULL) "
@@ -244,8 +235,8 @@ class Store:
         return self._connection.execute(query, (name,)).fetchone() is not None
 
     def rows(self, name: str) -> list[tuple[Any, bytes]]:
-        """Returns a table as it is on disk."""
-        query = f"SELECT key, value FROM {name} ORDER BY key"  # noqa: S608 - a name of ours
+        """Returns a table's committed rows without decoding them."""
+        query = f"SELECT key, value FROM {name} ORDER BY key"  # noqa: S608 - trusted table name
         try:
             return self._connection.execute(query).fetchall()
         except sqlite3.Error as error:
@@ -253,26 +244,26 @@ class Store:
 
     @property
     def is_changed(self) -> bool:
-        """Whether the next commit has something to write."""
+        """Whether any table has uncommitted changes."""
         return any(table.is_changed for table in self._tables.values())
 
     @property
     def is_binding(self) -> bool:
-        """Whether something has changed that must be on disk before anybody hears of it."""
+        """Whether a staged change must be committed before messages are sent."""
         return any(table.is_binding and table.is_changed for table in self._tables.values())
 
     def after_commit(self, callback: Callable[[], None]) -> None:
-        """Has something called each time that a transaction is on disk."""
+        """Registers a callback to run after every successful commit."""
         self._after.append(callback)
 
     # Transactions.
 
     def commit(self) -> None:
-        """Writes all changes since the last call, or none.
+        """Atomically commits all staged changes.
 
         Raises:
-            NodeError: MX2007 when the disk is full: nothing is written, and the changes wait for
-                the next call; MX2008 when the disk fails otherwise.
+            NodeError: MX2007 if the disk is full or the database is locked, in which case the
+                changes stay staged; MX2008 on any other error.
         """
         changed = [table for table in self._tables.values() if table.is_changed]
         if not changed:
@@ -323,7 +314,7 @@ class Store:
             raise NodeError(f"cannot copy {self.path}: {error}", code="MX2008") from error
 
     def close(self) -> None:
-        """Closes the file; what was not committed is gone."""
+        """Closes the database and discards uncommitted changes."""
         self._connection.close()
 
 
@@ -339,7 +330,7 @@ def _changed_s(path: Path) -> float:
 
 
 def _encode_path(value: object) -> object:
-    """Writes a path as text; one that is no text by its bytes, behind a character of no path."""
+    """Encodes a path as a string; a non-UTF-8 path becomes NUL followed by hex bytes."""
     text = str(value)
     try:
         text.encode()

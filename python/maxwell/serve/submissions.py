@@ -1,7 +1,7 @@
-"""Submissions: from what a client hands in to processes that are placed.
+"""Turns client submissions into running processes.
 
-Whoever submits waits until the modules are admitted, which another thread does. What the node's
-last life has left comes the same way, and nobody waits for it.
+The client waits while a background thread compiles its modules. Processes recovered from the
+previous boot take the same path, without a waiting client.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ if TYPE_CHECKING:
     from maxwell.serve.sponsors import Sponsors
 
 IDS_MAX: Final = 10_000
-"""Submissions whose ids are remembered."""
+"""Number of idempotency keys to retain."""
 
 
 class _Wanted(NamedTuple):
-    """A submission whose modules are being admitted."""
+    """A submission that is waiting for compilation."""
 
     questions: list[int]
-    """Of whoever waits for it: a client that lost its connection sends it again."""
+    """IDs of the waiting requests; there are several if the client reconnected and retried."""
     verb: verbs.Submit
     processes: tuple[ProcessConfig, ...]
     earlier: int | None = None
-    """The number that the process had when the node's last life ended."""
+    """A recovered process's number in the previous boot."""
 
 
 class Payers(NamedTuple):
-    """Who pays for processes, and for what they do."""
+    """The services that fund processes and reward their results."""
 
     accounts: AccountBook
     sponsors: Sponsors
@@ -57,18 +57,18 @@ class Payers(NamedTuple):
 
 
 class Submissions:
-    """Takes processes in.
+    """Validates submissions, queues their compilation and adds their processes.
 
     Args:
-        engine: the node.
-        admitting: admits modules.
-        books: what outlives the node.
-        payers: pay for processes.
-        named: what processes may name of the node.
-        attach: told of processes whose client wants all that they print.
-        remembered: names of processes that have ended.
-        tell: told of each process that is taken in.
-        answer: answers a question.
+        engine: the node's engine.
+        admitting: the compile queue.
+        books: the persistent state.
+        payers: the funding services.
+        named: the resources that processes may refer to.
+        attach: called for each process whose client needs its full output.
+        remembered: names of exited processes.
+        tell: publishes a process event.
+        answer: sends the response to a request.
     """
 
     def __init__(
@@ -101,12 +101,12 @@ class Submissions:
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
         self._last_id = ids[-1][1].number if ids else 0
         self._counts: OrderedDict[str, int] = OrderedDict()
-        """The last number behind a name that the node chose."""
+        """The last numeric suffix generated for each base name."""
         self._earlier: dict[int, ProcessRow] = {}
         self._successors: Mapping[int, int] = {}
 
     def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
-        """Takes in whom the node's last life has left; see `Desk.resume`."""
+        """Resubmits the processes recovered from the previous boot; see `Desk.resume`."""
         self._earlier, self._successors = dict(waiting), successors
         for number, row in waiting.items():
             wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
@@ -122,20 +122,20 @@ class Submissions:
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
-        """Yields those that are being admitted."""
+        """Yields the processes that are waiting for compilation."""
         for wanted in self._wanted.values():
             yield from wanted.processes
 
     def turn(self) -> None:
-        """Takes in what was admitted."""
+        """Completes the submissions whose compilation has finished."""
         for came in self._admitting.take():
             self._take_in(came)
 
     def submit(self, number: int, verb: verbs.Submit) -> verbs.Result | None:
-        """Takes work in; returns the answer, or None when it comes later.
+        """Accepts a submission. Returns the response, or None if it is deferred.
 
         Raises:
-            MaxwellError: it cannot be taken.
+            MaxwellError: the submission is rejected.
         """
         if verb.id and verb.id in self._ids:
             return verbs.Names(self._ids[verb.id])
@@ -169,7 +169,7 @@ class Submissions:
         return None
 
     def _admit(self, wanted: _Wanted) -> None:
-        """Has the modules of a submission admitted."""
+        """Reserves a submission's process names and queues its modules for compilation."""
         self._submitted += 1
         self._reserved.update(process.name for process in wanted.processes)
         self._wanted[self._submitted] = wanted
@@ -179,7 +179,7 @@ class Submissions:
             self._take_in(came)
 
     def _free_name(self, name: str, taken: set[str]) -> str:
-        """Returns a name that nobody has or is remembered by."""
+        """Returns a name that no active, reserved or recently exited process uses."""
         living, count = self._engine.living.by_name, self._counts.pop(name, 1)
         free = name
         while free in living or free in self._reserved or free in taken or free in self._remembered:
@@ -191,7 +191,7 @@ class Submissions:
         return free
 
     def _take_in(self, came: Came) -> None:
-        """Places what was admitted, and answers who submitted it."""
+        """Schedules the processes of a compiled submission and responds to the client."""
         wanted = self._wanted.pop(came.number)
         names = [process.name for process in wanted.processes]
         self._reserved.difference_update(names)
@@ -224,10 +224,10 @@ class Submissions:
         self._reply(wanted, verbs.Names(names))
 
     def _enter(self, wanted: _Wanted, came: Came) -> list[Entry]:
-        """Takes in the processes of a submission with their accounts and sponsors.
+        """Adds a submission's processes, accounts and sponsors to the engine.
 
         Raises:
-            MaxwellError: nobody was taken in.
+            MaxwellError: the submission is rejected; no process was added.
         """
         if came.error is not None:
             raise came.error
@@ -245,7 +245,7 @@ class Submissions:
         return [self._engine.add(self._put_off(p), came.admitted[p.name]) for p in processes]
 
     def _go_on(self, entry: Entry, earlier: int) -> None:
-        """Has a process go on that the node's last life has left."""
+        """Transfers a recovered process's restart count and reward state to its new entry."""
         row = self._earlier.pop(earlier)
         entry.restarts, entry.taken_in_s = row.restarts, row.taken_in_s
         del self._books.processes[earlier]
@@ -254,14 +254,14 @@ class Submissions:
             self._engine.economy.rewards.hand_over(pid, entry.pid, entry.config.rewards)
 
     def _give_up(self, earlier: int, error: MaxwellError) -> None:
-        """Notes that such a process cannot go on: its file has gone, for instance."""
+        """Drops a recovered process that cannot resume, such as one whose module is gone."""
         row = self._earlier.pop(earlier)
         del self._books.processes[earlier]
         self._engine.warn(f"{row.config.name} does not go on: {error.message}")
         self._payers.sponsors.let_go(row.config.rewards)
 
     def _remember(self, key: str, names: list[str]) -> None:
-        """Keeps what came of a submission, for who sends it again."""
+        """Stores a submission's result under its idempotency key."""
         if not key:
             return
         self._last_id += 1
@@ -286,7 +286,7 @@ class Submissions:
             self._answer(question, result)
 
     def _put_off(self, process: ProcessConfig) -> ProcessConfig:
-        """Returns a process whose start is on the node's clock, and not on its own."""
+        """Converts a process's start delay to an absolute time on the engine's clock."""
         if process.start_after_ns == 0:
             return process
         due_ns = self._engine.clock.elapsed_ns + process.start_after_ns

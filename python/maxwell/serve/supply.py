@@ -1,4 +1,4 @@
-"""All credits of a node: where they are from, and where they are."""
+"""Reports the node's credit supply by source and by current holder."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def supply_of(engine: Engine) -> Supply:
-    """Counts them, as of the last settlement."""
+    """Returns the credit totals as of the last settlement."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
     granted = sum(ledger.balance(name) for name in economy.payers)
@@ -32,7 +32,7 @@ def supply_of(engine: Engine) -> Supply:
 
 
 def tell_allowed(engine: Engine) -> None:
-    """Writes into the records what this node may mint, for who audits them."""
+    """Records the node's minting limits in the audit log."""
     ledger = engine.economy.ledger
     engine.journal.event(
         "allowed",

@@ -1,4 +1,4 @@
-"""The token that a node's clients show: a file of its folder, which its owner may replace."""
+"""The daemon's API token, stored in a file that the owner can replace to rotate it."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from maxwell.files import put_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-TOKEN_FILE: Final = "token"  # noqa: S105 - its name
+TOKEN_FILE: Final = "token"  # noqa: S105 - a file name
 TOKEN_BYTES: Final = 24
 FORM: Final = re.compile(r"[A-Za-z0-9._~+/-]{16,256}=*")
-"""What an `Authorization: Bearer` header takes (RFC 6750), and long enough not to be guessed."""
+"""Valid tokens: RFC 6750 bearer syntax, and long enough to resist guessing."""
 
 
 def own_token(path: Path) -> str:
-    """Returns the token in a file, which is made when it is not there.
+    """Reads the token file, generating it if missing.
 
     Raises:
-        ConfigError: MX1000 when the file cannot be read or written, or holds no token.
+        ConfigError: MX1000 if the file is inaccessible or its token is invalid.
     """
     try:
         if not path.exists():
             put_file(path, f"{secrets.token_urlsafe(TOKEN_BYTES)}\n".encode(), secret=True)
-        with suppress(PermissionError):  # a file that somebody else hands in, read-only
+        with suppress(PermissionError):  # The file may be a read-only secret of another user.
             path.chmod(0o600)
         return _read(path)
     except OSError as error:
@@ -40,23 +40,23 @@ def own_token(path: Path) -> str:
 
 
 class Token:
-    """The token as it is now: who replaces its file shuts out who has the old one.
+    """The current API token. Replacing its file invalidates the previous token.
 
     Args:
-        text: as the node began with it.
-        path: its file; None when it never changes.
+        text: the token at daemon startup.
+        path: the token file; None disables reloading.
     """
 
     def __init__(self, text: str, path: Path | None = None) -> None:
         self._text = text
         self._path = path
-        # It may have been replaced since the node began.
+        # Force a first read: the file may have changed since the daemon started.
         self._mark: tuple[int, int, int] | None = None
 
     def __str__(self) -> str:
         mark = self._look()
         if self._path is not None and mark != self._mark:
-            # A file that is being written holds none yet: until then the old one counts.
+            # Keep the old token while the file is only partially written.
             with suppress(OSError, ConfigError):
                 self._text = _read(self._path)
                 self._mark = mark

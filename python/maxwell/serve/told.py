@@ -1,4 +1,4 @@
-"""What a node that stays up tells: processes' output into logs, all else into its records."""
+"""The daemon's journal: sends process output to log files and events to the audit log."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ _LOG: Final = logging.getLogger("maxwell")
 
 
 class Told(Journal):
-    """A journal that goes on for months.
+    """A journal with bounded memory use, for a long-running daemon.
 
     Args:
-        folder: of the logs.
-        link: to the HTTP child.
-        on_measure: told when the start waits for this machine to be measured.
-        records: keep events and receipts; None keeps none.
-        keep: how much of the logs of processes that ended stays.
+        folder: the log directory.
+        link: the channel to the API process.
+        on_measure: called if startup has to wait for calibration.
+        records: the audit log; None discards events and receipts.
+        keep: retention policy for the logs of exited processes.
 
     Attributes:
-        view: how the node stood at the end of the last epoch.
+        last_view: the node's state at the end of the last epoch.
     """
 
     def __init__(
@@ -56,21 +56,21 @@ class Told(Journal):
             records.listen(lambda text: self.warn(0, text))
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
-        """Writes an event into the records, at the time of the calendar."""
+        """Writes an event to the audit log with a wall-clock timestamp."""
         super().event(name, t_ns, **fields)
         if self._records is not None:
             self._records.event(name, fields)
 
     def listen(self, living: Living) -> None:
-        """Takes who is there, to know whose output it is."""
+        """Sets the process table used to map process names to log files."""
         self._living = living
 
     def view(self, view: NodeView) -> None:
-        """Keeps an epoch."""
+        """Stores the latest epoch's snapshot."""
         self.last_view = view
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
-        """Keeps what a process printed."""
+        """Appends process output to its log and notifies the API process."""
         entry = None if self._living is None else self._living.by_name.get(process)
         if entry is None:
             return
@@ -81,14 +81,14 @@ class Told(Journal):
             self.warn(t_ns, f"{process}: {why}")
 
     def end_output(self, t_ns: int, process: str) -> None:
-        """Leaves the log of a process that ended to the bounds on all of them."""
+        """Makes an exited process's log subject to the retention policy."""
         del t_ns
         entry = None if self._living is None else self._living.by_name.get(process)
         if entry is not None:
             self.logs.end(entry.number)
 
     def warn(self, t_ns: int, text: str) -> None:
-        """Says a warning on the node's terminal, unless it is one of the last that were said."""
+        """Logs a warning unless it duplicates a recent one."""
         if text not in self.warnings:
             _LOG.warning("%s", text)
         super().warn(t_ns, text)

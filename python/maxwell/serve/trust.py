@@ -1,7 +1,7 @@
-"""The client's end of TLS: whom it believes, and what it says when it does not.
+"""Client-side TLS certificate verification and error messages.
 
-A node is known by the fingerprint in its address. Without one, the authorities vouch for it that
-this machine trusts; `SSL_CERT_FILE` names others.
+A fingerprint in the node's URL pins its certificate. Otherwise the system's CAs are used, which
+`SSL_CERT_FILE` overrides.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ _ADDRESS_HINT: Final = (
     "use all of it"
 )
 _UNKNOWN: Final = (18, 19, 20, 21)
-"""OpenSSL's numbers for a certificate that nobody known has signed,"""
+"""OpenSSL verification codes for an untrusted issuer."""
 _EARLY: Final = 9
 _EXPIRED: Final = 10
 _OTHER_NAME: Final = (62, 63, 64)
 _PLAIN: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG")
-"""What OpenSSL makes of an answer in plain HTTP."""
+"""OpenSSL error reasons that indicate a plain HTTP peer."""
 
 
 class _OtherCertificate(ssl.SSLError):
-    """A certificate has another fingerprint."""
+    """The certificate does not match the pinned fingerprint."""
 
 
 class _Known(ssl.SSLContext):
-    """Believes one certificate, whatever its name and its dates say.
+    """A TLS context that trusts one pinned certificate, ignoring its names and dates.
 
-    It is looked at within the handshake: before anything is sent, by any client.
+    The check is part of the handshake, so no client can send data before it passes.
     """
 
     fingerprint: str
 
     def check(self, certificate: bytes | None) -> None:
-        """Raises an error of TLS for any other."""
+        """Raises `SSLError` unless the certificate matches the pinned fingerprint."""
         digest = hashlib.sha256(certificate or b"").hexdigest()
         if not hmac.compare_digest(digest, self.fingerprint):
             raise _OtherCertificate("another fingerprint")
@@ -61,7 +61,7 @@ class _Object(ssl.SSLObject):
 
 
 def context_for(address: Address) -> ssl.SSLContext:
-    """Returns how a node's certificate is looked at."""
+    """Returns a TLS context that verifies the node's certificate."""
     if not address.fingerprint:
         return ssl.create_default_context()
     context = _Known(ssl.PROTOCOL_TLS_CLIENT)
@@ -74,7 +74,7 @@ def context_for(address: Address) -> ssl.SSLContext:
 
 
 def distrusted(address: Address, error: BaseException) -> NodeError:
-    """Says in plain words why no TLS came about."""
+    """Converts a TLS handshake failure to a user-facing error."""
     hint = _ADDRESS_HINT
     if isinstance(error, _OtherCertificate):
         why = "this is not the node that was meant: its certificate has another fingerprint"

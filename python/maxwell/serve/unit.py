@@ -1,4 +1,4 @@
-"""The systemd unit of a node: what `maxwell up --unit` prints."""
+"""Generates the systemd unit that `maxwell up --unit` prints."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ WantedBy={wanted_by}
 
 
 def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) -> str:
-    """Returns the unit of a node that runs as this user.
+    """Returns a systemd unit that runs the daemon as the current user.
 
     Args:
-        options: of `maxwell up`, as it is to run; paths absolute.
-        system: whether the machine's manager runs it, and not the user's.
-        has_state: whether a folder is among the options.
+        options: arguments for `maxwell up`, with absolute paths.
+        system: whether to generate a system unit instead of a user unit.
+        has_state: whether `options` includes `--state`.
     """
     command = [*program(), "up", *options]
     if not system:
@@ -87,7 +87,7 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
 
 
 def program() -> list[str]:
-    """Returns how this program is started, from any folder."""
+    """Returns a command line that starts Maxwell from any working directory."""
     script = os.path.abspath(sys.argv[0])
     if os.path.basename(script) == "maxwell" and os.access(script, os.X_OK):
         return [script]
@@ -100,7 +100,7 @@ def _command_line(words: Sequence[str]) -> str:
 
 
 def quoted(word: str) -> str:
-    r"""Writes a word as systemd reads it.
+    r"""Quotes an argument for a systemd unit file.
 
     >>> quoted("12W"), quoted("/srv/my node"), quoted('100%"')
     ('12W', '"/srv/my node"', '"100%%\\""')

@@ -1,9 +1,9 @@
-"""Files that came from other machines, kept in the node's folder by their SHA-256.
+"""A content-addressed store for uploaded files, in the state directory.
 
-Each has a folder of its own, `uploads/DIGEST`, with the content as `data` and once more under each
-name that a submission had for it, which costs no space. The HTTP child writes them; the engine says
-which are needed, and the others go when nobody has asked for them for an hour. Both hold the
-folder's lock for that, so that none goes between a client's question and its submission.
+Each file is stored as `uploads/DIGEST/data`, with a hard link for each name that submissions gave
+it. The API process writes files; the engine deletes those that no process needs and no client has
+requested for an hour. Both lock the directory, so a file cannot disappear between a client's
+existence check and its submission.
 
 Cluster jobs outlive any downtime and are unknown to the engine, so their files are pinned by marker
 files in `uploads.pins`. Only a node with a current view of its cluster removes pins.
@@ -37,49 +37,46 @@ FOLDER: Final = "uploads"
 CLUSTER_KEY_FILE: Final = "cluster.key"
 """Exists in the state directory of every node that has ever been started with `--join`."""
 FILE_BYTES_MAX: Final = 1 << 30
-"""Of one file,"""
+"""Maximum size of one upload."""
 BYTES_MAX: Final = 8 << 30
-"""and of all together."""
+"""Maximum total size of all uploads."""
 FILES_MAX: Final = 10_000
 KEPT_S: Final = 3_600
-"""What no process needs is kept so long after somebody asked for it."""
+"""How long an unused upload is retained after it was last requested."""
 DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _HOME: Final = re.compile(rf"/{FOLDER}/{DIGEST.pattern}$")
 _DATA: Final = "data"
 _GATHERED: Final = "files"
 _PART: Final = ".part"
 NAMES_MAX: Final = 100
-"""Of one file."""
+"""Maximum number of hard links per upload."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class UploadError(ConfigError):
-    """A file that somebody sends cannot be kept."""
+    """An upload cannot be stored."""
 
     default_code = "MX2022"
     status: ClassVar[int] = 400
-    """Of the answer."""
+    """The HTTP status of the error response."""
 
 
 class TooLarge(UploadError):
-    """It is larger than any that a node takes."""
+    """The upload exceeds the per-file size limit."""
 
     status = 413
 
 
 class NoRoom(UploadError):
-    """The node can keep no more."""
+    """The upload quota is exhausted, or the disk is full or unwritable."""
 
     status = 507
 
 
 class Uploads:
-    """The uploaded files of a node.
+    """The node's upload store, with per-file and total size limits.
 
-    Args:
-        folder: made when it is needed.
-        file_bytes_max: of one file.
-        bytes_max: of all together.
+    The directory is created on first use.
     """
 
     def __init__(
@@ -91,7 +88,7 @@ class Uploads:
         self._bytes_max = bytes_max
 
     def find(self, digest: str) -> int | None:
-        """Returns the size of a file, which now stays for an hour; None when it is not here."""
+        """Returns an upload's size and resets its expiry, or returns None if it is missing."""
         if DIGEST.fullmatch(digest) is None:
             return None
         with _locked(self.folder):
@@ -102,10 +99,10 @@ class Uploads:
                 return None
 
     def place(self, digest: str, name: str) -> Path:
-        """Returns the path of a file, which ends with the name that somebody has for it.
+        """Returns a path to an upload, hard-linked under the base name of `name` if possible.
 
         Raises:
-            UploadError: MX2022 when it is not here.
+            UploadError: MX2022 if the upload is missing.
         """
         name = os.path.basename(name)
         if self.find(digest) is None:
@@ -119,19 +116,16 @@ class Uploads:
         try:
             os.link(data, data.with_name(name))
         except FileExistsError:
-            pass  # It has the same content: all here has.
+            pass  # All files in this directory have the same content.
         except (OSError, ValueError):
-            return data  # a name that this file system does not take
+            return data  # The file system rejects this name.
         return data.with_name(name)
 
     def gather(self, files: Mapping[str, str]) -> Path:
-        """Returns a folder of uploaded files.
-
-        Args:
-            files: their digests, by the names that they have there.
+        """Returns a directory of hard links to uploads. `files` maps names to digests.
 
         Raises:
-            UploadError: MX2022 when one is not here, or its name is none.
+            UploadError: MX2022 if an upload is missing or a name is invalid.
         """
         listed = "\0".join(f"{name}/{files[name]}" for name in sorted(files))
         home = self.folder / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
@@ -153,11 +147,7 @@ class Uploads:
         return home / _GATHERED
 
     def receive(self, digest: str, size: int) -> Receiving:
-        """Begins to take a file.
-
-        Raises:
-            UploadError: MX2022 when it is too large, or there is no room.
-        """
+        """Starts an upload; raises `UploadError` (MX2022) if the file cannot be stored."""
         self.check(digest, size)
         try:
             return Receiving(self.folder, digest, size)
@@ -165,11 +155,7 @@ class Uploads:
             raise _refusal(self.folder, error) from error
 
     def check(self, digest: str, size: int) -> None:
-        """Sees whether a file may come.
-
-        Raises:
-            UploadError: MX2022 when it is too large, or there is no room.
-        """
+        """Raises `UploadError` (MX2022) if the digest is malformed or the file would not fit."""
         if DIGEST.fullmatch(digest) is None:
             raise UploadError(f"not a SHA-256: {digest[:80]!r}", hint="64 digits from 0 to f")
         if not 0 <= size <= self._file_bytes_max:
@@ -260,12 +246,12 @@ class Uploads:
                     shutil.rmtree(folder.path, ignore_errors=True)
 
     def clear(self) -> None:
-        """Removes what had come in part when whoever took it died."""
+        """Deletes partial uploads left by a crashed API process."""
         for part in self.folder.glob(f"*{_PART}"):
             part.unlink(missing_ok=True)
 
     def digests_of(self, processes: Iterable[ProcessConfig]) -> set[str]:
-        """Returns which files processes need: their modules, and what they read."""
+        """Returns the digests of uploads that the processes use as modules or inputs."""
         files = (
             file
             for process in processes
@@ -280,7 +266,7 @@ class Uploads:
         }
 
     def shorten(self, text: str) -> str:
-        """Returns a text in which files have the names that their senders know."""
+        """Replaces upload store paths in a message with the client's file names."""
         return re.sub(rf"{re.escape(str(self.folder))}/{DIGEST.pattern}/", "", text)
 
     def _folders(self) -> Generator[os.DirEntry[str]]:
@@ -288,24 +274,19 @@ class Uploads:
             yield from (entry for entry in entries if DIGEST.fullmatch(entry.name))
 
     def _files(self) -> Generator[Path]:
-        """Yields all that takes space."""
+        """Yields every file that counts against the storage quota."""
         for folder in self._folders():
             home = Path(folder.path)
-            # What was gathered may outlive its parts.
+            # Hard links created by `gather` can outlive the original uploads.
             yield from [home / _DATA] if (home / _DATA).exists() else home.glob(f"{_GATHERED}/*")
         yield from self.folder.glob(f"*{_PART}")
 
 
 class Receiving:
-    """A file that comes. What is not finished leaves nothing behind.
-
-    Args:
-        folder: of the uploads.
-        digest: what it must have.
-        size: as it was announced.
+    """An upload in progress, with an expected digest and size. Discarded unless finished.
 
     Raises:
-        OSError: nothing can be written there.
+        OSError: the temporary file cannot be created.
     """
 
     def __init__(self, folder: Path, digest: str, size: int) -> None:
@@ -318,7 +299,7 @@ class Receiving:
         self._file = os.fdopen(number, "wb", buffering=0)
         self._path = Path(name)
         try:
-            # For others that come at the same time it takes all its space from now on.
+            # Set the final size now, so that concurrent uploads count it against the quota.
             self._file.truncate(size)
         except OSError:
             self.__exit__()
@@ -332,15 +313,11 @@ class Receiving:
         self._path.unlink(missing_ok=True)
 
     def write(self, data: bytes) -> None:
-        """Takes the next bytes.
-
-        Raises:
-            UploadError: MX2022 when the disk is full.
-        """
+        """Appends data; raises `UploadError` (MX2022) if the disk is full."""
         self._hash.update(data)
         self._length += len(data)
         if self._length > self._size:
-            return  # `finish` says so
+            return  # `finish` reports the size mismatch.
         try:
             left = memoryview(data)
             while left:
@@ -349,10 +326,10 @@ class Receiving:
             raise _refusal(self._folder, error) from error
 
     def finish(self) -> None:
-        """Sees that it is what was announced, and keeps it: it is on the disk when this returns.
+        """Verifies the upload's size and digest and stores it durably.
 
         Raises:
-            UploadError: MX2022 when it is something else, or the disk is full.
+            UploadError: MX2022 on a mismatch, or if the disk is full.
         """
         came = self._hash.hexdigest()
         if self._length != self._size or came != self._digest:
@@ -375,7 +352,7 @@ class Receiving:
 
 
 def shown_name(module: str) -> str:
-    """Returns what a module was called where it was submitted."""
+    """Returns a module's display name, without the upload store's path."""
     folder, _, name = module.rpartition("/")
     return name if _HOME.search(folder) is not None else module
 
@@ -386,7 +363,7 @@ def _is_expired(folder: os.DirEntry[str]) -> bool:
 
 @contextmanager
 def _locked(folder: Path) -> Generator[None]:
-    """Keeps the other process of this node out, if there is anything yet."""
+    """Holds an exclusive inter-process lock on the directory, if it exists."""
     try:
         number = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -408,7 +385,7 @@ def _sync(folder: Path) -> None:
 
 
 def _refusal(folder: Path, error: OSError) -> NoRoom:
-    """Says why nothing can be written; a full disk by its name."""
+    """Converts a write error to a user-facing error."""
     what = "the disk is full" if error.errno in _FULL else error.strerror or str(error)
     return NoRoom(
         f"the node cannot keep files in {folder}: {what}",

@@ -1,9 +1,8 @@
-"""Keeps what each account used, day by day.
+"""Records daily usage per account.
 
-Meters count from the birth of a process, so that a day gets what has been added since the last
-look. What was counted of processes that still live is kept beside the days, by account: when the
-node is killed, the next one closes their leases, and what they had used beyond the last look is
-counted then, once.
+Meters are cumulative, so each sample adds its delta to the current day. The usage already counted
+for active processes is also persisted per account, so that crash recovery counts the remainder
+exactly once.
 """
 
 from __future__ import annotations
@@ -26,31 +25,31 @@ if TYPE_CHECKING:
     from maxwell.serve.store import Store
 
 KEPT_DAYS: Final = 400
-"""A year, and a month to look at it."""
+"""Default retention: a year, plus a month for reporting."""
 ROWS_MAX: Final = 100_000
-"""Days times accounts: 20 MB on disk, and 10 MB of memory for their names."""
+"""Maximum number of (day, account) rows: 20 MB on disk and 10 MB of keys in memory."""
 EVERY_NS: Final = 5_000_000_000
-"""The living are looked at so often; the last seconds of a day may count as the next one's."""
+"""Sampling interval. A day's last seconds may be attributed to the next day."""
 _OPEN_TABLE: Final = "usage_open"
 _REFUNDED: Final = frozenset({"energy_uj", "paid_credits", "earned_credits"})
-"""What a power cut may take back: the books know it better than the last look did."""
+"""Counters that recovery may reduce after a power failure; the ledger is authoritative."""
 
 Figures: TypeAlias = tuple[int, ...]
-"""In the order of `Used`."""
+"""Counter values in the field order of `Used`."""
 _NOTHING: Final[Figures] = (0,) * len(FIGURES)
 
 
 class Usage:
-    """Counts.
+    """Aggregates process usage by UTC day and account.
 
     Args:
-        store: of the node.
-        kept_days: so many days are kept, today included.
-        now_s: the machine's calendar, in seconds of Unix time.
+        store: the state database.
+        kept_days: days to retain, including today.
+        now_s: returns Unix time in seconds.
 
     Attributes:
-        since_start: what each account used since this node started, for its metrics; who used
-            nothing yesterday and today is forgotten.
+        since_start: usage per account since startup, for metrics. Accounts that were idle yesterday
+            and today are dropped.
     """
 
     def __init__(
@@ -66,11 +65,11 @@ class Usage:
         self._days = store.table(TABLE, Used)
         self._open = store.table(_OPEN_TABLE, Used)
         self._of_living: dict[str, Used] = {}
-        """What was counted of those who live, by account."""
+        """Usage already counted for active processes, by account."""
         self._counted: dict[int, Figures] = {}
-        """The same of each."""
+        """Usage already counted for each active process, by process number."""
         self._accounts: dict[str, set[str]] = {}
-        """Who has a row, by day."""
+        """The accounts that have a row, by day."""
         for key in self._days.load():
             day, account = day_of(key)
             self._accounts.setdefault(day, set()).add(account)
@@ -81,12 +80,9 @@ class Usage:
         self._turn_page()
 
     def recover(self, lost: Iterable[ProcessRecord]) -> None:
-        """Counts what the node's last life had not seen.
+        """Counts the unsampled usage of processes lost in a daemon crash.
 
-        Call in the transaction that closes its leases.
-
-        Args:
-            lost: the processes that lived when it ended, with their last figures.
+        Call in the transaction that closes their leases.
         """
         before: dict[str, Used] = self._open.load()
         last: dict[str, Figures] = dict.fromkeys(before, _NOTHING)
@@ -98,16 +94,16 @@ class Usage:
             if account in before:
                 counted = before[account].figures
                 del self._open[account]
-            # Without its meter, nobody knows a process's CPU time: what was counted stands.
+            # Without a meter the final CPU time is unknown, so keep the sampled value.
             grown = (
                 figure if name in _REFUNDED else max(0, figure)
                 for name, figure in zip(FIGURES, map(sub, figures, counted), strict=True)
             )
             self._add(account, grown)
-        self.since_start.clear()  # that was before it
+        self.since_start.clear()  # Recovered usage predates this boot.
 
     def look(self, living: Iterable[Entry], *, at_once: bool = False) -> None:
-        """Counts what the living have used: now and then, or when somebody asks."""
+        """Samples the usage of active processes, if a sample is due or `at_once` is set."""
         now_ns = time.monotonic_ns()
         if now_ns - self._looked_ns < EVERY_NS and not at_once:
             return
@@ -126,7 +122,7 @@ class Usage:
             self._add_to_living(account, figures)
 
     def end(self, number: int, record: ProcessRecord) -> None:
-        """Counts the last of a process; call it in the transaction that closes its lease."""
+        """Counts a process's final usage. Call in the transaction that closes its lease."""
         self._turn_page()
         before = self._counted.pop(number, _NOTHING)
         self._add(user_of(record.account), map(sub, _last_figures(record), before))
@@ -154,10 +150,10 @@ class Usage:
             self._open[account] = used
 
     def _turn_page(self) -> None:
-        """Begins a day when it has come, and forgets the oldest."""
+        """Rolls over to a new day if the date has changed, and deletes expired rows."""
         today = datetime.fromtimestamp(self._now_s(), UTC).date()
         if self._today is not None and timedelta(0) <= self._today - today <= timedelta(1):
-            return  # a clock that was set back a little does not open yesterday's page again
+            return  # A small backward clock step must not reopen yesterday.
         for account in self.since_start.keys() - self._rows.keys() - self._of_living.keys():
             del self.since_start[account]
         self._today, self._rows = today, {}
@@ -176,12 +172,12 @@ class Usage:
 
 
 def user_of(account: str) -> str:
-    """Returns who is named: of a grant the whole, since it may have thousands of parts."""
+    """Returns the reporting account. Sub-grants, possibly thousands, map to their root."""
     return grant_of(account) or account
 
 
 def _figures(entry: Entry) -> Figures:
-    """Returns what a process that lives has used so far."""
+    """Returns an active process's cumulative usage."""
     slot = entry.slot
     count, cost = _billed(entry.models)
     cpu_ns = 0 if slot is None else slot.cpu_ns
@@ -198,7 +194,7 @@ def _figures(entry: Entry) -> Figures:
 
 
 def _last_figures(record: ProcessRecord) -> Figures:
-    """Returns the same of one that has ended, with its end."""
+    """Returns an exited process's final usage, counting one exit."""
     return (
         record.energy_uj,
         record.paid_credits,

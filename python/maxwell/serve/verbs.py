@@ -1,7 +1,7 @@
-"""What the HTTP child asks of the engine, and what the engine says: records over a socket pair.
+"""RPC messages between the API process and the engine.
 
-Each question has a number, and one answer with it. News come by themselves, in the order in which
-things happened: an answer stands after the news of what it caused.
+Each request has an ID and gets one response with that ID. The engine also sends events, in order; a
+response follows the events that its request caused.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from maxwell.serve.api import Account, Change, Grant, MadeGrant, Node, Process, 
 from maxwell.serve.measured import Measured
 
 DEFAULT_ACCOUNT: Final = "default"
-"""It pays for whoever names no other."""
+"""The account that pays for processes that specify none."""
 STOPPED: Final = "its node was stopped"
-"""Why a process has ended that may go on with the node's next life."""
+"""Exit reason for a process stopped by daemon shutdown, which may resume on the next boot."""
 
 
 class Look(msgspec.Struct, frozen=True, tag="look"):
-    """Which processes are there?"""
+    """Lists processes."""
 
     all: bool = False
-    """Those that ended included, as far as they are kept."""
+    """Whether to include retained exited processes."""
 
 
 class Find(msgspec.Struct, frozen=True, tag="find"):
-    """How does one process stand?"""
+    """Gets the status of one process."""
 
     name: str
 
 
 class Explain(msgspec.Struct, frozen=True, tag="explain"):
-    """Why did a process end, or how does it live?"""
+    """Requests an explanation of a process's exit or current state."""
 
     name: str
     bill: bool = False
@@ -43,32 +43,32 @@ class Explain(msgspec.Struct, frozen=True, tag="explain"):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """A reward that comes with processes."""
+    """A reward defined by a submission."""
 
     reward: RewardConfig
     options: str
-    """The resolver's, as JSON: numbers there may have more than 64 bits."""
+    """Resolver options as JSON, because their integers may exceed 64 bits."""
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):
-    """Take processes in."""
+    """Submits processes to the engine."""
 
     id: str
     processes: tuple[ProcessConfig, ...]
     accounts: tuple[AccountConfig, ...] = ()
-    """Those that come with them."""
+    """Accounts defined by the submission."""
     sponsors: tuple[SponsorConfig, ...] = ()
     offers: tuple[Offer, ...] = ()
     folder: str = "/"
     attach: bool = False
     is_named: bool = True
-    """Whether the client chose the names; otherwise the node adds a number to one that is taken."""
+    """Whether the client chose the names; if not, duplicates get a numeric suffix."""
     is_funded: bool = True
-    """Whether it chose the funds; otherwise a grant that holds less gives all that it has."""
+    """Whether the client specified funds; if not, they are capped at the grant's balance."""
     grant: str = ""
-    """Who pays, when it is no account."""
+    """The grant token that pays; empty if an account pays."""
     epoch: int = 0
-    """Of the node's lease, when it is a job of a cluster."""
+    """The node's lease epoch, for a cluster job."""
     prior: JobUsage = NO_USAGE
     """The usage of a cluster job's earlier attempts."""
     replicates_usage: bool = False
@@ -78,14 +78,14 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
 
 
 class End(msgspec.Struct, frozen=True, tag="end"):
-    """End a process."""
+    """Terminates a process."""
 
     name: str
     reason: str
 
 
 class Give(msgspec.Struct, frozen=True, tag="give"):
-    """Move energy into a purse or an account."""
+    """Transfers credits to a process's purse or to an account."""
 
     name: str
     credits: int
@@ -93,7 +93,7 @@ class Give(msgspec.Struct, frozen=True, tag="give"):
 
 
 class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
-    """Change a bid."""
+    """Changes a process's bid."""
 
     name: str
     bid_ppm: int | None = None
@@ -101,14 +101,14 @@ class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
 
 
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
-    """Let jobs of an epoch run until a time since the machine began."""
+    """Lets the cluster jobs of a lease epoch run until `until_ms` after system boot."""
 
     epoch: int
     until_ms: int
 
 
 class Renew(msgspec.Struct, frozen=True, tag="renew"):
-    """Have a job go on under another epoch."""
+    """Moves a cluster job to a new lease epoch."""
 
     name: str
     epoch: int
@@ -122,7 +122,7 @@ class Replicated(msgspec.Struct, frozen=True, tag="replicated"):
 
 
 class Input(msgspec.Struct, frozen=True, tag="input"):
-    """Pass standard input on; the answer comes when more may be sent."""
+    """Writes to a process's stdin. The response is sent when more data can be accepted."""
 
     name: str
     data: bytes
@@ -130,23 +130,23 @@ class Input(msgspec.Struct, frozen=True, tag="input"):
 
 
 class Accounts(msgspec.Struct, frozen=True, tag="accounts"):
-    """Who pays?"""
+    """Lists accounts."""
 
 
 class OpenAccount(msgspec.Struct, frozen=True, tag="open"):
-    """Open an account."""
+    """Opens an account."""
 
     account: AccountConfig
 
 
 class CloseAccount(msgspec.Struct, frozen=True, tag="close_account"):
-    """Close an account that nobody lives on."""
+    """Closes an unused account."""
 
     name: str
 
 
 class MakeGrant(msgspec.Struct, frozen=True, tag="grant"):
-    """Set energy apart, and sign a token for it."""
+    """Reserves energy for a grant and signs its token."""
 
     energy_uj: int
     holder: str
@@ -157,36 +157,36 @@ class MakeGrant(msgspec.Struct, frozen=True, tag="grant"):
 
 
 class Grants(msgspec.Struct, frozen=True, tag="grants"):
-    """What is handed over? To who shows a grant: how does it stand?"""
+    """Lists all grants, or only the caller's grant if the caller is a grant holder."""
 
 
 class Revoke(msgspec.Struct, frozen=True, tag="revoke"):
-    """End a grant, or a part of one."""
+    """Revokes a grant or sub-grant."""
 
     grant: str
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
-    """End a grant whose process ran on another node: its payer pays what that took there."""
+    """Closes a grant whose job ran on another node and charges the cost to its payer."""
 
     grant: str
     credits: int
 
 
 class Count(msgspec.Struct, frozen=True, tag="count"):
-    """Where are all credits from, and where are they?"""
+    """Gets the node's credit totals."""
 
 
 class About(msgspec.Struct, frozen=True, tag="about"):
-    """How does the node stand?"""
+    """Gets the node's status."""
 
 
 class Measure(msgspec.Struct, frozen=True, tag="measure"):
-    """What are all figures of the node?"""
+    """Gets a metrics snapshot."""
 
 
 class Follow(msgspec.Struct, frozen=True, tag="follow"):
-    """Say how the node stands once a second, or no more."""
+    """Enables or disables the once-a-second status samples."""
 
     on: bool
 
@@ -218,16 +218,16 @@ Verb: TypeAlias = (
 
 
 class Question(msgspec.Struct, frozen=True):
-    """Child to engine."""
+    """A request from the API process to the engine."""
 
     number: int
     verb: Verb
     grant: str = ""
-    """What the client shows; empty for the node's owner."""
+    """The client's grant token; empty for the node's owner."""
 
 
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
-    """Why a verb was not obeyed."""
+    """An error response."""
 
     code: str
     message: str
@@ -235,53 +235,53 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
 
 class Done(msgspec.Struct, frozen=True, tag="done"):
-    """It was, and there is nothing to say."""
+    """A success response with no payload."""
 
 
 class Processes(msgspec.Struct, frozen=True, tag="processes"):
-    """Of `Look`, and one of `Find` and of whatever changes a process."""
+    """The response to requests that list, get or modify processes."""
 
     processes: list[Process]
 
 
 class Names(msgspec.Struct, frozen=True, tag="names"):
-    """Of `Submit`."""
+    """The response to `Submit`: the names of the created processes."""
 
     names: list[str]
 
 
 class Text(msgspec.Struct, frozen=True, tag="text"):
-    """Of `Explain`."""
+    """The response to `Explain`: human-readable text."""
 
     text: str
 
 
 class AccountList(msgspec.Struct, frozen=True, tag="accounts"):
-    """Of `Accounts`, and one of whatever changes an account."""
+    """The response to requests that list or modify accounts."""
 
     accounts: list[Account]
 
 
 class GrantMade(msgspec.Struct, frozen=True, tag="granted"):
-    """Of `MakeGrant`."""
+    """The response to `MakeGrant`: the new grant and its token."""
 
     made: MadeGrant
 
 
 class GrantList(msgspec.Struct, frozen=True, tag="grants"):
-    """Of `Grants` and `Revoke`; of `Settle` too, and empty when that was done before."""
+    """The response to listing, revoking or settling grants; empty if already settled."""
 
     grants: list[Grant]
 
 
 class Counted(msgspec.Struct, frozen=True, tag="counted"):
-    """Of `Count`."""
+    """The response that carries the node's credit totals."""
 
     supply: Supply
 
 
 class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
-    """Of `About`."""
+    """The response that carries the node's status."""
 
     node: Node
 
@@ -302,27 +302,27 @@ Result: TypeAlias = (
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
-    """Engine to child."""
+    """A response from the engine to the API process."""
 
     number: int
     result: Result
 
 
 class Changed(msgspec.Struct, frozen=True, tag="changed"):
-    """A process was taken in, began, or ended."""
+    """Reports that a process was submitted, started, restarted or exited."""
 
     change: Change
 
 
 class Wrote(msgspec.Struct, frozen=True, tag="wrote"):
-    """A process printed something: its log is so long now."""
+    """Reports that a process's log has grown to `length` bytes."""
 
     pid: int
     length: int
 
 
 class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
-    """Once a second, while somebody follows."""
+    """A status sample, sent once a second while there are subscribers."""
 
     sample: Sample
 
@@ -337,7 +337,7 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint"):
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
-    """The node takes work."""
+    """Reports that the engine is accepting requests."""
 
 
 Said: TypeAlias = Answer | Changed | Wrote | Sampled | Checkpoint | Ready

@@ -1,8 +1,7 @@
-"""The HTTP child of a node: `python -m maxwell.serve.web '{"link": …}'`.
+"""The daemon's API process: `python -m maxwell.serve.web '{"link": …}'`.
 
-It passes requests on to the engine over a link and ends when that closes. Requests come over the
-node's Unix socket, where its owner alone is let in, and over a loopback address and from other
-machines, where the node's token is wanted.
+Forwards HTTP requests to the engine over an RPC channel and exits when the channel closes. The Unix
+socket admits only the node's owner; the loopback and remote listeners require a token.
 """
 
 from __future__ import annotations
@@ -48,45 +47,43 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 KEEP_ALIVE_S: Final = 600
-"""A client that asks again within this time needs no new connection,"""
+"""Keep-alive timeout for local connections."""
 STRANGER_ALIVE_S: Final = 60
-"""and one that may not even have the token, within this."""
+"""Keep-alive timeout for remote connections, which may be unauthenticated."""
 STRANGERS_MAX: Final = 4_000
-"""Connections of other machines at once: the owner's socket needs some, too."""
+"""Maximum concurrent remote connections, leaving file descriptors for the Unix socket."""
 END_S_MAX: Final = 1
-"""For answers that are on their way when the node ends."""
+"""Grace period for in-flight responses at shutdown."""
 
 
 class Outside(msgspec.Struct, frozen=True):
-    """Where other machines come."""
+    """Settings of the listener for remote clients."""
 
     listener: int
     certificate: Certificate
     is_plain: bool
-    """Whether clients of this machine may do without TLS there."""
+    """Whether loopback clients may use plain HTTP on this listener."""
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """What the engine hands over: descriptors, and what must be known."""
+    """File descriptors and settings that the engine passes to the API process."""
 
     link: int
     socket: int
-    """Listens at the node's Unix socket."""
+    """File descriptor of the Unix socket listener."""
     logs: str
-    """The folder of what processes print."""
+    """Directory of process logs."""
     tcp: int | None = None
-    """Listens at a loopback address."""
+    """File descriptor of the loopback listener."""
     outside: Outside | None = None
     token: str = ""
-    """The file of the token, which may change; `MAXWELL_TOKEN` has what it was at the start."""
+    """Path of the reloadable token file. `MAXWELL_TOKEN` holds the initial token."""
 
 
 class App:
-    """Routes requests, and answers those that fail.
+    """The ASGI application: routes requests and converts exceptions to error responses.
 
-    Args:
-        handlers: answer them.
-        more: routes besides those that each node has.
+    `more` adds routes to the standard ones.
     """
 
     def __init__(self, handlers: Handlers, more: Sequence[Route] = ()) -> None:
@@ -97,7 +94,6 @@ class App:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers a request."""
         has_begun = False
 
         async def begin(message: Message) -> None:
@@ -105,13 +101,13 @@ class App:
             has_begun = True
             await send(message)
 
-        # With an application in its scope, the router raises where it would answer by itself.
+        # With `app` in the scope, Starlette raises 404 and 405 instead of responding itself.
         scope["app"] = self
         try:
             await self._router(scope, receive, begin)
         except Exception as error:
             if has_begun:
-                raise  # the connection is cut, so that nobody takes a part for all
+                raise  # Abort the connection so that the client detects the truncation.
             await _refuse(error, scope)(scope, receive, send)
 
 
@@ -128,7 +124,7 @@ def _refuse(error: Exception, scope: Scope) -> ASGIApp:
 
 
 class _Server(uvicorn.Server):
-    """Serves until the engine has gone, without a clock of its own: an idle node sleeps."""
+    """A uvicorn server that runs until the engine stops, with no periodic wake-ups."""
 
     def __init__(
         self, app: ASGIApp, engine: Engine, protocol: type[asyncio.Protocol] = H11Protocol
@@ -151,19 +147,18 @@ class _Server(uvicorn.Server):
         self._engine = engine
 
     async def main_loop(self) -> None:
-        """Waits."""
-        # Clients of another version tell by it why they do not understand each other.
+        # Clients use this header to diagnose version mismatches.
         self.server_state.default_headers = [(b"server", f"maxwell/{__version__}".encode())]
         await self._engine.ended.wait()
 
     @contextmanager
     def capture_signals(self) -> Generator[None]:
-        """Leaves signals alone: the engine gets them too, and has more to bring to an end."""
+        """Installs no signal handlers, because the engine coordinates shutdown."""
         yield
 
 
 class _Outside(_Server):
-    """Serves other machines."""
+    """The HTTP server for remote clients."""
 
     def __init__(self, app: ASGIApp, engine: Engine, outside: Outside) -> None:
         super().__init__(app, engine, Stranger)
@@ -173,7 +168,7 @@ class _Outside(_Server):
         self._certificate = outside.certificate
 
     async def main_loop(self) -> None:
-        """Lets them in."""
+        """Accepts connections until the engine stops or the listener fails."""
 
         def speaker() -> asyncio.Protocol:
             return Stranger(self.config, self.server_state, self.lifespan.state)
@@ -184,18 +179,15 @@ class _Outside(_Server):
         await asyncio.wait((standing, ending), return_when=asyncio.FIRST_COMPLETED)
         self._listener.close()
         if standing.done():
-            # Then this child ends, and the next one opens it again.
+            # Crash the API process; its replacement resumes listening.
             standing.result()
         standing.cancel()
 
 
 async def serve(setup: Setup, token: Token, cluster: str | None = None) -> None:
-    """Serves until the engine closes its end of the link; who comes by TCP shows the token.
+    """Serves HTTP until the engine closes the channel. TCP clients must authenticate.
 
-    Args:
-        setup: what it has.
-        token: of the node.
-        cluster: which one it has joined, as `maxwell.cluster.member.Joined` in JSON.
+    `cluster` is a JSON-encoded `maxwell.cluster.member.Joined`, or None for a standalone node.
     """
     link = socket.socket(fileno=setup.link)
     engine = Engine(Link(link, cast("type[Said]", Said)))
@@ -233,11 +225,11 @@ async def serve(setup: Setup, token: Token, cluster: str | None = None) -> None:
 
 
 def main() -> None:
-    """Serves as the only argument says."""
+    """Runs the API process. The only argument is a JSON-encoded `Setup`."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     setup = msgspec.json.decode(sys.argv[1], type=Setup)
-    # A connection each for clients that follow something: as many as the system lets us have.
+    # Each streaming client holds a connection, so raise the file descriptor limit.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     token = Token(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)

@@ -1,6 +1,4 @@
-"""The parts of a node's HTTP child, which `maxwell.serve.web` joins.
+"""Components of the API process: routing, authentication, validation and streaming.
 
-`engine` asks the node's engine and hears its news; `routes` says what is served, and `handlers`
-serve it; `asked` reads what clients send, `answers` writes what they get, `streams` what has no end
-yet; `guard` stands before the address that other users of the machine can reach.
+`maxwell.serve.web` assembles them into an application.
 """

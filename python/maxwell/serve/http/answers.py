@@ -1,4 +1,4 @@
-"""What clients get: records as JSON, and refusals with their status."""
+"""Builds JSON, error and streaming HTTP responses."""
 
 from __future__ import annotations
 
@@ -26,18 +26,17 @@ _STATUS: Final = {
     "MX2005": 409,
 }
 _MISTAKES: Final = ("MX10", "MX11", "MX12", "MX15")
-"""Of who asks: a configuration, a module, a guest that no node could run, a bid."""
+"""Code prefixes of client errors: an invalid configuration, module, guest or bid."""
 
 encode: Final = msgspec.json.Encoder().encode
 
 
 def json_answer(record: object, status: int = 200) -> Response:
-    """Returns a record as an answer."""
     return Response(encode(record), status, media_type=JSON_TYPE)
 
 
 def refusal(error: Exception, status: int | None = None) -> Response:
-    """Returns what a client is told of an error; what nobody raised on purpose is a bug."""
+    """Converts an exception to a response. Unexpected exceptions become internal errors."""
     if not isinstance(error, MaxwellError):
         place = traceback.extract_tb(error.__traceback__)[-1:]
         where = "".join(f" ({os.path.basename(at.filename)}:{at.lineno})" for at in place)
@@ -57,13 +56,7 @@ def _record(error: MaxwellError) -> Error:
 
 
 class Stream(StreamingResponse):
-    """An answer that goes on for as long as somebody reads it.
-
-    Args:
-        content: its parts.
-        media_type: their type.
-        release: called at the end, however it comes.
-    """
+    """A streaming response that always calls `release` when it ends, even on disconnect."""
 
     def __init__(
         self, content: AsyncIterator[bytes], media_type: str, release: Callable[[], None]
@@ -72,7 +65,6 @@ class Stream(StreamingResponse):
         self._release = release
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Sends it."""
         try:
             await super().__call__(scope, receive, send)
         finally:

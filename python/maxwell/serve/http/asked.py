@@ -1,4 +1,4 @@
-"""From what a client sends to what the engine is asked; mistakes end here."""
+"""Validates HTTP request bodies and converts them to engine requests."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from maxwell.serve.uploads import Uploads
 
 BODY_BYTES_MAX: Final = 4 << 20
-"""As long as a fleet file may be."""
+"""Maximum request body size, equal to the size limit of a fleet file."""
 ID_LENGTH_MAX: Final = 64
 FILES_MAX: Final = 4_096
-"""As many as a fleet may have processes."""
+"""Maximum number of files per submission, equal to a fleet's process limit."""
 _RESOLVERS: Final = ("prime", "regex")
-"""Those that need nothing but the lines that a process hands in."""
+"""Reward resolvers that submissions may use; they need only the reported result lines."""
 _BID_PPM_MAX: Final = 2**53
 _PPM: Final = 1_000_000
 
@@ -43,15 +43,15 @@ R = TypeVar("R")
 
 
 class TooLarge(ConfigError):
-    """A body is longer than anything that makes sense."""
+    """The request body exceeds `BODY_BYTES_MAX`."""
 
 
 async def read_record(request: Request, kind: type[R]) -> R:
-    """Reads the record that a request carries.
+    """Decodes a JSON request body as `kind`.
 
     Raises:
-        TooLarge: MX1006.
-        ConfigError: MX1004: it is not of this form.
+        TooLarge: MX1006 if the body exceeds the size limit.
+        ConfigError: MX1004 if it does not match the schema.
     """
     parts: list[bytes] = []
     size = 0
@@ -65,7 +65,7 @@ async def read_record(request: Request, kind: type[R]) -> R:
             )
         parts.append(part)
     try:
-        # A request without a body asks for what is usual.
+        # An empty body selects the defaults.
         return msgspec.json.decode(b"".join(parts) or b"{}", type=kind)
     except msgspec.DecodeError as error:
         raise ConfigError(
@@ -76,19 +76,15 @@ async def read_record(request: Request, kind: type[R]) -> R:
 
 
 def load_parser() -> None:
-    """Loads what reads submissions: after the start, which others wait for."""
+    """Preloads the configuration parser, whose import is deferred to keep startup fast."""
     import maxwell.config.parse as _  # noqa: F401
 
 
 async def read_submission(asked: Submission, uploads: Uploads) -> Submit:
-    """Reads the processes of a submission, with their files.
-
-    Args:
-        asked: the submission.
-        uploads: where its `files` are.
+    """Parses a submission and resolves its uploaded files.
 
     Raises:
-        ConfigError: as `maxwell.config.load_fleet`.
+        ConfigError: see `maxwell.config.load_fleet`.
     """
     if len(asked.id) > ID_LENGTH_MAX:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
@@ -106,7 +102,7 @@ async def read_submission(asked: Submission, uploads: Uploads) -> Submit:
         )
     if asked.process is not None and not (asked.files or asked.process.keys() & {"dirs", "stdin"}):
         return _read_processes(asked, {})
-    # Files may be on a slow disk.
+    # Keep disk I/O off the event loop.
     return await asyncio.to_thread(_read_with_files, asked, uploads)
 
 
@@ -160,7 +156,7 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         if not is_named:
             keys["name"] = process_name(_program(keys))
         _replace_files(keys, files)
-        # Whether there is such an account, the engine knows.
+        # The engine checks that the account exists.
         named = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
         data = {"account": named, "process": [keys]}
         fleet = parse_fleet(data, folder, source=Source("submission"), use="submission")
@@ -221,7 +217,7 @@ def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
 
 
 def _replace_files(keys: dict[str, object], files: Mapping[str, Path]) -> None:
-    """Has a process use uploaded files where it names them."""
+    """Replaces file names in a process table with the paths of their uploads."""
     for key in FILE_KEYS:
         name = keys.get(key)
         if isinstance(name, str) and name in files:
@@ -229,7 +225,7 @@ def _replace_files(keys: dict[str, object], files: Mapping[str, Path]) -> None:
 
 
 def _program(keys: Mapping[str, object]) -> str:
-    """Returns what a process runs: its module, its command's program, or a script in a sandbox."""
+    """Returns the module, executable or sandboxed script to name a process after."""
     command = keys.get("command")
     if not isinstance(command, list) or not command:
         return str(keys.get("module", ""))
@@ -238,7 +234,7 @@ def _program(keys: Mapping[str, object]) -> str:
 
 
 def _refuse_parts(name: str, fleet: FleetConfig) -> None:
-    """Refuses a fleet with parts that a node does not take in; to leave them out would fool."""
+    """Rejects fleet sections that submissions do not support, rather than ignoring them."""
     parts = {"[request]": fleet.requests, "[model]": fleet.models, "[heat]": fleet.heat}
     given = [part for part, records in parts.items() if records]
     others = {reward.resolver for reward in fleet.rewards if reward.resolver not in _RESOLVERS}
@@ -252,20 +248,20 @@ def _refuse_parts(name: str, fleet: FleetConfig) -> None:
 
 
 def _priced(fleet: FleetConfig) -> FleetConfig:
-    """Finds out what results cost on this machine where a reward pays a multiple of that."""
+    """Measures the local cost of a result for rewards that pay a multiple of that cost."""
     if fleet.is_priced:
         return fleet
     from maxwell.config import parse_node
     from maxwell.config.table import Source
     from maxwell.hypervisor import priced_fleet
 
-    # What `[node]` says there is not how this node runs.
+    # The fleet's `[node]` settings do not apply to this daemon.
     node = parse_node({"cells": 1}, source=Source("node"))
     return priced_fleet(msgspec.structs.replace(fleet, node=node))
 
 
 def _with_default_account(fleet: FleetConfig) -> FleetConfig:
-    """Has the node's default account pay for processes that have no account but their own."""
+    """Replaces implicit per-process accounts with the node's default account."""
     users = Counter(process.account for process in fleet.processes)
     opening = {process.name: process.funds_uj for process in fleet.processes}
     own = {
@@ -288,11 +284,7 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
 
 
 def read_gift(asked: Fund, name: str, *, is_account: bool = False) -> Give:
-    """Reads energy for a process or an account.
-
-    Raises:
-        ConfigError: MX1004 to MX1006.
-    """
+    """Validates a funding request; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     credits = parse_energy_uj(asked.energy, what="energy")
     if not credits:
         raise ConfigError("energy: must be above zero", code="MX1006", hint='such as "5 J"')
@@ -300,11 +292,7 @@ def read_gift(asked: Fund, name: str, *, is_account: bool = False) -> Give:
 
 
 def read_bid(asked: Bid, name: str) -> Rebid:
-    """Reads another bid.
-
-    Raises:
-        ConfigError: MX1003 to MX1009.
-    """
+    """Validates a bid change; raises `ConfigError` (MX1003 to MX1009) if invalid."""
     if (asked.price is None) == (asked.urgency is None):
         raise ConfigError(
             "a bid is either a price or an urgency",
@@ -318,11 +306,7 @@ def read_bid(asked: Bid, name: str) -> Rebid:
 
 
 def read_account(asked: NewAccount) -> OpenAccount:
-    """Reads an account to be opened.
-
-    Raises:
-        ConfigError: MX1004 to MX1006.
-    """
+    """Validates a new account; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     from maxwell.config.table import NAME_PATTERN
 
     if NAME_PATTERN.fullmatch(asked.name) is None:
@@ -352,7 +336,7 @@ def read_account(asked: NewAccount) -> OpenAccount:
 
 
 def _scaled(key: str, value: float | Decimal, scale: int, *, most: int, least: int = 0) -> int:
-    """Returns a number in parts of its unit, within bounds that are given in them."""
+    """Converts a number to fixed point and checks it against bounds in the scaled unit."""
     scaled = round(value * scale)
     if not least <= scaled <= most:
         raise ConfigError(

@@ -1,4 +1,4 @@
-"""The door to other machines: TLS, and for who speaks plain HTTP there an answer that says so."""
+"""The TLS listener for remote clients. Detects plain HTTP so it can get a clear error."""
 
 from __future__ import annotations
 
@@ -19,23 +19,22 @@ if TYPE_CHECKING:
     from maxwell.serve.certificate import Certificate
 
 GREETED_MAX: Final = 1_000
-"""Others wait until one of these has said something."""
+"""Maximum number of concurrent handshakes; further connections wait in the backlog."""
 GREETING_S: Final = 30
-"""Who has asked for nothing by then is sent away."""
+"""Timeout for each of the first byte, the TLS handshake and the first request."""
 REST_S: Final = 1
-"""When the system has no descriptor left."""
+"""Delay before retrying `accept` when file descriptors or memory run out."""
 LOOK_S: Final = 60
-"""Certificates are renewed every few weeks: their files are looked at so often."""
+"""Interval between checks for a renewed certificate."""
 _HANDSHAKE: Final = b"\x16"
-"""TLS begins with it, and no request does."""
+"""First byte of a TLS handshake. No HTTP request starts with it."""
 _EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 class Stranger(H11Protocol):
-    """Speaks HTTP with somebody who may never ask for anything."""
+    """An HTTP protocol that closes connections that send no request within the timeout."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Begins to wait for a request."""
         super().connection_made(transport)
         self.loop.call_later(GREETING_S, self._send_away)
 
@@ -45,13 +44,7 @@ class Stranger(H11Protocol):
 
 
 class Door:
-    """Lets clients in.
-
-    Args:
-        listener: where they come.
-        certificate: that they are shown.
-        protocol: makes what speaks HTTP with one of them.
-    """
+    """Accepts connections, negotiates TLS and hands each to a new `protocol` instance."""
 
     def __init__(
         self,
@@ -67,7 +60,7 @@ class Door:
         self._places = asyncio.Semaphore(GREETED_MAX)
 
     async def stand_open(self) -> None:
-        """Lets them in until it is cancelled."""
+        """Accepts connections until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._renew())
             while True:
@@ -81,10 +74,10 @@ class Door:
             except OSError as error:
                 if error.errno in _EXHAUSTED:
                     await asyncio.sleep(REST_S)
-                # Else it went before it was let in.
+                # Otherwise the client disconnected before it was accepted.
 
     async def _greet(self, connection: socket.socket) -> None:
-        """Finds out whether a client speaks TLS, and passes it on."""
+        """Detects whether a client uses TLS and attaches the HTTP protocol."""
         try:
             async with asyncio.timeout(GREETING_S):
                 first = await self._first_byte(connection)
@@ -96,14 +89,14 @@ class Door:
                 ssl_handshake_timeout=None if context is None else GREETING_S,
             )
         except Exception:
-            # It went, said nothing for too long, or does not trust the certificate; and whatever
-            # else a stranger may do, the door stays open for others.
+            # The client disconnected, timed out or rejected the certificate. No client error may
+            # stop the listener.
             connection.close()
         finally:
             self._places.release()
 
     async def _first_byte(self, connection: socket.socket) -> bytes:
-        """Returns it, and leaves it there."""
+        """Waits for the connection's first byte and returns it without consuming it."""
         woken = asyncio.Event()
         self._loop.add_reader(connection, woken.set)
         try:
@@ -113,10 +106,10 @@ class Door:
         return connection.recv(1, socket.MSG_PEEK)
 
     async def _renew(self) -> None:
-        """Shows a new certificate soon after there is one."""
+        """Periodically reloads the certificate if its files have changed."""
         while True:
             await asyncio.sleep(LOOK_S)
             problem = self._shown.renew()
             if problem is not None:
-                with suppress(OSError):  # A terminal that is gone.
+                with suppress(OSError):  # The terminal may be closed.
                     sys.stderr.write(f"maxwell: {problem}\n")

@@ -1,4 +1,4 @@
-"""The engine as the HTTP child sees it: questions with answers, and news for who waits for them."""
+"""The API process's RPC client for the engine, with event subscriptions."""
 
 from __future__ import annotations
 
@@ -36,17 +36,17 @@ if TYPE_CHECKING:
     from maxwell.serve.verbs import Said, Submit, Verb
 
 FEED_LINES_MAX: Final = 10_000
-"""Who has so many events before them is too slow to follow."""
+"""Maximum event backlog; slower subscribers are disconnected."""
 
 R = TypeVar("R", bound=msgspec.Struct)
 
 
 class Watch:
-    """What becomes of one process.
+    """A subscription to the output and exit of one process.
 
     Attributes:
-        process: as it last stood; with its outcome once it has ended.
-        is_lost: whether the node went before the process ended.
+        process: the last known status, including the outcome after exit.
+        is_lost: whether the engine stopped before the process exited.
     """
 
     def __init__(self, process: Process) -> None:
@@ -55,14 +55,14 @@ class Watch:
         self._woken = asyncio.Event()
 
     def wake(self) -> None:
-        """Says that the process printed something, or ended."""
+        """Signals that the process wrote output or exited."""
         self._woken.set()
 
     async def news(self) -> None:
-        """Waits until it has, since the last call.
+        """Waits until the process has written output or exited since the last call.
 
         Raises:
-            NodeError: MX2000 when the node has gone.
+            NodeError: MX2000 if the engine has stopped.
         """
         await self._woken.wait()
         self._woken.clear()
@@ -71,15 +71,13 @@ class Watch:
 
     @property
     def has_ended(self) -> bool:
-        """Whether nothing more will come of it."""
         return self.process.outcome is not None
 
 
 class Feed:
-    """Events for one follower, each a line of JSON that all followers share.
+    """One subscriber's queue of JSON event lines, which are encoded once and shared.
 
-    Args:
-        samples: whether it wants one each second.
+    If `samples` is true, the subscriber also receives metrics once a second.
     """
 
     def __init__(self, *, samples: bool) -> None:
@@ -90,12 +88,12 @@ class Feed:
         self._woken = asyncio.Event()
 
     def end(self) -> None:
-        """Says that nothing more will come."""
+        """Marks the end of the event stream."""
         self._is_over = True
         self._woken.set()
 
     def add(self, line: bytes, *, is_sample: bool = False) -> None:
-        """Takes an event; a sample takes the place of one that was not read in time."""
+        """Queues an event. A new sample replaces an unread sample."""
         if is_sample:
             self._sample = line
         else:
@@ -103,7 +101,7 @@ class Feed:
         self._woken.set()
 
     async def take(self) -> bytes | None:
-        """Waits for events and returns them; None when no more will come, or too many have."""
+        """Waits for events and returns them; None if the stream has ended or overflowed."""
         await self._woken.wait()
         if len(self._changes) > FEED_LINES_MAX:
             return None
@@ -116,14 +114,11 @@ class Feed:
 
 
 class Engine:
-    """Speaks with the engine over a link.
-
-    Args:
-        link: to the engine; it is read and written in the running loop from now on.
+    """An RPC client for the engine. Registers `link` with the running event loop.
 
     Attributes:
-        ended: set when the engine has gone.
-        on_change: told of whatever happens to a process.
+        ended: set when the engine disconnects.
+        on_change: receives every process lifecycle event.
         on_checkpoint: receives the usage that the cluster must store.
     """
 
@@ -133,13 +128,13 @@ class Engine:
     def __init__(self, link: Link[Said]) -> None:
         self._link = link
         self._loop = asyncio.get_running_loop()
-        # The engine may still answer a child that died: no number of its questions is used again.
+        # The engine may still answer a previous API process, so never reuse its request IDs.
         self._numbers = count(time.monotonic_ns())
         self._open: dict[int, Callable[[Result], None]] = {}
         self._waiting: set[asyncio.Future[Result]] = set()
         self._watches: dict[int, set[Watch]] = {}
         self._expected: dict[str, Watch | None] = {}
-        """Watches of those that are being taken in, by name."""
+        """Watches for submissions in flight, by process name."""
         self._feeds: set[Feed] = set()
         self._encode = msgspec.json.Encoder().encode
         self._will_flush = False
@@ -148,23 +143,19 @@ class Engine:
         self._loop.add_reader(link.fileno(), self._read)
 
     async def ask(self, verb: Verb, kind: type[R]) -> R:
-        """Asks the engine, and waits for its answer.
-
-        Args:
-            verb: the question.
-            kind: of the answer.
+        """Sends a request to the engine and waits for a response of type `kind`.
 
         Raises:
-            MaxwellError: with the engine's code: it refused.
-            NodeError: MX2000 when it ended before it answered.
+            MaxwellError: the engine rejected the request; carries the engine's error code.
+            NodeError: MX2000 if the engine stopped before responding.
         """
         return await self._ask(verb, kind, lambda _: None)
 
     async def submit(self, verb: Submit) -> Watch:
-        """Has one process taken in that has a name, and watches it from its beginning.
+        """Submits one named process and watches it from its first event.
 
         Raises:
-            MaxwellError: it is not taken in.
+            MaxwellError: the submission was rejected.
         """
         name = verb.processes[0].name
         self._expected[name] = None
@@ -173,17 +164,18 @@ class Engine:
         except BaseException:
             watch = self._expected.pop(name, None)
             if watch is not None:
-                self.leave(watch)  # somebody else's
+                self.leave(watch)  # The watch is for another process with the same name.
             raise
-        return self._expected.pop(name, None) or await self.watch(name)  # it was there before
+        # A repeated submission produces no event, so watch the existing process.
+        return self._expected.pop(name, None) or await self.watch(name)
 
     async def watch(self, name: str) -> Watch:
-        """Returns a process to be watched, until `leave`.
+        """Watches a process until `leave` is called.
 
         Raises:
-            MaxwellError: MX2002 when there is none of this name.
+            MaxwellError: MX2002 if the process does not exist.
         """
-        # It may end right after the answer, whose news could be read before a task that waits runs.
+        # Register in the callback: the exit event may be read before this task resumes.
         watches: list[Watch] = []
 
         def begin(answer: Processes) -> None:
@@ -201,7 +193,7 @@ class Engine:
         return watches[0]
 
     def leave(self, watch: Watch) -> None:
-        """Ends a watch."""
+        """Cancels a process watch."""
         pid = watch.process.pid
         watches = self._watches.get(pid, set())
         watches.discard(watch)
@@ -209,17 +201,16 @@ class Engine:
             self._watches.pop(pid, None)
 
     def follow(self, feed: Feed) -> None:
-        """Has a feed fed, until `unfollow`."""
+        """Subscribes a feed to events until `unfollow` is called."""
         self._feeds.add(feed)
         self._ask_for_samples(feed, on=True)
 
     def unfollow(self, feed: Feed) -> None:
-        """Ends that."""
         self._feeds.discard(feed)
         self._ask_for_samples(feed, on=False)
 
     def close(self) -> None:
-        """Lets go of the link; who still waits is told that the node has ended."""
+        """Closes the channel, fails pending requests and ends all subscriptions."""
         if self.ended.is_set():
             return
         self._loop.remove_reader(self._link.fileno())
@@ -237,7 +228,7 @@ class Engine:
             feed.end()
 
     async def _ask(self, verb: Verb, kind: type[R], on_answer: Callable[[R], None]) -> R:
-        """Asks; `on_answer` is called before anything that the engine said later is read."""
+        """Sends a request. `on_answer` runs before any later engine message is handled."""
         if self.ended.is_set():
             raise gone()
         number = next(self._numbers)
@@ -263,7 +254,7 @@ class Engine:
         return result
 
     def _ask_for_samples(self, feed: Feed, *, on: bool) -> None:
-        """Tells the engine when the first comes who wants samples, and when the last has gone."""
+        """Enables sampling for the first subscriber and disables it after the last leaves."""
         others = any(other.samples for other in self._feeds if other is not feed)
         if feed.samples and not others and not self.ended.is_set():
             number = next(self._numbers)
@@ -273,7 +264,7 @@ class Engine:
     def _put(self, question: Question) -> None:
         self._link.put(question)
         if not self._will_flush:
-            # Questions of one turn of the loop go together.
+            # Batch the requests of one event-loop iteration.
             self._will_flush = True
             self._loop.call_soon(self._flush)
 
@@ -333,5 +324,5 @@ class Engine:
 
 
 def gone() -> NodeError:
-    """Returns what is said to those who waited for more."""
+    """Returns the error for requests interrupted by the engine stopping."""
     return NodeError("the node has ended", hint="`maxwell up` starts one")

@@ -1,8 +1,8 @@
-"""The doors that others than the node's owner can reach: who has no token stays out.
+"""Token authentication for TCP listeners.
 
-A browser shows a cookie instead, which it got for the token. It sends cookies for pages of others
-too: what such a page asks to be changed is refused. Without TLS so is any request under another
-name than the machine's own, which a foreign name could be made to lead to; and any from elsewhere.
+Browsers exchange the token for a cookie. To prevent CSRF, cookie-authenticated writes must be
+same-origin. Plain HTTP is accepted only from loopback and, to prevent DNS rebinding, only with a
+local `Host` header.
 """
 
 from __future__ import annotations
@@ -27,8 +27,7 @@ if TYPE_CHECKING:
 
     from maxwell.serve.tokens import Token
 
-# By itself and not by a redirect: browsers keep a strict cookie back from a redirect of a link that
-# was followed on somebody else's page.
+# Use a meta refresh: browsers omit `SameSite=Strict` cookies on a redirect from a cross-site link.
 _ENTER: Final = (
     '<!doctype html><meta http-equiv="refresh" content="0;url=/"><link rel="icon" href="data:,">'
     "<title>Maxwell</title>"
@@ -37,13 +36,9 @@ _LOCAL: Final = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
 class Guard:
-    """Lets in who shows the node's token.
+    """ASGI middleware that rejects unauthenticated requests.
 
-    Args:
-        app: what is behind the door.
-        token: of the node.
-        address: on which it listens.
-        is_plain: whether clients of this machine may come without TLS.
+    `address` is the bind address. `is_plain` allows plain HTTP from loopback clients.
     """
 
     def __init__(self, app: ASGIApp, token: Token, address: str, *, is_plain: bool = True) -> None:
@@ -53,7 +48,6 @@ class Guard:
         self._is_plain = is_plain
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Passes a request on, or refuses it."""
         if scope["type"] != "http":
             return
         headers = Headers(scope=scope)
@@ -61,11 +55,11 @@ class Guard:
         await (self._app if answer is None else answer)(scope, receive, send)
 
     def _judge_way(self, scope: Scope, headers: Headers) -> Response | None:
-        """Refuses requests that others could read on their way, or that lost theirs."""
+        """Rejects plain HTTP unless it is enabled and both client and `Host` are local."""
         if scope["scheme"] == "https":
             return None
         host = headers.get("host", "")
-        client, _ = scope["client"] or ("", 0)  # it may have gone already
+        client, _ = scope["client"] or ("", 0)  # The client may have disconnected.
         if not self._is_plain or not is_loopback(client):
             if scope["path"] == "/" and scope["method"] == "GET":
                 return Response(status_code=307, headers={"location": f"https://{host}/"})
@@ -87,7 +81,7 @@ class Guard:
         return refusal(error, 403)
 
     def _judge(self, scope: Scope, headers: Headers) -> Response | None:
-        """Refuses who has no token."""
+        """Checks credentials. Returns an error or login response, or None to proceed."""
         token, scheme, host = str(self._token), scope["scheme"], headers.get("host", "")
         bearer = headers.get("authorization", "")
         if bearer[:7].lower() == "bearer " and _is_same(bearer[7:].strip(), token):
@@ -99,7 +93,7 @@ class Guard:
             )
             return None if own else refusal(_stranger("another page asks for this"), 403)
         if grant_of(headers):
-            return None  # which `Holders` look at
+            return None  # `Holders` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
         if is_page and _is_same(_token_of(scope["query_string"]), token):
             flags = "Path=/; HttpOnly; SameSite=Strict" + ("; Secure" if scheme == "https" else "")
@@ -119,9 +113,9 @@ def _is_same(text: str, token: str) -> bool:
 
 
 def _cookie_name(token: str, scheme: str) -> str:
-    """Returns a name of its own for each node: cookies of one machine are shared by its ports.
+    """Returns a per-node cookie name, because all ports of a host share cookies.
 
-    A browser that has a cookie by TLS takes none of the same name without.
+    The name also depends on the scheme: browsers do not let plain HTTP overwrite a secure cookie.
     """
     start = "__Host-maxwell" if scheme == "https" else "maxwell"
     return f"{start}-{hashlib.sha256(token.encode()).hexdigest()[:8]}"

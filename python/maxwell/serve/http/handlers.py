@@ -1,4 +1,4 @@
-"""One method for each route: what the engine is asked, and what the client gets."""
+"""HTTP handlers that translate API requests into engine requests."""
 
 from __future__ import annotations
 
@@ -42,19 +42,12 @@ if TYPE_CHECKING:
     from maxwell.serve.uploads import Uploads
 
 INPUT_BYTES: Final = 64 << 10
-"""Of standard input, so much is on its way to a process at once."""
+"""Maximum amount of stdin data in flight to a process."""
 _ROUTES: Final = {route.name: route for route in ROUTES}
 
 
 class Handlers:
-    """Answers requests.
-
-    Args:
-        engine: the node's.
-        history: of the node.
-        logs: the folder of what its processes print.
-        uploads: files from other machines.
-    """
+    """Implements each route in `ROUTES` as a method of the same name."""
 
     def __init__(self, engine: Engine, history: History, logs: Path, uploads: Uploads) -> None:
         self._engine = engine
@@ -64,12 +57,11 @@ class Handlers:
         self._crowd = Crowd()
 
     async def submit(self, request: Request) -> Response:
-        """Has processes admitted."""
         names = await self.take(await read_record(request, api.Submission))
         return json_answer(api.Submitted(processes=names), 201)
 
     async def take(self, submission: api.Submission) -> list[str]:
-        """Has processes admitted; returns their names."""
+        """Validates a submission, sends it to the engine and returns the process names."""
         try:
             check_submission(submission)
             asked = await read_submission(submission, self._uploads)
@@ -81,7 +73,7 @@ class Handlers:
             raise
 
     async def upload(self, request: Request) -> Response:
-        """Says whether a file is here."""
+        """Reports whether a file is already stored, or rejects one that would not fit."""
         await self._check_holder()
         digest, size = _digest(request), _query(request, "upload").number("bytes")
         found = await asyncio.to_thread(self._uploads.find, digest)
@@ -90,37 +82,34 @@ class Handlers:
         return json_answer(api.Upload(digest=digest, bytes=found or 0, is_here=found is not None))
 
     async def take_upload(self, request: Request) -> Response:
-        """Takes a file."""
+        """Stores an uploaded file."""
         await self._check_holder()
         digest = _digest(request)
         size = await take_file(request, self._uploads, digest)
         return json_answer(api.Upload(digest=digest, bytes=size, is_here=True), 201)
 
     async def processes(self, request: Request) -> Response:
-        """Lists processes."""
         everyone = _query(request, "processes").flag("all")
         answer = await self._engine.ask(verbs.Look(all=everyone), verbs.Processes)
         return json_answer(answer.processes)
 
     async def process(self, request: Request) -> Response:
-        """Shows a process."""
         return await self._one(verbs.Find(_name(request)))
 
     async def wait(self, request: Request) -> Response:
-        """Shows a process when it has ended."""
+        """Responds with a process's final status once it has exited."""
         watch = await self._engine.watch(_name(request))
         if watch.has_ended:
             return json_answer(watch.process)
         return Stream(_ending(watch), JSON_TYPE, lambda: self._engine.leave(watch))
 
     async def why(self, request: Request) -> Response:
-        """Explains a process."""
         verb = verbs.Explain(_name(request), bill=_query(request, "why").flag("bill"))
         answer = await self._engine.ask(verb, verbs.Text)
         return Response(answer.text, headers={"content-type": TEXT_TYPE})
 
     async def logs(self, request: Request) -> Response:
-        """Shows what a process printed."""
+        """Streams a process's log."""
         query = _query(request, "logs")
         start, as_text, word = query.number("from"), query.flag("text"), query.word("stream")
         watch = await self._engine.watch(_name(request))
@@ -138,7 +127,7 @@ class Handlers:
         return Stream(parts, kind, lambda: self._engine.leave(watch))
 
     async def stdin(self, request: Request) -> Response:
-        """Passes standard input on, as fast as the process takes it."""
+        """Forwards the request body to a process's stdin, with backpressure."""
         name = _name(request)
         try:
             async for part in request.stream():
@@ -147,73 +136,61 @@ class Handlers:
                         verbs.Input(name, part[start : start + INPUT_BYTES]), verbs.Done
                     )
         except ClientDisconnect:
-            # Nobody will write the rest; a process that waits for it would wait for ever.
+            # Still close stdin, or the process would block on it forever.
             pass
         await self._engine.ask(verbs.Input(name, b"", is_last=True), verbs.Done)
         return Response(status_code=204)
 
     async def kill(self, request: Request) -> Response:
-        """Ends a process."""
         reason = (await read_record(request, api.Kill)).reason
         return await self._one(verbs.End(_name(request), reason))
 
     async def fund(self, request: Request) -> Response:
-        """Funds a process."""
         return await self._one(read_gift(await read_record(request, api.Fund), _name(request)))
 
     async def bid(self, request: Request) -> Response:
-        """Changes a bid."""
         return await self._one(read_bid(await read_record(request, api.Bid), _name(request)))
 
     async def node(self, request: Request) -> Response:
-        """Shows the node."""
         return json_answer((await self._engine.ask(verbs.About(), verbs.NodeInfo)).node)
 
     async def history(self, request: Request) -> Response:
-        """Shows how the node stood."""
+        """Returns recent price and power samples."""
         return json_answer(list(self._history.moments))
 
     async def accounts(self, request: Request) -> Response:
-        """Lists accounts."""
         return json_answer((await self._engine.ask(verbs.Accounts(), verbs.AccountList)).accounts)
 
     async def open_account(self, request: Request) -> Response:
-        """Opens an account."""
         asked = read_account(await read_record(request, api.NewAccount))
         answer = await self._engine.ask(asked, verbs.AccountList)
         return json_answer(answer.accounts[0], 201)
 
     async def fund_account(self, request: Request) -> Response:
-        """Funds an account."""
         fund = await read_record(request, api.Fund)
         asked = read_gift(fund, _name(request), is_account=True)
         return json_answer((await self._engine.ask(asked, verbs.AccountList)).accounts[0])
 
     async def close_account(self, request: Request) -> Response:
-        """Closes an account."""
         asked = verbs.CloseAccount(_name(request))
         return json_answer((await self._engine.ask(asked, verbs.AccountList)).accounts[0])
 
     async def supply(self, request: Request) -> Response:
-        """Counts all credits."""
         return json_answer((await self._engine.ask(verbs.Count(), verbs.Counted)).supply)
 
     async def make_grant(self, request: Request) -> Response:
-        """Makes a grant."""
         asked = read_grant_terms(await read_record(request, api.NewGrant))
         return json_answer((await self._engine.ask(asked, verbs.GrantMade)).made, 201)
 
     async def grants(self, request: Request) -> Response:
-        """Lists grants."""
         return json_answer((await self._engine.ask(verbs.Grants(), verbs.GrantList)).grants)
 
     async def revoke_grant(self, request: Request) -> Response:
-        """Ends a grant."""
         asked = verbs.Revoke((await read_record(request, api.Revocation)).grant)
         return json_answer((await self._engine.ask(asked, verbs.GrantList)).grants[0])
 
     async def usage(self, request: Request) -> Response:
-        """Shows what accounts used, as the last transaction has it."""
+        """Returns daily usage per account, as of the last commit."""
         query = _query(request, "usage")
         days = asyncio.to_thread(
             read_days, self._logs.parent / BOOKS_FILE, query.day("since"), query.day("until")
@@ -221,24 +198,23 @@ class Handlers:
         return json_answer(await days)
 
     async def events(self, request: Request) -> Response:
-        """Tells what happens."""
+        """Streams events as newline-delimited JSON."""
         feed = Feed(samples=_query(request, "events").flag("samples"))
         self._engine.follow(feed)
         return Stream(read_feed(feed), LINES_TYPE, lambda: self._engine.unfollow(feed))
 
     async def metrics(self, request: Request) -> Response:
-        """Writes figures for Prometheus."""
+        """Returns metrics in the Prometheus text format."""
         from maxwell.observe.node_metrics import metrics_text
 
         measured = await self._engine.ask(verbs.Measure(), Measured)
         return Response(metrics_text(measured), headers={"content-type": METRICS_TYPE})
 
     async def openapi(self, request: Request) -> Response:
-        """Describes all this."""
         return Response(self._description, media_type=JSON_TYPE)
 
     async def page(self, request: Request) -> Response:
-        """Shows the page."""
+        """Serves the web UI."""
         return self._page
 
     @cached_property
@@ -254,12 +230,12 @@ class Handlers:
         return page_answer()
 
     async def _check_holder(self) -> None:
-        """Has the engine look at a grant, before the child does something by itself."""
+        """Has the engine validate the client's grant, for requests handled in this process."""
         if SHOWN.get():
             await self._engine.ask(verbs.Grants(), verbs.GrantList)
 
     async def _one(self, verb: verbs.Find | verbs.End | verbs.Give | verbs.Rebid) -> Response:
-        """Asks for something whose answer is how a process stands then."""
+        """Sends an engine request and responds with the resulting process status."""
         return json_answer((await self._engine.ask(verb, verbs.Processes)).processes[0])
 
 

@@ -1,4 +1,4 @@
-"""Price and power of the last minutes, for who begins to look."""
+"""Retains recent price and power samples for newly connected clients."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ KEPT_S: Final = 900
 
 
 class History:
-    """Asks the engine now and then, seldom enough for an idle node to stay idle."""
+    """Polls the engine for price and power, rarely enough that an idle node stays idle."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.moments: Final[deque[Moment]] = deque(maxlen=KEPT_S // EVERY_S)
 
     async def keep(self) -> None:
-        """Goes on until the engine ends."""
+        """Collects samples until the engine stops."""
         while not self._engine.ended.is_set():
             try:
                 node = (await self._engine.ask(About(), NodeInfo)).node

@@ -1,7 +1,7 @@
-"""Clients that show a grant: they reach what runs on it, and nothing else of the node.
+"""Grant authentication: restricts grant holders to their own processes.
 
-Whoever comes by the node's socket is its owner, and may run anything on a grant. Others may run
-what they bring along: a program of the node's machine would run as the node's user.
+Unix socket clients own the node and may run anything on a grant. TCP clients may run only uploaded
+or sample modules, because a native command would run as the daemon's user.
 """
 
 from __future__ import annotations
@@ -25,32 +25,30 @@ if TYPE_CHECKING:
     from maxwell.serve.api import NewGrant, Submission
 
 SHOWN: Final[ContextVar[str]] = ContextVar("grant", default="")
-"""The grant that the client of this request shows; empty for the owner."""
+"""The grant token of the current request; empty for the owner."""
 _IS_GUEST: Final[ContextVar[bool]] = ContextVar("guest", default=False)
-"""Whether it has shown nothing else."""
+"""Whether a grant is the client's only credential."""
 _BEARER: Final = "bearer "
 _REACHED: Final = ("processes", "uploads", "grants")
-"""What they can ask about: of that, the engine knows what is theirs."""
+"""API resources open to grant holders. The engine checks ownership within them."""
 _OWN_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
     *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
 }
-"""Keys of a process that name nothing of the node's machine, once its files are uploaded."""
+"""Process keys that cannot refer to host resources, provided that files are uploaded."""
 
 
 def grant_of(headers: Headers) -> str:
-    """Returns the grant that a request shows; empty when it shows none."""
+    """Returns the grant token in the `Authorization` header, or an empty string."""
     text = headers.get("authorization", "")
     token = text[len(_BEARER) :].strip() if text.lower().startswith(_BEARER) else ""
     return token if len(token) > TOKEN_LENGTH_MAX else ""
 
 
 class Holders:
-    """Lets requests that show a grant reach what is theirs, and passes on all others.
+    """ASGI middleware that restricts requests with a grant and passes on all others.
 
-    Args:
-        app: what is behind the door.
-        are_owners: whether those who come here own the node.
+    `are_owners` is true if the listener admits only the node's owner.
     """
 
     def __init__(self, app: ASGIApp, *, are_owners: bool) -> None:
@@ -58,7 +56,6 @@ class Holders:
         self._are_owners = are_owners
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Passes a request on, or refuses it."""
         text = grant_of(Headers(scope=scope)) if scope["type"] == "http" else ""
         if text:
             try:
@@ -79,24 +76,20 @@ class Holders:
                 "a grant runs processes, and does nothing else at a node",
                 hint="the node's owner can, without MAXWELL_GRANT",
             )
-        # The engine has better things to do than to read what nobody has signed.
+        # Verify the signature here so that forged tokens cost the engine no time.
         read_grant(text, _mint_name())
 
 
 @cache
 def _mint_name() -> str:
-    """Returns who signs this node's grants."""
+    """Returns the identity of this node's grant issuer."""
     from maxwell.token.grant import node_mint
 
     return node_mint().name
 
 
 def check_submission(asked: Submission) -> None:
-    """Refuses what a client may not submit who has a grant and nothing else.
-
-    Raises:
-        ConfigError: MX1009: it is something of the node's machine.
-    """
+    """Raises `ConfigError` (MX1009) if a grant-only client asks for host resources."""
     if not _IS_GUEST.get():
         return
     hint = "send a module along, or have the node's owner submit it"
@@ -121,11 +114,7 @@ def check_submission(asked: Submission) -> None:
 
 
 def read_grant_terms(asked: NewGrant) -> MakeGrant:
-    """Reads a grant that is to be made.
-
-    Raises:
-        ConfigError: MX1004 to MX1006.
-    """
+    """Validates a new grant; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     from maxwell.config.table import NAME_PATTERN
     from maxwell.token.grant import read_modules
 

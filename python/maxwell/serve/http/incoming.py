@@ -1,4 +1,4 @@
-"""Files that clients send: written as they come, a block at a time."""
+"""Streams uploaded files to disk in blocks."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ if TYPE_CHECKING:
 
 BLOCK_BYTES: Final = 1 << 20
 SILENCE_S: Final = 60
-"""Who sends nothing for so long has gone."""
+"""Idle timeout for an upload."""
 
 
 class NoLength(UploadError):
-    """A file comes whose length nobody said, so that it could not be refused in time."""
+    """The upload has no `Content-Length`, so its size cannot be checked in advance."""
 
     status = 411
 
 
 async def take_file(request: Request, uploads: Uploads, digest: str) -> int:
-    """Keeps the file that a request carries; returns its length.
+    """Stores the request body as an upload and returns its size.
 
     Raises:
-        UploadError: MX2022: it is too large, or not what was announced, or there is no room.
-        ClientDisconnect: the client went before the end; nothing is kept.
+        UploadError: MX2022 if it is too large, has the wrong digest or size, or storage is full.
+        ClientDisconnect: the client disconnected; the partial file is discarded.
     """
     length = request.headers.get("content-length")
     if length is None:

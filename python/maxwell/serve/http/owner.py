@@ -1,4 +1,4 @@
-"""The node's Unix socket is its owner's alone: its mode says so, and who connects is looked at."""
+"""Restricts the Unix socket to its owner by peer credentials, in addition to its mode."""
 
 from __future__ import annotations
 
@@ -18,21 +18,20 @@ if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
 _CREDENTIALS: Final = struct.Struct("3i")
-"""Process, user and group, as the system saw them when the client connected."""
+"""Layout of `struct ucred`: the peer's PID, UID and GID at connection time."""
 
 
 class OwnerProtocol(H11Protocol):
-    """Speaks HTTP with the owner and with root; others are told why not."""
+    """Serves HTTP to the daemon's user and root, and returns 403 to other users."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Looks who is there."""
         super().connection_made(transport)
         if peer_of(transport.get_extra_info("socket")) not in (os.getuid(), 0):
             self.app = _refuse
 
 
 def peer_of(connection: socket.socket) -> int:
-    """Returns the user at the other end of a Unix socket."""
+    """Returns the UID of a Unix socket's peer."""
     size = _CREDENTIALS.size
     data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
     return _CREDENTIALS.unpack(data)[1]

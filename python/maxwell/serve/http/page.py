@@ -1,4 +1,4 @@
-"""The page for people, as it is sent: nothing runs in it but what it came with."""
+"""Serves the web UI with a strict Content Security Policy."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from maxwell.serve.http.routes import HTML_TYPE
 
 
 def page_answer() -> Response:
-    """Returns the page, with a policy that names its own script and style by their hashes."""
+    """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
     text = files("maxwell.serve").joinpath("page.html").read_text("utf-8")
     policy = "; ".join(
         (

@@ -1,4 +1,4 @@
-"""The query of a request, read as the table of routes says."""
+"""Parses query parameters according to the route table."""
 
 from __future__ import annotations
 
@@ -16,14 +16,10 @@ _FLAGS: Final = {"1": True, "true": True, "0": False, "false": False}
 
 
 class Query:
-    """What stands behind the `?`.
-
-    Args:
-        route: that was asked.
-        given: names and values.
+    """The validated query parameters of a request.
 
     Raises:
-        ConfigError: MX1001 to MX1006: the route has no such parameter, or it takes another value.
+        ConfigError: MX1001 for an unknown parameter, MX1006 for an invalid value.
     """
 
     def __init__(self, route: Route, given: Mapping[str, str]) -> None:
@@ -38,20 +34,18 @@ class Query:
         self._values = {name: _value(known[name], text) for name, text in given.items()}
 
     def flag(self, name: str) -> bool:
-        """Returns whether something is asked for."""
+        """Returns a boolean parameter, or False if absent."""
         return bool(self._values.get(name))
 
     def number(self, name: str) -> int:
-        """Returns a number; 0 where none is given."""
+        """Returns an integer parameter, or 0 if absent."""
         return int(self._values.get(name, 0))
 
     def day(self, name: str) -> date | None:
-        """Returns a day."""
         value = self._values.get(name)
         return None if value is None else date.fromisoformat(str(value))
 
     def word(self, name: str) -> str | None:
-        """Returns a word."""
         value = self._values.get(name)
         return None if value is None else str(value)
 

@@ -1,4 +1,4 @@
-"""The table of what a node serves: the router and the OpenAPI description are made of it."""
+"""The route table, from which the router and the OpenAPI document are generated."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Parameter(NamedTuple):
-    """A part of a query."""
+    """A query parameter of a route."""
 
     name: str
     text: str
@@ -26,32 +26,29 @@ class Parameter(NamedTuple):
 
 
 class Lines(NamedTuple):
-    """An answer of records, a line each."""
+    """Describes a newline-delimited JSON response by its record types."""
 
     kinds: tuple[type, ...]
 
 
 class Types(NamedTuple):
-    """An answer that is no record: its possible types."""
+    """Describes a non-JSON response by its possible content types."""
 
     names: tuple[str, ...]
 
 
 class Route(NamedTuple):
-    """One request that is served.
-
-    The handler has the same name as the route.
-    """
+    """An API endpoint. Its handler method has the same name."""
 
     name: str
     method: Literal["GET", "POST", "PUT", "DELETE"]
     path: str
     text: str
     answer: object
-    """The record, `Lines` of records, or the `Types` of other content; None is nothing."""
+    """The response type: a model, `Lines`, `Types`, or None for no body."""
     status: int = 200
     body: object = None
-    """The record; `bytes` for any."""
+    """The request model, or `bytes` for a raw body."""
     parameters: tuple[Parameter, ...] = ()
     refusals: tuple[int, ...] = ()
 

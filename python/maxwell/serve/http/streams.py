@@ -1,4 +1,4 @@
-"""What a process prints, for who reads it: read from its log, as fast as the reader takes it."""
+"""Streams process logs and events to HTTP clients, with backpressure."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 READ_BYTES: Final = 64 << 10
 STREAMS: Final = {"stdout": STDOUT, "stderr": STDERR}
 TURN_S: Final = 0.001
-"""For each who follows a log, all of them rest so long after they have read."""
+"""Delay between log reads, multiplied by the number of followers."""
 
 
 class Crowd:
-    """Those who follow logs: the more they are, the more each gets at once.
+    """Throttles log followers, so that more followers read in larger batches.
 
-    What a process prints line by line would otherwise cost a turn for each line and reader.
+    Otherwise line-buffered output would cost one event-loop iteration per line and follower.
     """
 
     def __init__(self) -> None:
@@ -38,27 +38,23 @@ class Crowd:
         self._count -= 1
 
     async def rest(self) -> None:
-        """Leaves the others their turn."""
+        """Sleeps in proportion to the number of followers."""
         await asyncio.sleep(self._count * TURN_S)
 
 
 async def read_log(
     watch: Watch, path: Path, *, start: int = 0, crowd: Crowd | None = None
 ) -> AsyncIterator[bytes]:
-    """Yields a log as it is, or as it grows.
+    """Yields a process's log from byte offset `start`. A missing file counts as empty.
 
-    Args:
-        watch: on the process.
-        path: of its log, which is not there before the process prints.
-        start: where to begin.
-        crowd: to be one of, and to go on until the process has ended.
+    If `crowd` is given, follows the log under that throttle until the process exits.
 
     Raises:
-        NodeError: MX2000 when the node goes before that.
+        NodeError: MX2000 if the engine stops first.
     """
     with nullcontext() if crowd is None else crowd:
         while True:
-            # What it printed is in its log before its end is told.
+            # All output is in the log before the exit event is sent.
             has_ended = watch.has_ended
             while data := _read(path, start):
                 start += len(data)
@@ -72,13 +68,13 @@ async def read_log(
 async def pick(
     chunks: AsyncIterator[bytes], *, stream: int | None, as_text: bool, start: int = 0
 ) -> AsyncIterator[bytes]:
-    """Yields a part of a log.
+    """Filters a framed log.
 
     Args:
-        chunks: the log.
-        stream: the only one that counts; None is all.
-        as_text: whether contents come without their frames.
-        start: how much of what would be yielded is left out.
+        chunks: the log's bytes.
+        stream: the stream to select; None selects all.
+        as_text: whether to strip frame headers.
+        start: number of bytes of filtered output to skip.
     """
     frames = Frames()
     async for chunk in chunks:
@@ -94,7 +90,7 @@ async def pick(
 
 
 async def read_feed(feed: Feed) -> AsyncIterator[bytes]:
-    """Yields events, a line each."""
+    """Yields batches of event lines until the feed ends."""
     while lines := await feed.take():
         yield lines
 
@@ -103,7 +99,7 @@ def _read(path: Path, start: int) -> bytes:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
-        return b""  # nothing printed yet, or forgotten
+        return b""  # No output yet, or the log was deleted.
     try:
         return os.pread(descriptor, READ_BYTES, start)
     finally:
