@@ -16,13 +16,13 @@ import aiohttp
 
 
 class Page:
-    """One tab."""
+    """A browser tab, controlled over the DevTools protocol."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
         self._numbers = count(1)
         self.complaints: list[str] = []
-        """What the console said."""
+        """Console log entries and uncaught exceptions."""
 
     async def do(self, method: str, **params: object) -> dict[str, Any]:
         number = next(self._numbers)
@@ -43,7 +43,7 @@ class Page:
         return answer["result"].get("value")
 
     async def until(self, condition: str) -> None:
-        """Waits for something that the page comes to by itself."""
+        """Polls until a JavaScript expression is truthy."""
         while True:
             if await self.run(condition):
                 return
@@ -57,7 +57,7 @@ def wait_for(file: Path) -> None:
 
 @asynccontextmanager
 async def opened(program: str, folder: Path, url: str) -> AsyncIterator[Page]:
-    """Opens an address; 1,400 pixels wide."""
+    """Opens a URL in a window 1,400 pixels wide."""
     options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run"]
     quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
     mine = ["--remote-debugging-port=0", f"--user-data-dir={folder}", "--window-size=1400,900"]

@@ -1,4 +1,4 @@
-"""A child that serves, with an engine that does what a test says."""
+"""Fixtures for a real API process backed by a fake engine."""
 
 from __future__ import annotations
 

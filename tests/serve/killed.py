@@ -1,4 +1,4 @@
-"""A node that is killed again and again under load, and what its books must say afterwards."""
+"""A harness that repeatedly kills a daemon under load and verifies its ledger."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ from support.guests import program, wasm, write
 
 PAYS = 1_000
 PAYS_THINKER = 20_000_000
-"""For a million multiplications."""
+"""Reward in credits per million multiplications."""
 ORDERS = 1_000
-"""More than there is time for."""
+"""Number of inference orders; more than a test run can complete."""
 PRICE = 1_000
-"""Of an outbound request."""
+"""Price of an outbound request, in credits."""
 WIDTH = 8
 PART = GrantTerms(energy_uj=400_000_000, cost_microusd=90_000_000)
 PRIMES = [n for n in range(1_000_000, 1_040_000) if all(n % d for d in range(2, 1_020))]
@@ -45,7 +45,7 @@ THINK = """
                      (i32.const 4096) (i32.const 128) (i32.const 65536) (i32.const 4096)))
   (br $on))
 """
-"""Has the model `digits` run for ever."""
+"""Guest code that runs the `digits` model in an infinite loop."""
 AGENT = """
 import json, os, time, urllib.request
 while True:
@@ -63,7 +63,7 @@ while True:
 
 
 def worker(receiver: int) -> bytes:
-    """Hands in primes, and sends a little of what it earns to another process."""
+    """Builds a guest that reports primes and transfers some earnings to `receiver`."""
     lines = "".join(f"{n:<{WIDTH}}" for n in PRIMES)
     return program(
         f"""(loop $on
@@ -81,7 +81,7 @@ def worker(receiver: int) -> bytes:
 
 
 def asker(url: str) -> bytes:
-    """Makes outbound requests for ever."""
+    """Builds a guest that makes outbound requests in an infinite loop."""
     request = f"GET {url}"
     return wasm(
         f"""(module
@@ -97,21 +97,21 @@ def asker(url: str) -> bytes:
 
 
 def read_lines(path: Path) -> list[str]:
-    """A life that was short has no events."""
+    """Returns a file's lines. A short-lived daemon may not have created the file."""
     return path.read_text("utf-8").splitlines() if path.exists() else []
 
 
 class KilledNode:
-    """Starts, loads, kills and judges it."""
+    """Starts, loads and kills a daemon, then checks its persisted state."""
 
     def __init__(self, folder: Path, provider: Provider, seed: int) -> None:
         self.state = folder / "node"
         self._folder = folder
         self._provider = provider
         self._ended: dict[int, dict[str, str]] = {}
-        """Records of processes, by their numbers: a node forgets them after a while."""
+        """Exit records by process number, collected here because the daemon evicts old ones."""
         self._lives = 0
-        # Registered, it is there at once in each life.
+        # Register the model in advance, so that every boot can use it immediately.
         model = Model(network())
         model.save(ModelStore(folder / "data/models"))
         file = folder / "node.toml"
@@ -160,7 +160,7 @@ class KilledNode:
             time.sleep(0.005)
 
     def load(self) -> None:
-        """Hands it work that goes on for ever, and comes back when it was lost."""
+        """Submits jobs that run forever and restart after a crash."""
         module = write(self._folder, "worker", worker(receiver=2))
         fleet = self._folder / "load.toml"
         processes = "".join(
@@ -200,18 +200,18 @@ class KilledNode:
                 holder.submit("samples:spin.wasm", name=f"{name}-spin", **again)
 
     def kill(self, *, in_recovery: bool) -> None:
-        """Ends it without a word, at some moment of its start or of its life."""
+        """Sends SIGKILL at a random time during startup or normal operation."""
         assert self._process is not None
         if not in_recovery:
             self.await_ready()
-        # Now and then it lives long enough for a model's answer.
+        # Sometimes run long enough for a model call to complete.
         time.sleep(self._random.uniform(0, self._random.choice([0.3, 0.7, 2])))
         self._process.send_signal(signal.SIGKILL)
         self._process.wait()
         self._note_ended()
 
     def cut_power(self) -> None:
-        """Takes away what a dead machine would: all shared memory, and what no disk was told of."""
+        """Simulates a power failure by discarding shared memory and unsynced audit data."""
         Meters(self.state).close()
         with sqlite3.connect(self.state / "node.db") as books:
             waiting = books.execute("SELECT value FROM outbox ORDER BY key").fetchall()
@@ -237,7 +237,7 @@ class KilledNode:
         books.close()
 
     def _sum(self, name: str, figure: str) -> int:
-        """Adds up a figure of all lives of a process."""
+        """Sums a field over all attempts of a process."""
         records = [record for record in self._ended.values() if record["name"] == name]
         return sum(int(record[figure]) for record in records)
 
@@ -247,7 +247,7 @@ class KilledNode:
             self._process.wait()
 
     def judge(self) -> int:
-        """Checks the books by their files alone; returns how many results were paid."""
+        """Checks ledger invariants from the files on disk; returns the paid result count."""
         with sqlite3.connect(self.state / "node.db") as books:
 
             def rows(table: str) -> dict[str, object]:
@@ -284,11 +284,11 @@ class KilledNode:
         assert sorted(told) == sorted(set(told))
         assert len(told) == len(results)
         asked = sum(seen.path == "/v1/models" for seen in self._provider.seen)
-        # A price is on disk before its request leaves: with each life one may not have left.
+        # The charge is committed before the request is sent, so each boot may overcharge by one.
         paid = self._sum("asker", "request_credits")
         assert PRICE * asked <= paid <= PRICE * (asked + self._lives)
         assert asked > 0
-        # What was in flight was charged, and never told of.
+        # Inferences in flight at a crash are charged but produce no event.
         for name in ("thinker", "pupil"):
             calls = [e for e in events if (e["event"], e.get("process")) == ("inference", name)]
             charged = sum(int(call["charged_credits"]) for call in calls)

@@ -1,4 +1,4 @@
-"""A node in a process and a folder of its own, that may end in any way."""
+"""Runs a standalone daemon as a subprocess, for restart and failure tests."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from support.program import await_true
 
 
 class LoneNode:
-    """Starts it with a budget of 1 kJ, and ends it if it lives.
+    """A context manager that runs a daemon with a budget of 1 kJ.
 
     Raises:
-        AssertionError: it did not start; has what it said.
+        AssertionError: the daemon failed to start; the message contains its log.
     """
 
     minted = 1_000_000_000
@@ -71,7 +71,7 @@ class LoneNode:
         return {account.name: account.balance_credits for account in self.client.accounts()}
 
     def credits(self) -> int:
-        """Adds up what its books say after its end."""
+        """Returns the sum of all balances in the stopped daemon's database."""
         with sqlite3.connect(self.state / "node.db") as books:
             rows = books.execute("SELECT value FROM balances").fetchall()
         books.close()

@@ -1,5 +1,7 @@
-"""An engine's end of the link that runs nothing: processes are entries of a dictionary, and live,
-print and end when a test says so. The child that it starts is the product's."""
+"""A fake engine behind the real API process.
+
+Processes are dictionary entries that start, print and exit under the test's control.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +75,7 @@ def process(name: str, pid: int, **fields: object) -> api.Process:
 
 
 class SmallEngine:
-    """Answers verbs from its thread; whatever a test calls, it does there, too."""
+    """A fake engine that handles RPC requests and test actions on its own thread."""
 
     def __init__(self, link: socket.socket, folder: Path) -> None:
         self.link = Link(link, verbs.Question)
@@ -86,18 +88,18 @@ class SmallEngine:
         self._thread.start()
 
     def forget(self) -> None:
-        """Begins anew; process numbers go on."""
+        """Resets all state except the PID counter."""
         self.processes: dict[str, api.Process] = {}
         default = api.Account(name="default", balance_credits=9, share_ppm=10**6, processes=0)
         self.accounts = {"default": default}
         self.verbs: list[verbs.Verb] = []
         self.held: list[int] = []
-        """Questions that wait for an answer."""
+        """IDs of unanswered requests."""
         self.holds: type[object] | None = None
-        """Verbs that are not answered by themselves."""
+        """A request type to leave unanswered."""
 
     def do(self, call: Callable[[], object]) -> None:
-        """Has the engine's thread call something, and waits until it is sent."""
+        """Runs `call` on the engine thread and waits until its messages are flushed."""
         done = threading.Event()
         self._calls += [call, done.set]
         self._rope.send(b"x")
@@ -276,7 +278,7 @@ class SmallEngine:
 
 
 class Client(http.client.HTTPConnection):
-    """Speaks with a node over its Unix socket, or its address."""
+    """An HTTP client for the daemon's Unix socket or loopback port."""
 
     def __init__(self, path: Path | None = None, port: int = 0) -> None:
         super().__init__("localhost", port or None, timeout=60)
@@ -303,7 +305,7 @@ class Client(http.client.HTTPConnection):
 
 
 class Served:
-    """A child that serves, its engine, and how it is reached."""
+    """A running API process with its fake engine and its addresses."""
 
     def __init__(self, engine: SmallEngine, path: Path, port: int, child: subprocess.Popen) -> None:
         self.engine = engine
@@ -313,7 +315,7 @@ class Served:
         self.clients: list[Client] = []
 
     def forget(self) -> None:
-        """Makes it as new for the next test."""
+        """Closes all clients and resets the engine for the next test."""
         for client in self.clients:
             client.close()
         self.clients.clear()
@@ -327,7 +329,7 @@ class Served:
 
 @contextmanager
 def serving(folder: Path, doors: Doors | None = None) -> Iterator[Served]:
-    """Starts a child; `doors` lets in others than the owner, instead of a page on loopback."""
+    """Starts an API process. `doors` replaces the default loopback listener."""
     ours, theirs = socket.socketpair()
     path = folder / "node.sock"
     door = socket.socket(socket.AF_UNIX)

@@ -1,4 +1,4 @@
-"""Goal: accounts that came with submissions go when nobody uses them; share and money go back."""
+"""Closed and expired accounts return their balance and income share to the default account."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +23,7 @@ class Rows(dict[str, Any]):
 
 @dataclass
 class Book:
-    """An account book on an economy without processes."""
+    """An account manager with a fake clock and no processes."""
 
     book: AccountBook
     economy: Economy

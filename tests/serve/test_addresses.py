@@ -1,5 +1,4 @@
-"""Goal: whatever is given as an address is understood, or refused by name; nothing else happens.
-Method: generated texts, and addresses written and read again; nothing is listened at."""
+"""Example and property tests for parsing bind addresses and node URLs."""
 
 from __future__ import annotations
 

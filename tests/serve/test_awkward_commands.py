@@ -1,5 +1,4 @@
-"""Goal: a command that cannot start ends with its reason, and harms nobody else on the node.
-Method: real commands on a real node."""
+"""Job edge cases on a real daemon: start failures, signals, low bids and restarts."""
 
 from __future__ import annotations
 
@@ -79,14 +78,14 @@ def test_a_bid_is_shown_though_the_process_sleeps(node: SyncNode) -> None:
 
 
 def test_who_bids_too_little_waits_though_it_hardly_works(node: SyncNode, tmp_path: Path) -> None:
-    """A command that sleeps is not held, and would do a little now and then."""
+    """A mostly sleeping command must be paused too, or it would run between sleeps."""
     file = tmp_path / "ticks"
     file.touch()
     loop = 'while :; do echo >> "$0"; sleep 0.3; done'
     ticking = node.submit(["sh", "-c", loop, str(file)], funds="50 J")
     await_true("it lives", lambda: file.stat().st_size > 2)
     ticking.bid(0.5)
-    node.submit(["true"]).wait()  # by then its cell has heard of it
+    node.submit(["true"]).wait()  # Wait for the cell to receive the new bid.
     ticks = file.stat().st_size
     node.submit(["sleep", "1"]).wait()
     assert (file.stat().st_size, ticking.info().state) == (ticks, "broke")
@@ -115,7 +114,7 @@ def test_who_is_started_again_is_never_out_of_sight(node: SyncNode) -> None:
 def test_work_that_is_sent_again_while_it_compiles_counts_once(
     node: SyncNode, tmp_path: Path
 ) -> None:
-    # A section that nobody reads makes it a module that no cache knows.
+    # A random custom section forces a compile cache miss.
     name = os.urandom(16)
     section = b"\0" + bytes([len(name) + 1, len(name)]) + name.hex()[: len(name)].encode()
     module = (REPOSITORY / "build/guests/streamer.wasm").read_bytes() + section

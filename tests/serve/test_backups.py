@@ -1,5 +1,4 @@
-"""Goal: a backup is whole, and no old books pass for the present ones.
-Method: nodes of this test's own, whose books are copied, put back and restored."""
+"""Backups of a real daemon are complete, and a rolled-back database is detected."""
 
 from __future__ import annotations
 
@@ -70,7 +69,7 @@ def test_books_that_were_copied_by_hand_are_refused_and_a_backup_takes_their_pla
     with node_on(state) as node:
         node.open_account("alice", funds="100 J")
     shutil.copy(state / "node.db", old)
-    time.sleep(1)  # books know seconds
+    time.sleep(1)  # The fence has a resolution of one second.
     with node_on(state) as node:
         node.open_account("bob", funds="1 J")
         assert call("backup", copy, "--node", state).returncode == 0

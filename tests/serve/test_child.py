@@ -1,5 +1,4 @@
-"""Goal: the HTTP child of a node keeps the node's secrets, and comes back when it dies.
-Method: the product's child, and no engine behind it."""
+"""The API process keeps its token private and can be restarted. Runs without an engine."""
 
 from __future__ import annotations
 
@@ -36,7 +35,7 @@ def test_nobody_reads_the_token_in_the_list_of_processes(folder: StateFolder) ->
         assert card is not None
         assert url is not None
         assert url.endswith(card.token)
-        assert card.pid == os.getpid()  # who ends that ends the node
+        assert card.pid == os.getpid()  # The engine's PID, so that signalling it stops the daemon.
         assert not [line for line in command_lines() if card.token.encode() in line]
     finally:
         child.close()
@@ -80,7 +79,7 @@ def test_uploads_go_when_no_process_needs_them(folder: StateFolder) -> None:
 
 
 def asked(child: HttpChild, folder: StateFolder) -> int:
-    """Has a client ask for the processes, and leave; returns the number of the question."""
+    """Requests the process list, disconnects, and returns the RPC request ID."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(folder.socket))
         client.sendall(b"GET /v1/processes HTTP/1.1\r\nHost: node\r\n\r\n")
@@ -88,7 +87,7 @@ def asked(child: HttpChild, folder: StateFolder) -> int:
 
 
 def next_question(child: HttpChild) -> int:
-    """Waits for the next that is about processes; the child also asks for itself."""
+    """Waits for a process list request, skipping the API process's own polling."""
     found: list[int] = []
 
     def look() -> list[int]:
@@ -101,7 +100,7 @@ def next_question(child: HttpChild) -> int:
 
 
 def child_of(folder: StateFolder) -> int:
-    """Returns the process that serves a folder."""
+    """Returns the PID of a state directory's API process."""
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
             line = path.read_bytes()
@@ -111,7 +110,7 @@ def child_of(folder: StateFolder) -> int:
 
 
 def command_lines() -> Iterator[bytes]:
-    """Yields those of all processes, as everybody sees them."""
+    """Yields the world-readable command line of every process."""
     for path in Path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):  # It has ended.
+        with suppress(OSError):  # The process has exited.
             yield path.read_bytes()

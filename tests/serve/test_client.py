@@ -1,5 +1,4 @@
-"""Goal: Python programs hand work to a node, follow it and act on it, with and without asyncio.
-Method: the product's HTTP child; processes of its engine live, print and end when a test says."""
+"""Tests the synchronous and asyncio clients against the API process and a fake engine."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ from serve.small_engine import TOKEN, Served
 
 
 def later(do: Callable[[], object]) -> threading.Thread:
-    """Does something beside what the test waits for."""
+    """Runs a function in a background thread."""
     thread = threading.Thread(target=do, daemon=True)
     thread.start()
     return thread
@@ -50,7 +49,7 @@ def test_work_is_handed_in_followed_and_paid(served: Served) -> None:
         served.engine.write("agent", b"bad\r\n", STDERR)
         assert process.returncode is None
         lines = process.logs()
-        # A line that is not complete waits for its rest, whatever the other stream says.
+        # A partial line is buffered independently of the other stream.
         assert [next(lines), next(lines)] == ["one", "bad"]
         served.engine.write("agent", b"o\nend")
         served.engine.end("agent", exit_code=3)
@@ -87,7 +86,7 @@ def test_the_same_with_asyncio(served: Served) -> None:
 
 
 def test_many_wait_at_once(served: Served) -> None:
-    """More than a pool of connections would hold."""
+    """Concurrent waits are not limited by the default connection pool size."""
     count = 150
 
     async def use() -> None:
@@ -121,7 +120,7 @@ def test_a_command_takes_its_callers_folder_and_environment(
     env = work.process["env"]
     assert isinstance(env, dict)
     assert env["TASK"] == "7\x1b[1m"
-    assert "ODD" not in env  # JSON has no form for it
+    assert "ODD" not in env  # JSON cannot encode non-UTF-8 values.
     assert work.folder == str(tmp_path)
     assert submission("x.wasm", {}).process == {"module": "x.wasm", "args": []}
     with pytest.raises(ConfigError):
@@ -175,7 +174,7 @@ def test_refusals_are_the_errors_that_they_are(served: Served, tmp_path: Path) -
         with pytest.raises(ConfigError) as several:
             node.submit_fleet(tmp_path / "fleet.toml")
         assert several.value.more
-        # After refusals the same connection serves on.
+        # The connection remains usable after error responses.
         assert node.info().processes == 1
 
 
@@ -259,7 +258,7 @@ def test_where_a_node_is_looked_for(tmp_path: Path) -> None:
 
 
 def test_a_closed_connection_is_opened_again(served: Served) -> None:
-    """The node's child may have been started again since the last question."""
+    """The API process may have restarted since the client's last request."""
     with SyncNode(find_node(served.path)) as node:
         node.info()
         (connection,) = node._idle
@@ -269,7 +268,7 @@ def test_a_closed_connection_is_opened_again(served: Served) -> None:
 
 
 def test_a_submission_counts_once_when_its_answer_is_lost(tmp_path: Path) -> None:
-    """A server of its own cuts the first answer; the second question bears the same id."""
+    """A stub server drops the first response; the retry has the same idempotency key."""
     listening = socket.socket(socket.AF_UNIX)
     listening.bind(str(tmp_path / "node.sock"))
     listening.listen()
@@ -303,7 +302,7 @@ def test_a_submission_counts_once_when_its_answer_is_lost(tmp_path: Path) -> Non
 
 
 def test_a_node_of_another_version_is_told_by_it(tmp_path: Path) -> None:
-    """A server of its own answers as a node does whose records have changed."""
+    """A stub server responds like a daemon with a different API schema."""
     listening = socket.socket(socket.AF_UNIX)
     listening.bind(str(tmp_path / "node.sock"))
     listening.listen()

@@ -1,5 +1,4 @@
-"""Goal: `maxwell.local_node()` is a real node that ends with its `with`, or with its program.
-Method: real guests on a real node, in a temporary folder."""
+"""`maxwell.local_node()` runs a real daemon that stops with its `with` block or parent."""
 
 from __future__ import annotations
 

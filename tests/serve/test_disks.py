@@ -1,7 +1,6 @@
-"""Goal: a node whose disk is full, fails or is read-only loses nothing, and says what is wrong.
+"""A daemon on a full, failing or read-only disk reports the error and loses no data.
 
-Method: nodes of this test's own, on small file systems that it mounts where it may, or under a
-limit for files that makes each write fail as on a broken disk.
+The tests mount a small tmpfs where permitted, and simulate write failures with `RLIMIT_FSIZE`.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ def fill(path: Path) -> None:
 
 
 def open_accounts(node: LoneNode) -> None:
-    """What was free in the books' own files may still take some."""
+    """Opens accounts until the free space inside the database files runs out."""
     for number in range(10_000):
         node.client.open_account(f"account-{number}")
 
@@ -70,7 +69,7 @@ def can_open(node: LoneNode) -> bool:
     try:
         node.client.open_account("afterwards")
     except MaxwellError as error:
-        return error.code == "MX2005"  # an answer was lost, and the account is there
+        return error.code == "MX2005"  # An earlier attempt succeeded but its response was lost.
     return True
 
 
@@ -78,7 +77,7 @@ def test_a_node_whose_disk_fails_ends_and_the_next_one_goes_on(tmp_path: Path) -
     with LoneNode(tmp_path / "node") as node:
         node.client.open_account("alice", funds="10 J")
         limits = resource.prlimit(node.pid, resource.RLIMIT_FSIZE)
-        # Its log is shorter, and its books are longer.
+        # This limit is above the log's size and below the database's.
         resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (8_192, limits[1]))
         with pytest.raises(NodeError):
             node.client.open_account("bob", funds="10 J")

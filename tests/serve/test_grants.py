@@ -1,7 +1,6 @@
-"""Goal: who has a grant needs nothing else of a node, and gets no more out of it than was granted.
+"""A grant is sufficient to run jobs, and never allows more than it specifies.
 
-Method: a real node with a page on loopback; owner, holders and helpers speak with it as people and
-programs do. Model calls go to a server of the tests.
+The tests use a real daemon with a loopback listener, and a mock model provider.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ def advance_clock(state: Path, seconds: int) -> None:
 
 @pytest.fixture(scope="module")
 def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder of a node that runs."""
+    """The state directory of a running daemon."""
     folder = tmp_path_factory.mktemp("node")
     words = ["up", "--state", str(folder), "--port", "0", "--cells", "1", "--power", "3000 W"]
     (folder / "clock").touch()
@@ -126,7 +125,7 @@ def test_a_grant_does_nothing_else(owner: SyncNode, state: Path) -> None:
 def test_from_elsewhere_a_grant_runs_what_is_sent_along(
     owner: SyncNode, state: Path, tmp_path: Path
 ) -> None:
-    """Whoever may run a program of the node's machine there is as good as its owner."""
+    """Running a native command would give a remote holder the owner's privileges."""
     card = read_card(state)
     assert card is not None
     made = owner.make_grant(NewGrant(energy="20 J"))
@@ -156,7 +155,7 @@ def test_from_elsewhere_a_grant_runs_what_is_sent_along(
 
 
 def test_copies_and_children_spend_the_grant_once(owner: SyncNode, state: Path) -> None:
-    """Forty children, each allowed the whole, at a time."""
+    """Forty competing jobs, each allowed the full amount, share one balance."""
     made = owner.make_grant(NewGrant(energy="2 J"))
     before = {account.name: account.balance_credits for account in owner.accounts()}
 
@@ -199,12 +198,12 @@ def test_a_revoked_grant_ends_what_runs_on_it(owner: SyncNode, state: Path) -> N
 
 
 def test_who_only_looks_leaves_nothing_behind(owner: SyncNode, state: Path) -> None:
-    """Otherwise a helper could use up all parts that a grant may have."""
+    """Queries must not register sub-grants, or a child job could exhaust their limit."""
     made = owner.make_grant(NewGrant(energy="5 J"))
     part = narrow(narrow(made.token, Terms(energy_uj=9)), Terms(energy_uj=8))
     with holder(state, part) as helper:
         assert [helper.grants()[0].energy_uj for _ in range(2)] == [8, 8]
-    owner.make_grant(NewGrant(energy="5 J"))  # is on disk, and with it all that came before
+    owner.make_grant(NewGrant(energy="5 J"))  # Forces a commit of all earlier changes.
     with sqlite3.connect(f"file:{state}/node.db?mode=ro", uri=True) as books:
         query = "SELECT count(*) FROM allowances WHERE key LIKE ?"
         found = books.execute(query, (f"grant:{made.grant.id}%",)).fetchone()
@@ -215,7 +214,7 @@ def test_who_only_looks_leaves_nothing_behind(owner: SyncNode, state: Path) -> N
 def test_a_grant_that_ends_while_a_module_is_admitted(
     owner: SyncNode, state: Path, tmp_path: Path
 ) -> None:
-    """Its money is there until everybody who was to have some has been answered."""
+    """The grant stays open until every pending submission has been answered."""
     made = owner.make_grant(NewGrant(energy="5 J"))
     functions = "(func (param i32) (result i32) local.get 0 i32.const 3 i32.mul)" * 60_000
     module = write(tmp_path, "large", wasm(f'(module {functions} (func (export "_start")))'))
@@ -241,7 +240,7 @@ def test_a_grant_expires_to_who_has_paid(owner: SyncNode, state: Path) -> None:
         advance_clock(state, 301)
         ending = process.wait()
         assert ending.reason == "its grant has expired"
-        # Of the node's commons it got a little, since somebody worked on its grant.
+        # The account also receives a small share of the commons, because its grant ran a job.
         await_true("the rest is back", lambda: lab() >= 100_000_000 - ending.paid_credits)
         with pytest.raises(GrantError, match="expired"):
             alice.grants()
@@ -299,7 +298,7 @@ def test_a_module_that_is_not_named_does_not_run(owner: SyncNode, state: Path) -
 
 
 def test_another_node_has_set_nothing_apart(owner: SyncNode, state: Path) -> None:
-    """One user's nodes sign with one key: only the books know whose grant it is."""
+    """A user's nodes share a signing key, so only the database identifies the issuer."""
     made = owner.make_grant(NewGrant(energy="5 J"))
     with maxwell.local_node(cells=1) as other:
         there = SyncNode(other.address._replace(grant=made.token))
@@ -351,7 +350,7 @@ sys.exit(sum(helper.wait() for helper in helpers))
 def test_an_agent_hands_parts_to_its_helpers(
     owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
 ) -> None:
-    """Each call is paid once, by the part that it is of, and the key stays with the node."""
+    """Each model call is charged once to its sub-grant, and the daemon keeps the API key."""
     made = owner.make_grant(NewGrant(energy="10 kJ", spend_max="1 USD"))
     helper = tmp_path / "helper.py"
     helper.write_text(HELPER)
@@ -375,7 +374,7 @@ def test_an_agent_hands_parts_to_its_helpers(
 
 
 def events(state: Path) -> list[str]:
-    """Returns the events of a node, once all of them are in its files."""
+    """Waits for three settled model calls in the audit log and returns all events."""
     found: list[str] = []
 
     def read() -> bool:
@@ -393,7 +392,7 @@ def events(state: Path) -> list[str]:
 def test_dollars_are_one_limit_for_all(
     owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
 ) -> None:
-    """A command's own limit holds for what it submits, too."""
+    """A command's spending limit also covers the jobs that it submits."""
     made = owner.make_grant(NewGrant(energy="10 kJ"))
     helper = tmp_path / "helper.py"
     helper.write_text(HELPER)

@@ -1,9 +1,9 @@
-"""Goal: nobody loses a credit, and nobody is paid twice, however a node ends.
+"""Crashes never lose credits or pay a result twice.
 
-Method: nodes under load, with rewards, transfers, commands, model calls, outbound requests and
-inferences in flight, are killed at random moments, one time in five while they recover; one time in
-three the machine goes, too. What is expected is read from their files: credits are conserved,
-results are paid once, and the audit follows over all gaps.
+A daemon is killed at random times with rewards, transfers, commands, model calls, outbound requests
+and inferences in flight. One kill in five happens during recovery, and one in three simulates a
+power failure. Its files must then show conserved credits, no duplicate payments and a valid audit
+trail.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Goal: a node that stays up keeps its promises to the programs on it: commands bid beside
-modules, whoever is to be started again is, and input goes to whom it is for.
-Method: real guests and commands on a real node; figures are the node's own."""
+"""Tests bidding, restart policies, stdin and termination with real jobs on a real daemon."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ pytestmark = pytest.mark.native
 
 @pytest.fixture(scope="module", params=["", "process-group"])
 def node(request: pytest.FixtureRequest) -> Iterator[SyncNode]:
-    """With the best meter that is here, and with signals alone."""
+    """A node with the best available meter, and one with the process-group fallback."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MAXWELL_METER", request.param)
         with maxwell.local_node(cells=1, power="30 W") as node:
@@ -74,7 +72,7 @@ def test_who_is_always_started_again_is_until_somebody_ends_it(node: SyncNode) -
     assert restarts == sorted(set(restarts))
     assert not [p for p in node.processes() if p.name == "again"]
     count = len(restarts)
-    # Whoever is submitted after it ends after any further life of it would have begun.
+    # Wait long enough that another restart would have happened.
     node.submit(["sleep", "0.5"], funds="1 J").wait()
     assert len(lives(node, what)) == count
 
@@ -94,7 +92,7 @@ def test_who_is_lost_with_its_cell_is_started_again_if_it_is_to_be(node: SyncNod
 
     await_true("one of them is back", is_back)
     gone = node.process("let-go").wait()
-    assert (gone.outcome, gone.balance_credits) == ("lost", 0)  # its account has it again
+    assert (gone.outcome, gone.balance_credits) == ("lost", 0)  # Refunded to the account.
     assert "cell 0 ended" in Path(node.info().state, "up.log").read_text()
     node.process("kept").kill()
 
@@ -110,7 +108,7 @@ def engine_of(node: SyncNode) -> int:
 
 
 def cell_of(node: SyncNode) -> int:
-    """Returns the process of the node's only cell."""
+    """Returns the PID of the node's only cell."""
     (cell,) = [p for p in descendants(engine_of(node)) if b"maxwell.node.cell" in words_of(p)]
     return cell
 
@@ -160,7 +158,7 @@ def test_a_fleet_brings_its_accounts_and_sponsors_and_they_outlive_nobody(
     other = tmp_path / "other.toml"
     other.write_text(file.read_text().replace('"scientist"', '"colleague"'))
     for _ in range(2):
-        # Side by side, each has its own sponsor: both are paid for the same primes.
+        # Concurrent submissions have separate sponsors, so both are paid for the same primes.
         pair = node.submit_fleet(file) + node.submit_fleet(other)
         endings = [process.wait() for process in pair]
         assert [(ending.outcome, ending.results) for ending in endings] == [("finished", 4)] * 2

@@ -1,5 +1,4 @@
-"""Goal: what a process prints stays readable, whatever becomes of the disk below it.
-Method: the log of one process, with a limit on the size of files where the disk would be full."""
+"""Tests log retention, and log integrity on a full disk simulated with `RLIMIT_FSIZE`."""
 
 from __future__ import annotations
 

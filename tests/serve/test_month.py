@@ -1,7 +1,6 @@
-"""Goal: after a month a node's books are as small as after an hour, and exact to the microjoule.
+"""After a simulated month, the daemon's state is still small and exact to the microjoule.
 
-Method: the product's ledger, books, records and usage under a clock of this test's own; the
-processes spend what it says, and no cell runs.
+Uses the real ledger, database, audit log and usage tracking with a fake clock and no cells.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ DAY_S = 86_400
 
 
 class LongNode(ANode):
-    """Keeps books and usage besides its records."""
+    """A simulated node that also persists its ledger and daily usage."""
 
     def __init__(self, state: Path, **options: Any) -> None:
         super().__init__(state, lambda: Store(state / "node.db"), **options)

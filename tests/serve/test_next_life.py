@@ -1,5 +1,4 @@
-"""Goal: after a stop a node has again who was to live on, and nobody else.
-Method: a node of this test's own is stopped and started again."""
+"""A restarted daemon resumes exactly the processes whose restart policy requires it."""
 
 from __future__ import annotations
 

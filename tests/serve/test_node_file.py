@@ -1,6 +1,6 @@
-"""Goal: a node has a file of its own, and the programs on it may use what that says.
+"""Jobs can use the request rules, models and rewards in a node's configuration file.
 
-Method: real nodes with real guests, whose requests go to a server of the test's own.
+The tests run real daemons and guests, and send outbound requests to a local server.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FETCH = REPOSITORY / "build/guests/fetch.wasm"
 
 @contextmanager
 def node_of(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]:
-    """Starts a node with a file, on the same state each time."""
+    """Runs a daemon with a configuration file, reusing the state directory under `folder`."""
     file = folder / "node.toml"
     if isinstance(text, Path):
         file = text
@@ -118,7 +118,7 @@ def test_processes_make_the_requests_of_their_node(tmp_path: Path, server: Serve
 
 
 def test_a_request_that_a_kill_cuts_off_is_charged_whole(tmp_path: Path, server: Server) -> None:
-    """Its price was on disk before it left: the server may have done what it was asked."""
+    """The charge is committed before sending, since the server may have acted on the request."""
     fleet = tmp_path / "fleet.toml"
     fleet.write_text(process(server.url, where="hang"))
     text = requests_to(server.url).replace('"1 mJ"', '"2 J"')
@@ -224,7 +224,7 @@ SCIENTIST = ["2000000000000", "2000000000300"]
 
 
 def test_rewards_of_a_node_pay_each_result_once_over_its_lives(tmp_path: Path) -> None:
-    """Who restarts a node pays for nothing again, and fills no escrow twice."""
+    """A daemon restart neither pays a result again nor refills an escrow."""
     (tmp_path / "judge.py").write_text(JUDGE)
     earned: list[int] = []
     for _ in range(2):

@@ -1,5 +1,4 @@
-"""Goal: the service manager that starts a node hears when it takes work, lives and ends, and a node
-without one says nothing. Method: a socket of the test's own, by path and by abstract name."""
+"""Tests `sd_notify` messages against local path-based and abstract Unix sockets."""
 
 from __future__ import annotations
 
@@ -38,7 +37,7 @@ def test_a_life(door: tuple[socket.socket, str]) -> None:
     environ = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "6000000", "HOME": "/"}
     now = [100 * S]
     manager = Manager(environ, lambda: now[0])
-    assert environ == {"HOME": "/"}  # commands are not to speak for the node
+    assert environ == {"HOME": "/"}  # Commands must not inherit the notification socket.
     assert manager.is_there
     manager.extend(30, "recovers")
     manager.ready("takes work")
@@ -75,7 +74,7 @@ def test_a_full_socket_is_tried_again(tmp_path: Path) -> None:
         listening.setblocking(False)
         environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
         manager = Manager(environ, lambda: now[0])
-        for _ in range(5_000):  # more than any system lets wait
+        for _ in range(5_000):  # Exceeds the socket's queue length.
             manager.beat()
             now[0] += S
         assert len(heard(listening)) < 5_000

@@ -1,5 +1,4 @@
-"""Goal: a node tells its service manager how it lives, collectors how it stands, and its owner who
-used what, also after it has ended. Method: a real node, whose manager is the test."""
+"""Tests a real daemon's systemd notifications, Prometheus metrics and usage history."""
 
 from __future__ import annotations
 
@@ -52,7 +51,7 @@ def test_a_life_as_a_service(tmp_path: Path) -> None:
 
 
 def figures(folder: Path) -> dict[tuple[str, str], float]:
-    """Reads the metrics: values by name and last label."""
+    """Returns metric values keyed by metric name and first label value."""
     client: http.client.HTTPConnection = Client(folder / "node.sock")
     client.request("GET", "/metrics")
     text = client.getresponse().read().decode()
@@ -65,7 +64,7 @@ def figures(folder: Path) -> dict[tuple[str, str], float]:
 
 
 def test_a_node_that_hangs_says_where(tmp_path: Path) -> None:
-    """Its manager ends it with a signal that tells of each thread."""
+    """The watchdog's SIGABRT makes the daemon print a traceback of every thread."""
     options = ("up", "--state", str(tmp_path / "node"), "--no-page", "--cells", "1")
     with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "60000000"}) as node:
         await_true("it serves", lambda: read_card(tmp_path / "node"), while_runs=node)
@@ -75,7 +74,7 @@ def test_a_node_that_hangs_says_where(tmp_path: Path) -> None:
 
 
 def test_what_was_used_is_exact_over_a_kill(tmp_path: Path) -> None:
-    """Whatever was burned is on somebody's bill, once: the books and the days are kept apart."""
+    """Daily usage matches the ledger's burned credits, although they are stored separately."""
     folder = tmp_path / "node"
     options = ("up", "--state", str(folder), "--no-page", "--cells", "1", "--power", "30W")
     used: list[int] = []
@@ -87,7 +86,7 @@ def test_what_was_used_is_exact_over_a_kill(tmp_path: Path) -> None:
             await_true("it has worked", lambda: spinner.info().energy_uj > 300_000)  # noqa: B023
             there.submit("samples:hello.wasm", funds="1 J").wait()
             used.append(energy_of(folder))
-        (folder / "node.json").unlink()  # a killed node leaves it
+        (folder / "node.json").unlink()  # A killed daemon leaves this file behind.
     assert used == sorted(used)
 
 

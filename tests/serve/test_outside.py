@@ -1,5 +1,7 @@
-"""Goal: from another machine a node is reached safely, or the client is told plainly why not.
-Method: the product's child behind TLS on loopback, asked by both clients and as a browser does."""
+"""Tests remote access: TLS, certificates, tokens and their error messages.
+
+Both Python clients and browser-like requests connect to the real API process on loopback.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,7 @@ def outside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Served, 
 
 
 def outcome(address: str) -> MaxwellError | None:
-    """Returns what both clients say of an address, which is the same."""
+    """Connects with both clients, checks that they agree, and returns the error, if any."""
 
     async def ask() -> None:
         async with maxwell.connect(address, token="") as node:
@@ -84,7 +86,7 @@ def test_one_address_is_all_that_a_client_needs(outside: tuple[Served, Address])
         assert process.wait().outcome == "finished"
         connections = list(node._idle)
         assert [p.name for p in node.processes(ended=True)] == ["a"]
-        assert node._idle == connections  # TLS is spoken once
+        assert node._idle == connections  # The TLS connection is reused.
 
     async def read() -> list[str]:
         async with maxwell.connect(address.whole) as node:
@@ -120,7 +122,7 @@ def test_what_is_wrong_is_said_in_plain_words(
 
 
 def test_who_says_nothing_keeps_nobody_out(outside: tuple[Served, Address]) -> None:
-    """Some say nothing at all, and some stop in the middle of a greeting."""
+    """Clients that send nothing or stall during the handshake do not block others."""
     served, address = outside
     silent = [socket.create_connection(("127.0.0.1", served.port), 60) for _ in range(50)]
     chance = random.Random(15)
@@ -154,7 +156,7 @@ def test_a_port_that_is_taken_is_said() -> None:
 
 
 def test_a_machine_that_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody takes who comes here, and more than two do not fit in."""
+    """Connecting times out because the listener never accepts and its backlog is full."""
     monkeypatch.setattr(client, "CONNECT_S", 0.2)
     monkeypatch.setattr(aio, "ANSWER", aiohttp.ClientTimeout(sock_connect=0.2))
     with ExitStack() as stack:
@@ -171,7 +173,7 @@ def test_a_machine_that_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPa
 
 
 class Authority:
-    """Signs certificates, as a company's own does."""
+    """A private certificate authority."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -258,7 +260,7 @@ def test_a_renewed_certificate_is_shown(tmp_path: Path) -> None:
 
 
 def serial(shown: Shown) -> bytes:
-    """Returns the certificate that a client is shown, without a network."""
+    """Returns the server's certificate from an in-memory TLS handshake."""
     theirs, ours = ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname = False
@@ -278,7 +280,7 @@ def test_the_nodes_own_certificate_is_made_once_and_its_key_is_private(tmp_path:
     assert len(made.fingerprint) == 64
     assert own_certificate(tmp_path, ["another"]) == made
     assert stat.S_IMODE(Path(made.key).stat().st_mode) == 0o600
-    # Who prefers to trust it as a file can: strictly, with its name.
+    # Clients can also load the certificate as a CA file.
     context = ssl.create_default_context(cafile=made.path)
     assert context.get_ca_certs() is not None
     Path(made.path).write_text("-----BEGIN CERTIFICATE-----\nx")
@@ -328,7 +330,7 @@ def test_the_page_works_by_tls(outside: tuple[Served, Address]) -> None:
     cookie, *flags = entered.headers["set-cookie"].split("; ")
     assert {"Secure", "HttpOnly", "SameSite=Strict", "Path=/"} <= set(flags)
     assert cookie.startswith("__Host-")
-    # By any name: a machine has several.
+    # Any host name is accepted over TLS, since a machine can have several.
     assert ask("GET", "/", Cookie=cookie, Host="box.example:7654").status == 200
     served.engine.add("b")
     kill, here = "/v1/processes/b/kill", f"127.0.0.1:{served.port}"
@@ -352,7 +354,7 @@ def test_who_forgets_the_s_is_led_there(outside: tuple[Served, Address]) -> None
 
 
 def judged(guard: Guard, client: str, **scope: object) -> int:
-    """Returns the status that a request gets; 200 when it is let in."""
+    """Returns the middleware's HTTP status for a request; 200 if it is allowed."""
     request = {
         "type": "http",
         "method": "GET",
@@ -391,7 +393,7 @@ def test_plain_http_is_for_this_machine_alone() -> None:
 
 
 def test_the_page_keeps_its_plain_address_beside_https(tmp_path: Path) -> None:
-    """One port for both: who gives `--http 7654` loses nothing that worked before."""
+    """With `--http 7654`, one port serves both HTTPS and the local plain HTTP web UI."""
     free = socket.create_server(("127.0.0.1", 0))
     port = free.getsockname()[1]
     free.close()
@@ -414,7 +416,8 @@ def test_a_token_is_kept_and_may_be_replaced(tmp_path: Path) -> None:
     path.write_text("another-token-of-mine\n")
     path.chmod(0o644)
     assert str(now) == "another-token-of-mine"
-    assert str(Token(first, path)) == "another-token-of-mine"  # a child that was started again
+    # As after a restart of the API process.
+    assert str(Token(first, path)) == "another-token-of-mine"
     assert own_token(path) == "another-token-of-mine"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     for wrong in ("", "short", "with space in the middle", "x" * 300, "ü" * 20):

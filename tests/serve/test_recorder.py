@@ -1,5 +1,7 @@
-"""Goal: a node's records and its database agree, whatever ends the node.
-Method: the node without cells of `tests/receipts`, on the database of the product."""
+"""The audit log stays consistent with the state database across crashes.
+
+Uses the simulated node from `tests/receipts` with a real database.
+"""
 
 from __future__ import annotations
 

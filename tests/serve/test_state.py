@@ -1,5 +1,4 @@
-"""Goal: a node takes a folder of its own, and harms nothing that somebody else keeps in one.
-Method: folders as people have them, without a node."""
+"""Tests state directory setup and cleanup, which must leave unrelated files untouched."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node's database: what is committed survives, and nothing else."""
+"""Tests the state database's transactions, migrations and error handling."""
 
 import os
 import sqlite3

@@ -1,5 +1,4 @@
-"""Goal: the unit that `maxwell up --unit` prints works as it stands, with the options beside it.
-Method: systemd's own checker reads it, where there is one, and must not say a word."""
+"""Tests the unit that `maxwell up --unit` prints, using `systemd-analyze` if available."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Goal: files of other machines come whole or not at all, within limits that are said in time, and
-stay as long as they are needed.
-Method: the product's child, asked as any HTTP client does; ages are set, not waited for."""
+"""Uploads are atomic, checked against limits before transfer, and retained while needed.
+
+HTTP tests use the real API process. Expiry tests set modification times instead of waiting.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +77,7 @@ def test_a_fleet_file_comes_with_its_modules(client: Client, served: Served) -> 
 
 
 def test_what_cannot_come_is_refused_before_it_is_sent(client: Client, served: Served) -> None:
-    """Of the body nothing is ever sent: who waits for it would wait for ever."""
+    """The body is never sent, so a server that waited for it would hang."""
     size = 2 << 30
     status, answer = client.ask("GET", f"{path_of(b'x')}?bytes={size}")
     assert (status, b"1 GiB" in answer) == (413, True), answer
@@ -126,7 +127,7 @@ def test_limits_hold_for_all_together(tmp_path: Path) -> None:
     with pytest.raises(TooLarge, match="100 bytes"):
         uploads.check(sha(b""), 101)
     with uploads.receive(sha(b"2"), 100), pytest.raises(NoRoom, match="2 uploaded files"):
-        uploads.check(sha(b"3"), 100)  # the second has its room from the beginning
+        uploads.check(sha(b"3"), 100)  # The unfinished upload already counts.
     receive(uploads, b"3" * 100)
     assert receive(uploads, b"1" * 50) != first
 
@@ -149,7 +150,7 @@ def test_a_full_disk_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 def test_files_stay_while_they_are_needed_and_an_hour_longer(tmp_path: Path) -> None:
     uploads = Uploads(tmp_path / "uploads")
-    uploads.keep([])  # there is nothing yet
+    uploads.keep([])  # The directory does not exist yet.
     needed, old, asked, young = (receive(uploads, bytes([number])) for number in range(4))
     before = time.time() - KEPT_S - 60
     for digest in (needed, old, asked):

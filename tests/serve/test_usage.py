@@ -1,6 +1,8 @@
-"""Goal: what accounts used by day is exact, however often the node is killed, and is forgotten in
-time. Method: processes whose meters the test moves, a real store, and sums that the test keeps
-itself; a killed node is one whose last changes were never committed."""
+"""Daily usage stays exact across crashes, and old rows expire.
+
+The tests use fake meters and a real database, and simulate a crash by discarding uncommitted
+changes.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ def at_each_settlement(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Node:
-    """Lives on one database, from one kill to the next."""
+    """A simulated node that reopens the same database after each crash."""
 
     def __init__(self, path: Path, *, kept_days: int = 400) -> None:
         self.path = path
@@ -51,7 +53,7 @@ class Node:
         self.leased = list(self.living)
 
     def add(self, account: str) -> Entry:
-        """Takes a process in; no cell hears of it before its lease is on disk."""
+        """Adds a process and commits, as the daemon does before starting it on a cell."""
         number = len(self.all)
         config = ProcessConfig(name=f"p{number}", account=account)
         entry = Entry(number, config, SimpleNamespace(admission_credits=3, digest=""))
@@ -73,7 +75,7 @@ class Node:
         self.living.remove(entry)
 
     def kill(self) -> None:
-        """Ends without a word; the next life closes the leases that are open on disk."""
+        """Simulates a crash and recovers the leases that were open at the last commit."""
         self.store.close()
         leased = self.leased
         self.start()
@@ -155,12 +157,12 @@ def test_each_day_gets_its_part(tmp_path: Path) -> None:
     assert read_days(node.path, date(2026, 11, 3)) == days[1:]
     assert read_days(node.path, until=date(2026, 11, 2)) == days[:1]
     assert read_days(node.path, date(2026, 11, 4)) == []
-    # A clock that is set back a little finds the page that is open.
+    # A small backward clock step stays on the current day.
     node.now_s -= 120
     node.end(node.add("ada the 1st"))
     node.commit()
     assert [d.ended for d in read_days(node.path)] == [0, 2]
-    # One that was wrong by weeks goes on with the day that it comes back to.
+    # After a jump of weeks, counting resumes on the day that the clock returns to.
     node.now_s -= 30 * DAY_S
     node.end(node.add("ada the 1st"))
     node.commit()
@@ -195,7 +197,7 @@ def test_old_days_are_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_power_cut_takes_back_what_the_books_did_not_have(tmp_path: Path) -> None:
-    """Without a meter nobody knows the CPU time of a process: what was counted of it stands."""
+    """Without a meter the final CPU time is unknown, so the sampled value is kept."""
     node = Node(tmp_path / "node.db")
     entry = node.add("a")
     node.work(entry, 500)
@@ -204,7 +206,7 @@ def test_a_power_cut_takes_back_what_the_books_did_not_have(tmp_path: Path) -> N
     entry.slot.energy_uj = entry.slot.burned = 400
     entry.slot.cpu_ns = 0
     node.kill()
-    assert node.usage.since_start == {}  # no metric begins below zero
+    assert node.usage.since_start == {}  # No metric starts below zero.
     assert (node.total("a").energy_uj, node.total("a").cpu_ns) == (400, 500_000)
     node.kill()
     assert node.total("a").energy_uj == 400

@@ -1,5 +1,4 @@
-"""Goal: each request of docs/reference/node-api.md does what that page says, whatever clients send.
-Method: the product's HTTP child; processes of its engine live and end when a test says so."""
+"""Tests the HTTP API against docs/reference/node-api.md, using a fake engine."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from serve.small_engine import Client, Served, serving
 
 
 def until(served: Served, happens: Callable[[], object]) -> None:
-    """Keeps the child busy until something has reached the engine."""
+    """Sends requests to the API process until `happens` returns true."""
     client = served.client()
     while not happens():
         client.get("/v1/node")
@@ -56,7 +55,7 @@ def test_a_submission_reaches_the_engine_as_it_was_meant(
 
 
 def test_a_fleet_file_is_submitted_whole(served: Served, client: Client, tmp_path: Path) -> None:
-    """Who has no account is paid for by the node's own."""
+    """The default account pays for processes that specify no account."""
     (tmp_path / "fleet.toml").write_text(
         '[[account]]\nname = "team"\nfunds = "9 J"\n'
         '[[process]]\nname = "x"\nmodule = "x.wasm"\naccount = "team"\n'
@@ -160,7 +159,7 @@ def test_a_wait_ends_with_its_process(served: Served, client: Client) -> None:
     client.request("GET", "/v1/processes/a/wait")
     other = served.client()
     other.request("GET", "/v1/processes/a/wait")
-    other.close()  # a client that vanishes leaves nothing behind
+    other.close()  # A disconnected client must not affect other waiters.
     answer = client.getresponse()
     served.engine.end("a", "trapped", exit_code=3)
     ended = msgspec.json.decode(answer.read(), type=api.Process)
@@ -190,7 +189,7 @@ def test_logs_are_read_whole_in_part_and_as_text(served: Served, client: Client)
 
 
 def test_who_follows_a_log_reads_all_of_it(served: Served) -> None:
-    """However slowly: what waits for a reader waits in the file."""
+    """Slow readers lose no output, because the log file is their buffer."""
     served.engine.add("a")
     readers = [served.client() for _ in range(20)]
     for reader in readers:
@@ -199,7 +198,7 @@ def test_who_follows_a_log_reads_all_of_it(served: Served) -> None:
     lines = [b"%d" % number + b"." * 100_000 + b"\n" for number in range(50)]
     for line in lines:
         served.engine.write("a", line)
-        assert answers[0].readline() == line  # while it lives
+        assert answers[0].readline() == line  # Output arrives before the process exits.
     served.engine.end("a")
     for answer in answers[1:]:
         assert answer.read() == b"".join(lines)
@@ -215,7 +214,7 @@ def test_input_goes_to_a_process_as_fast_as_it_takes_it(served: Served, client: 
     client.endheaders()
     client.sock.settimeout(0.5)
     sent = 0
-    with suppress(TimeoutError):  # nobody reads: the pipe fills up, and no memory does
+    with suppress(TimeoutError):  # Backpressure blocks the sender instead of using memory.
         while sent < 200:
             client.send(b"%x\r\n%b\r\n" % (len(data), data))
             sent += 1

@@ -1,5 +1,4 @@
-"""Goal: /openapi.json says what a node does. Method: each route that it describes is asked, and an
-independent validator checks what comes; the official parser reads the figures for Prometheus."""
+"""Validates responses against `/openapi.json`, and `/metrics` with the Prometheus parser."""
 
 from __future__ import annotations
 
@@ -32,7 +31,7 @@ UPLOADED = sha256(b"text").hexdigest()
 
 
 class Description:
-    """What a node says of itself."""
+    """The daemon's OpenAPI document, with a schema validator."""
 
     def __init__(self, client: Client) -> None:
         self.document: dict[str, Any] = json.loads(client.get("/openapi.json"))
@@ -53,9 +52,9 @@ def test_each_route_does_what_its_description_says(served: Served, client: Clien
         for method, operation in methods.items()
     }
     account = described.document["components"]["schemas"]["Account"]["properties"]
-    assert account["share_ppm"]["description"] == "Of the node's income."
+    assert account["share_ppm"]["description"] == "The account's share of the node's income."
     assert sorted(operations) == sorted(route.name for route in ROUTES)
-    # An end of its process is what `wait` waits for.
+    # `wait` blocks until the process exits, so it must follow `kill`.
     last = ("kill", "wait")
     for name in [*(operations.keys() - {*last, "events"}), *last]:
         method, path, operation = operations[name]

@@ -1,5 +1,4 @@
-"""Goal: at the address that others of the machine reach, a node answers its owner alone.
-Method: the product's child on a loopback port, asked as a program and as a browser does."""
+"""Tests token, cookie, `Origin` and `Host` checks on the API's loopback listener."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ def test_a_program_shows_the_token(web: Client) -> None:
         status, body = web.ask("GET", "/v1/node", **headers)
         assert status == 401
         assert b"MX2004" in body
-    # In an address it would stand in histories and logs: it opens the page alone.
+    # Tokens in URLs leak into browser history and logs, so only the web UI accepts them.
     assert web.ask("GET", f"/v1/node?token={TOKEN}")[0] == 401
 
 

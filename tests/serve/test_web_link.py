@@ -1,5 +1,4 @@
-"""Goal: whatever a fleet file says of a process reaches the engine as it was read. Method: a
-submission with folders and input goes over a socket pair."""
+"""A process configuration with directories and stdin passes over the RPC channel intact."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Goal: people see who lives, who dies and why, and can fund the dying; users' text is never run.
-Method: the page in a headless Chromium, with an engine that does what the test says."""
+"""The web UI lists and funds processes and never executes user-supplied text.
+
+Runs headless Chromium against a fake engine.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ def test_the_page_asks_for_what_is_served_and_needs_nobody_else() -> None:
     for path in asked:
         assert any(re.fullmatch(pattern, path) for pattern in patterns), path
     addresses = set(re.findall(r"https?://[^'\"\s]+", PAGE))
-    assert addresses == {"http://www.w3.org/2000/svg"}  # the name of a format
+    assert addresses == {"http://www.w3.org/2000/svg"}  # An XML namespace, which is not fetched.
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|eval\(", PAGE)
 
 
@@ -75,4 +77,4 @@ async def look(served: Served, program: str, folder: Path) -> None:
         await page.until("document.querySelectorAll('#gone tbody tr').length === 2")
         assert await page.run("document.activeElement.textContent") == "gone"
         assert await page.run("document.title") == "Maxwell"
-        assert len(page.complaints) == 1, page.complaints  # the refused energy
+        assert len(page.complaints) == 1, page.complaints  # The rejected funding request.
