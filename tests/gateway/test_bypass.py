@@ -41,6 +41,8 @@ def test_every_key_is_replaced_or_warned_about(tmp_path):
         for name in spec.credentials:
             assert is_provider_key(name)
             environ = {name: "s3cret"}
+            if not spec.address:
+                environ |= dict.fromkeys(spec.addresses, "http://127.0.0.1:2")
             warnings = bypass_warnings(without_keys(environ), tmp_path, [])
             environ = without_keys(environ) | variables(1, new_key(), environ, [provider])
             assert bypass_warnings(environ, tmp_path, []) == warnings
