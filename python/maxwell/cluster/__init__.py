@@ -1,5 +1,5 @@
-"""Many nodes, one market: jobs on whichever node has cheap energy, kept in NATS JetStream.
+"""Schedules jobs across nodes by energy price, with shared state in NATS JetStream.
 
-`core` decides and does no I/O; `engine` speaks with JetStream, `member` with both and with the
-node. A node that has joined no cluster imports none of it.
+`core` makes decisions without I/O, `jetstream` stores the state, and `member` connects both to the
+local engine. A standalone node does not import this package.
 """

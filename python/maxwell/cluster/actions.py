@@ -1,4 +1,4 @@
-"""What a node of a cluster is to do: `maxwell.cluster.core` says it, and others do it."""
+"""Actions that the cluster reconciler returns for its caller to execute."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class WriteNode(NamedTuple):
 
     row: NodeRow
     last: int
-    """The revision that must be the present one; 0 when there is none."""
+    """The expected revision for compare-and-set; 0 if the row does not exist."""
 
 
 class WriteJob(NamedTuple):
@@ -26,13 +26,13 @@ class WriteJob(NamedTuple):
 
 
 class Start(NamedTuple):
-    """Run a job; doing it twice does it once."""
+    """Start a job on this node. Idempotent."""
 
     row: JobRow
 
 
 class Stop(NamedTuple):
-    """End what runs here for a job."""
+    """Stop a job's local process."""
 
     name: str
     fence: int
@@ -40,21 +40,21 @@ class Stop(NamedTuple):
 
 
 class Renew(NamedTuple):
-    """Let what runs here for a job go on under this node's present epoch."""
+    """Resume a job's local process under this node's current lease epoch."""
 
     name: str
     epoch: int
 
 
 class Lease(NamedTuple):
-    """Until when jobs may run here."""
+    """The deadline until which this node may run cluster jobs."""
 
     epoch: int
-    """Those that began under another one, or were renewed, may not."""
+    """Only jobs started or renewed under this epoch may run."""
     until_ms: int
 
 
 Action: TypeAlias = WriteNode | WriteJob | Start | Stop | Renew
 
 Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
-"""Changes a row; applied to one that has the change already, it returns it as it is."""
+"""An idempotent update to a job row."""

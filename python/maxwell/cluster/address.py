@@ -1,4 +1,4 @@
-"""How a cluster is named on the command line."""
+"""Validates the cluster URL and node name given on the command line."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 
 
 def check_join(url: str, name: str) -> None:
-    """Sees whether a node can join.
+    """Validates the `--join` and `--as` options.
 
     Raises:
-        ConfigError: MX1000 when the address or the name is none, or the client is not installed.
+        ConfigError: MX1000 if the URL or name is invalid, or the NATS client is not installed.
     """
     for server in url.split(","):
         try:

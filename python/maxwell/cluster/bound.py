@@ -1,7 +1,7 @@
-"""Living processes of this node that are no jobs: the other nodes give their names to nobody.
+"""Reserves cluster-wide names for pinned processes, which run only on this node.
 
-The node's row has them, so that nobody asks about a name. Of two that want the same one, the first
-in the order of rows gets it.
+The names are published in the node's row, so peers need no request to check one. If two nodes claim
+a name, the earlier write wins.
 """
 
 from __future__ import annotations
@@ -19,17 +19,12 @@ if TYPE_CHECKING:
     from maxwell.serve.http.engine import Engine
 
 BOUND_MAX: Final = 64
-"""So many names are in a node's row; where there are more, the others ask."""
+"""Maximum names in a node's row. Above this, peers query the node instead."""
 SAID_S: Final = 3.0
 
 
 class Bound:
-    """Knows them, and says them to the others.
-
-    Args:
-        member: this node's part of the cluster.
-        engine: the node's.
-    """
+    """Tracks pinned processes and publishes their names to the cluster."""
 
     def __init__(self, member: Member, engine: Engine) -> None:
         self._member = member
@@ -37,28 +32,28 @@ class Bound:
         self._living: set[str] = set()
         """All processes of this node, jobs included."""
         self._wanted: set[str] = set()
-        """Names of those that are being submitted."""
+        """Names claimed by submissions in progress."""
 
     async def begin(self) -> None:
-        """Finds who lives here."""
+        """Loads the engine's live processes and subscribes to changes."""
         early: list[Change] = []
         self._engine.on_change = early.append
         try:
             known = await self._engine.ask(verbs.Look(), verbs.Processes)
         except MaxwellError:
-            return  # the node ends
+            return  # The node is stopping.
         self._living = {process.name for process in known.processes}
-        for change in early:  # what is in the answer already changes nothing
+        for change in early:  # Replaying a change already in the snapshot is harmless.
             self._hear(change)
         self._engine.on_change = self._hear
         self._say()
 
     def is_living(self, name: str) -> bool:
-        """Returns whether a process of this node has a name."""
+        """Returns whether a live local process has this name."""
         return name in self._living
 
     async def claim(self, name: str) -> bool:
-        """Says a name to all nodes; returns whether it is still free then. `release` follows."""
+        """Publishes a name claim and returns whether it won. Always follow with `release`."""
         self._wanted.add(name)
         self._say()
         core = self._member.core
@@ -67,13 +62,13 @@ class Bound:
             row = core.nodes.get(core.name)
             return row is not None and (row.bound is None or name in row.bound)
 
-        if core.holds(self._member.now_ms()):  # else nobody hears it
+        if core.holds(self._member.now_ms()):  # Without a lease, peers cannot see the claim.
             await self._member.until(is_said, within_s=SAID_S)
         other, job = core.bound.get(name), core.jobs.get(name)
         return (other is None or other.node == core.name) and (job is None or job.state == "ended")
 
     def release(self, name: str) -> None:
-        """Notes that the process lives by now, or never will."""
+        """Drops a name claim once its submission has succeeded or failed."""
         self._wanted.discard(name)
         self._say()
 
@@ -85,7 +80,7 @@ class Bound:
         self._say()
 
     def _say(self) -> None:
-        """Has new names written at once, and others dropped with the next beat."""
+        """Publishes added names immediately, and removals with the next heartbeat."""
         core = self._member.core
         names = (self._living - core.guests.keys()) | self._wanted
         bound = tuple(sorted(names)) if len(names) <= BOUND_MAX else None

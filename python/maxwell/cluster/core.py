@@ -1,11 +1,11 @@
-"""What a node of a cluster does, decided without I/O: rows and times come in, actions go out.
+"""The cluster reconciler: a state machine that turns rows and time into actions.
 
-A node runs jobs only while its lease lasts, which it counts from before it last said that it lives.
-The others take them when they have not heard it for longer than that, and say so in its row first:
-then it must begin a new epoch, and take back job by job what is still its own. Every change of a
-row names the revision that was seen, so that of two who want the same one wins.
+A node runs jobs only while it holds a lease, measured from just before it sent its last confirmed
+heartbeat. Once the lease expires, peers mark the node as fenced and then take over its jobs. A
+fenced node must start a new epoch and reclaim each remaining job. Every write is a compare-and-set,
+so only one of two competing writers succeeds.
 
-The same code runs on real nodes and under a simulation of faults.
+The reconciler does no I/O, so the same code runs on real nodes and in the fault simulation.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 RETRY_MS: Final = 500
 SHORT_MS: Final = 500
-"""What ends sooner at its home is never written as running: that would cost as much as its end."""
+"""A job that finishes this quickly on its home node skips the `running` write."""
 _WITHDRAWN: Final = (
     '{"code":"MX2030","message":"the cluster did not answer when it was submitted",'
     '"hint":"submit it again"}'
@@ -33,25 +33,25 @@ _WITHDRAWN: Final = (
 
 
 class Core(Offering):
-    """One node's part: it decides layer by layer, of which each knows those below."""
+    """Reconciles local jobs with cluster state, on top of leasing and job assignment."""
 
     _scanned_ms = 0
-    """When all jobs were last looked at."""
+    """Time of the last full scan of jobs."""
 
-    # What is heard.
+    # Input events.
 
     def adopt(self, name: str, job: str, fence: int) -> None:
-        """Notes what an earlier life of this part has begun: it may be another node's by now."""
+        """Tracks an attempt from before an API process restart; it may have been reassigned."""
         self.guests[name] = Guest(job, fence, 0)
 
     def began(self, name: str, fence: int, pid: int) -> None:
-        """Notes that a job runs here."""
+        """Records that an attempt has started on this node."""
         guest = self._guest(name, fence)
         if guest is not None and guest.state == "starting":
             guest.state, guest.pid = "running", pid
 
     def refused(self, name: str, fence: int, ending: str, *, is_final: bool) -> None:
-        """Notes that a job cannot run here, or with `is_final` nowhere."""
+        """Records a failed start. With `is_final`, the job is not retried on any node."""
         guest = self._guest(name, fence)
         if guest is not None and guest.state == "starting":
             guest.state, guest.ending, guest.is_final = "refused", ending, is_final
@@ -66,15 +66,15 @@ class Core(Offering):
         is_final: bool = False,
         usage: JobUsage | None = None,
     ) -> None:
-        """Notes that what ran here for a job has ended.
+        """Records that a local attempt has ended.
 
         Args:
-            name: of the job.
-            fence: of its life.
-            ending: how, as JSON.
-            is_lost: whether it ended with its core or its node.
-            is_final: whether somebody wanted its end, or it exhausted a lifetime limit.
-            usage: of all its attempts, if known.
+            name: the job name.
+            fence: the attempt's fencing token.
+            ending: the exit record, as JSON.
+            is_lost: whether the attempt ended because its cell or node stopped.
+            is_final: whether the job was killed or exhausted a lifetime limit.
+            usage: the total across all attempts, if known.
         """
         guest = self._guest(name, fence)
         if guest is not None:
@@ -83,7 +83,7 @@ class Core(Offering):
             guest.usage = usage
 
     def move(self, name: str, target: str) -> bool:
-        """Has a job go elsewhere; returns whether it may: who is never started again stays."""
+        """Requests a migration; returns False unless the job is running and restartable."""
         row, guest = self.jobs.get(name), self.guests.get(name)
         if row is None or guest is None or guest.state != "running" or row.restart == "never":
             return False
@@ -92,13 +92,13 @@ class Core(Offering):
         return bool(guest.target)
 
     def stay(self) -> None:
-        """Lets jobs stay that have not begun to move."""
+        """Cancels migrations that have not started."""
         for guest in self.guests.values():
             if not guest.is_stopping:
                 guest.target = ""
 
     def begun(self, row: JobRow) -> JobRow:
-        """Returns a job's row with what this node knows of it, and has not written yet."""
+        """Returns a job's row, updated with a local start that is not yet published."""
         guest = self.guests.get(row.name)
         if row.state != "reserved" or guest is None or not guest.is_for(row) or not guest.pid:
             return row
@@ -109,10 +109,10 @@ class Core(Offering):
         self._look.add(name)
         return guest if guest is not None and guest.fence == fence else None
 
-    # What is done.
+    # Reconciliation.
 
     def turn(self, now_ms: int) -> list[Action]:
-        """Returns what is to be done now."""
+        """Runs one reconciliation pass and returns the actions to execute."""
         actions: list[Action] = []
         self._pass(now_ms)
         self._keep_lease(now_ms, actions)
@@ -167,12 +167,12 @@ class Core(Offering):
             self._amend(name, row, actions)
 
     def _remind(self, name: str, now_ms: int, actions: list[Action]) -> None:
-        """Writes again what the engine has forgotten of a job, once all rows were heard."""
+        """Rewrites a job row that JetStream lost, after allowing time for a resync."""
         if now_ms > self._calm_ms - LEASE_MS:
             self._write(self._remembered[name], actions)
 
     def _amend(self, name: str, row: JobRow | None, actions: list[Action]) -> None:
-        """Writes what somebody wanted changed, if nothing else was to be written."""
+        """Writes a job's pending amendments, or drops them if already applied."""
         changes = self._amendments.get(name, [])
         changed = row
         for change in changes:
@@ -183,7 +183,7 @@ class Core(Offering):
             self._write(row if row is not None else changed, actions)
 
     def _let_go(self, name: str, guest: Guest, actions: list[Action]) -> None:
-        """Ends what runs here for a job that is not this node's any more."""
+        """Stops the local attempt of a job that this node no longer owns."""
         if guest.state in ("ended", "refused"):
             del self.guests[name]
         elif not guest.is_stopping:
@@ -191,9 +191,9 @@ class Core(Offering):
             actions.append(Stop(name, guest.fence, "its job is another node's by now"))
 
     def _own(self, row: JobRow, guest: Guest | None, now_ms: int, actions: list[Action]) -> None:
-        """Does what is to be done for a job of this node."""
+        """Reconciles a job assigned to this node."""
         if row.epoch != self.epoch:
-            # It was this node's before a gap, and nobody has taken it.
+            # Reclaim a job from an earlier epoch that no peer has taken over.
             self._write(replace(row, epoch=self.epoch), actions)
         elif guest is None and self._is_taken_from(row):
             self._write(replace(row, state="ended", ending=refusal_text(taken(row.name))), actions)
@@ -227,7 +227,7 @@ class Core(Offering):
                 actions.append(Stop(row.name, guest.fence, f"it moves to node {guest.target}"))
 
     def _settle(self, row: JobRow, guest: Guest, actions: list[Action]) -> None:
-        """Writes how a job ended, or that it is to live again."""
+        """Marks a job as ended or reschedules it, according to its restart policy."""
         row = _begun(row, guest)
         lives_again = {
             "never": False,
@@ -244,7 +244,7 @@ class Core(Offering):
         return replace(row, state="ended", ending=guest.ending, refused=(), reason="")
 
     def _is_taken_from(self, row: JobRow) -> bool:
-        """Returns whether a process had a new job's name first that is bound to another node."""
+        """Returns whether a pinned process on a peer claimed a new job's name first."""
         bound = self.bound.get(row.name)
         return (
             bound is not None
@@ -256,14 +256,14 @@ class Core(Offering):
 
 
 def _unspent(row: JobRow) -> JobRow:
-    """Returns a job whose life did not begin: what pays for it pays for the next one."""
+    """Returns the row with an unstarted attempt's grant freed for the next attempt."""
     if not row.lives or row.lives[-1].fence != row.fence:
         return row
     return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))
 
 
 def _begun(row: JobRow, guest: Guest) -> JobRow:
-    """Returns a job with the number by which this node knows its process."""
+    """Returns the row with the local process ID filled in."""
     lives = tuple(
         replace(life, pid=guest.pid) if life.fence == row.fence else life for life in row.lives
     )

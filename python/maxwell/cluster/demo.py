@@ -1,7 +1,7 @@
-"""`maxwell demo --nodes`: some nodes on this machine, of which one gets hot.
+"""`maxwell demo --nodes`: a local cluster in which one node overheats.
 
-The nodes, their JetStream server and their pilots are the real ones, on loopback. Their
-temperatures are simulated: a part that each node's own power heats, and whose fan dies in one.
+The nodes, JetStream server and thermal controllers are real and run on loopback. Temperatures are
+simulated from each node's power draw, with a fan failure on one node.
 """
 
 from __future__ import annotations
@@ -37,20 +37,17 @@ peak = 75
 """
 JOBS_EACH: Final = 3
 BEGIN_S: Final = 300
-"""A machine that is new to Maxwell is measured first."""
+"""Startup timeout, long enough for first-run calibration."""
 CALM_S: Final = 6
 LEAVE_S: Final = 90
 LOOK_S: Final = 1.0
 
 
 class Shown:
-    """What one look finds.
-
-    Args:
-        client: of any node.
+    """A snapshot of the demo cluster.
 
     Attributes:
-        jobs: how many run on each node, by its name.
+        jobs: the number of running jobs, by node name.
     """
 
     def __init__(self, client: SyncNode) -> None:
@@ -68,11 +65,11 @@ class Shown:
 
 
 def run_demo(count: int, tell: Callable[[str], None]) -> bool:
-    """Shows how load leaves a node that gets hot; returns whether it did.
+    """Runs the demo and returns whether jobs migrated off the overheating node.
 
     Args:
-        count: how many nodes there are.
-        tell: is given each line.
+        count: the number of nodes.
+        tell: called with each line of output.
 
     Raises:
         MaxwellError: a node or the server did not start.
@@ -113,12 +110,12 @@ def _look(client: SyncNode, lasts_s: float) -> Iterator[Shown]:
 
 
 def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> SyncNode:
-    """Starts a node that ends with this program; returns it when it has joined."""
+    """Starts a node that exits with this process; returns a client once it has joined."""
     state = folder / name
     log = folder / f"{name}.log"
     words = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
     with log.open("wb") as errors:
-        child = subprocess.Popen(  # noqa: S603 - ourselves
+        child = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
             [sys.executable, "-P", "-m", "maxwell.serve.local", str(os.getpid()), *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

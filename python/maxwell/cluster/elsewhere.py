@@ -1,4 +1,4 @@
-"""Processes that are no jobs: each is bound to its node, which alone knows it."""
+"""Looks up processes that are pinned to other nodes and so have no job row."""
 
 from __future__ import annotations
 
@@ -15,17 +15,13 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
 
 LOOK_S: Final = 3.0
-"""A node that does not answer is left out after so long."""
+"""Timeout after which an unresponsive peer is skipped."""
 
 _process: Final = msgspec.json.Decoder(api.Process)
 
 
 class Elsewhere:
-    """Finds processes of the other nodes.
-
-    Args:
-        member: the node's part in the cluster.
-    """
+    """Queries peer nodes for their processes."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -42,15 +38,15 @@ class Elsewhere:
         ]
 
     async def find(self, name: str) -> api.Process | None:
-        """Returns the process of a name: the one that lives, or one that has ended."""
+        """Finds a process on a peer by name, preferring a live one to an exited one."""
         answers = await asyncio.gather(*(self._look(node, name) for node in self.nodes))
         found = [process for process in answers if process is not None]
         return min(found, key=lambda process: process.outcome is not None, default=None)
 
     async def has_living(self, name: str) -> bool:
-        """Returns whether a process that is no job has this name at another node.
+        """Returns whether a live pinned process on a peer has this name.
 
-        Nodes say these names in their rows; who has too many for that is asked.
+        Only peers with too many names to list in their rows are queried.
         """
         core = self._member.core
         bound = core.bound.get(name)
@@ -65,5 +61,5 @@ class Elsewhere:
             path = process_path(name)
             head = await self._member.relay.ask(node, "GET", path, within_s=LOOK_S)
         except MaxwellError:
-            return None  # it knows none, or does not answer
+            return None  # No such process, or the peer is unreachable.
         return _process.decode(head.body)

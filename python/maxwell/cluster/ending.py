@@ -1,4 +1,4 @@
-"""How a job ends that somebody has killed, wherever it is."""
+"""Handles kill requests for jobs anywhere in the cluster."""
 
 from __future__ import annotations
 
@@ -21,32 +21,27 @@ if TYPE_CHECKING:
     from maxwell.cluster.rows import JobRow
 
 ENDED_S = 10.0
-"""Who ends a job that no node runs hears after so long that nobody confirms it."""
+"""Timeout for recording the kill of a job that is not running on any node."""
 
 
 class Ending:
-    """Ends jobs.
-
-    Args:
-        member: the node's part in the cluster.
-        end_own: ends a process of this node.
-    """
+    """Kills cluster jobs, using `end_own` for local processes."""
 
     def __init__(self, member: Member, end_own: Callable[[verbs.End], Awaitable[Response]]) -> None:
         self._member = member
         self._end_own = end_own
 
     async def end_here(self, name: str, reason: str) -> Response:
-        """Ends a job that runs on this node; it lives nowhere again."""
+        """Kills a job running on this node and prevents its restart."""
         self._member.guests.unwanted.add(name)
         return await self._end_own(verbs.End(name, reason))
 
     async def end(self, row: JobRow, reason: str) -> Response:
-        """Ends a job; returns how it stands then.
+        """Kills a job and returns its resulting status.
 
         Raises:
-            NodeError: MX2002 when it has ended before, MX2030 when the cluster does not answer,
-                MX2034 when it has no room.
+            NodeError: MX2002 if it has already ended, MX2030 if the cluster is unreachable, MX2034
+                if JetStream is full.
         """
         core, me = self._member.core, self._member.name
         if row.state == "running" and row.node == me:
@@ -64,10 +59,10 @@ class Ending:
         return await self._end_row(row, reason)
 
     async def _end_row(self, row: JobRow, reason: str) -> Response:
-        """Ends a job that no living node runs.
+        """Marks a job as killed when no live node is running it.
 
         Raises:
-            NodeError: MX2030 when the cluster does not answer, MX2034 when it has no room.
+            NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
         """
         core, member = self._member.core, self._member
         ending = replace(process_of(row), state="dead", outcome="killed", reason=reason)
@@ -84,5 +79,5 @@ class Ending:
             if found is None or found.id != row.id or found.state == "ended":
                 return json_answer(ending if found is None else process_of(found))
             if found is not row:
-                return await self.end(found, reason)  # somebody has taken it meanwhile
+                return await self.end(found, reason)  # The row changed concurrently.
         raise unanswered(f"{row.name!r} has not ended")

@@ -1,4 +1,4 @@
-"""How a new job gets its row: under one name, and once, whatever becomes of messages."""
+"""Registers jobs idempotently under unique names."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from maxwell.cluster.rows import JobRow
 
 ENTER_S: Final = 20.0
-"""A job is refused when nobody has confirmed its row for so long."""
+"""A submission is rejected if its row is not confirmed within this time."""
 HEAR_S: Final = 1.0
-"""A row that nobody has confirmed is written again after so long."""
+"""Delay before retrying an unconfirmed write."""
 NAMES_MAX: Final = 10_000
 
 
 def unanswered(what: str) -> NodeError:
-    """Says what came to nothing since nobody confirms rows."""
+    """Returns the error for an operation that the cluster did not confirm."""
     return NodeError(
         f"the cluster does not answer: {what}",
         code="MX2030",
@@ -34,36 +34,36 @@ def unanswered(what: str) -> NodeError:
 
 
 def names_of(stem: str) -> Iterator[str]:
-    """Yields the names that a job may get when its client has chosen none."""
+    """Yields candidate names for a job submitted without one."""
     yield stem
     yield from (f"{stem}-{number}" for number in range(2, NAMES_MAX))
 
 
 class Entering:
-    """Writes the first rows of jobs.
+    """Creates the rows of new jobs.
 
     Args:
-        member: the node's part in the cluster.
-        is_living: tells whether a process that may be no job has a name.
+        member: the local cluster member.
+        is_living: returns whether any live process, including a pinned one, has a given name.
     """
 
     def __init__(self, member: Member, is_living: Callable[[str], Awaitable[bool]]) -> None:
         self._member = member
         self._is_living = is_living
         self._under_way: dict[str, asyncio.Task[JobRow]] = {}
-        """By the ids of jobs: whoever asks again waits for the same answer."""
+        """Pending registrations by job ID, so that retries share one result."""
 
     async def enter(self, row: JobRow, *, is_named: bool) -> JobRow:
-        """Writes a new job, under a name that is free; returns its row.
+        """Registers a job under an unused name and returns its row.
 
         Args:
-            row: with the name that it is to have, or with the stem of one.
-            is_named: whether it must be that very name.
+            row: the job, with its requested name or name prefix.
+            is_named: whether the exact name is required.
 
         Raises:
-            NodeError: MX2005 when the name is taken, MX2030 when the cluster does not answer,
-                MX2034 when it has no room.
-            InsufficientEnergy: MX1301 when the account holds less than it is to get.
+            NodeError: MX2005 if the name is taken, MX2030 if the cluster is unreachable, MX2034 if
+                JetStream is full.
+            InsufficientEnergy: MX1301 if the account cannot fund the job.
         """
         task = self._under_way.get(row.id)
         if task is None:
@@ -75,7 +75,7 @@ class Entering:
     def _forget(self, id_: str, task: asyncio.Task[JobRow]) -> None:
         del self._under_way[id_]
         if not task.cancelled():
-            task.exception()  # who asked may have gone
+            task.exception()  # Mark it as retrieved; the client may have disconnected.
 
     async def _enter(self, row: JobRow, *, is_named: bool) -> JobRow:
         core, stem = self._member.core, row.name
@@ -101,16 +101,16 @@ class Entering:
 
 
 class _Writing:
-    """One job on its way into the rows."""
+    """A job registration in progress."""
 
     def __init__(self, member: Member, row: JobRow) -> None:
         self._member, self._row = member, row
         self._end_ms = member.now_ms() + ENTER_S * 1_000
 
     async def write(self, name: str) -> JobRow:
-        """Returns the row that has a name in the end: this job's, or that of who was faster.
+        """Tries to register a name and returns the winning row, which may be another job's.
 
-        Another name is not tried before that is known: the job would run twice.
+        Trying another name before the outcome is known could run the job twice.
         """
         member, core = self._member, self._member.core
         before = core.jobs.get(name)
@@ -126,10 +126,10 @@ class _Writing:
                 if action is not None and await member.write(action) is not None:
                     return action.row
             except NodeError as error:
-                core.withdraw(row.id)  # an earlier try may still arrive
+                core.withdraw(row.id)  # An earlier write may still be applied.
                 error.message += f": {name!r} was not submitted"
                 raise
-            # Somebody was faster, or nobody knows: the rows will say it.
+            # The write conflicted or timed out; the watch will show the outcome.
             await member.until(lambda: core.jobs.get(name) is not before, within_s=HEAR_S)
             found = core.jobs.get(name)
             if found is not None and found is not before:
@@ -139,10 +139,10 @@ class _Writing:
                 raise unanswered(f"{name!r} was not submitted")
 
     async def give_back(self, found: JobRow | None) -> None:
-        """Returns energy that was set apart, unless the job's row has it."""
+        """Releases reserved energy that the job's row does not reference."""
         kept: set[str] = set()
         if found is not None and found.id == self._row.id:
             kept = {*found.grants, *(life.grant for life in found.lives)}
         for grant in {*self._row.grants} - kept:
-            with suppress(MaxwellError):  # the disk is full, or the node ends
+            with suppress(MaxwellError):  # The disk is full or the node is stopping.
                 await self._member.money.release(grant)

@@ -36,24 +36,19 @@ PATH: Final = "/v1/cluster/files/"
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """Files that a node is to have, too."""
+    """A request for a peer to replicate files."""
 
     digests: list[str]
 
 
 def digests_of(row: JobRow) -> list[str]:
-    """Returns which files a job needs."""
+    """Returns the digests of the files that a job needs."""
     work = msgspec.json.decode(row.work, type=Submission)
     return [*work.files.values(), *({row.folder, row.sent} - {""})]
 
 
 class Files:
-    """Gets files that are not here.
-
-    Args:
-        member: the node.
-        uploads: its files.
-    """
+    """Downloads, replicates and retains job files."""
 
     def __init__(self, member: Member, uploads: Uploads) -> None:
         self._member = member
@@ -89,13 +84,13 @@ class Files:
                     self._coming.pop(digest, None)
 
     async def send(self, node: str, digests: list[str]) -> None:
-        """Has another node get files, too."""
+        """Asks a peer to replicate files."""
         if node != self._member.name and digests:
             body = msgspec.json.encode(Wanted(digests))
             await self._member.relay.ask(node, "POST", PATH.rstrip("/"), body)
 
     async def spread(self, row: JobRow) -> None:
-        """Has a second node keep the files of a job that may live again when its first is dead."""
+        """Replicates a local job's files to a peer, so that it can restart if this node fails."""
         here = self._member.core.jobs.get(row.name, row).node == self._member.name
         others = [
             node.name
@@ -223,7 +218,7 @@ def _needed(rows: Iterable[JobRow]) -> set[str]:
 
 
 async def read_blocks(path: Path) -> AsyncIterator[bytes]:
-    """Yields a file."""
+    """Reads a file in blocks without blocking the event loop."""
     with path.open("rb") as file:
         while block := await asyncio.to_thread(file.read, BLOCK_BYTES):
             yield block

@@ -1,7 +1,7 @@
-"""More energy for a job that runs, wherever that is: the account that submitted it pays.
+"""Tops up a running job on any node from the account that submitted it.
 
-Its home sets it apart besides what that life has, and notes so in the job's row. Only then the node
-that runs the job gives as much, and has both on its bill.
+The home node reserves the extra energy and records it in the job's row. Only then does the
+executing node credit the job. Its bill covers both the initial funds and the top-up.
 """
 
 from __future__ import annotations
@@ -23,28 +23,24 @@ if TYPE_CHECKING:
     from maxwell.serve.http.engine import Engine
 
 NOTED_S: Final = 10.0
-"""A row says in this time what was set apart, or it is taken back."""
+"""A top-up is refunded if it does not appear in the job's row within this time."""
 _process: Final = msgspec.json.Decoder(api.Process)
 
 
 class Funding:
-    """Gives it.
-
-    Args:
-        member: the node's part in the cluster.
-        engine: the node's.
-    """
+    """Handles top-up requests for cluster jobs."""
 
     def __init__(self, member: Member, engine: Engine) -> None:
         self._member = member
         self._engine = engine
 
     async def fund(self, row: JobRow, credits: int) -> api.Process:
-        """Gives a job more; returns how it stands then.
+        """Adds credits to a job and returns its resulting status.
 
         Raises:
-            NodeError: MX2002 when it does not run, MX2030 or MX2031 when somebody does not answer.
-            InsufficientEnergy: MX1301 when its account holds less.
+            NodeError: MX2002 if it is not running, MX2030 or MX2031 if the cluster or a peer is
+                unreachable.
+            InsufficientEnergy: MX1301 if the account balance is too low.
         """
         if row.home != self._member.name:
             return await self._ask(row.home, f"{row.name}/fund", Gift("", credits))
@@ -71,7 +67,7 @@ class Funding:
         return await self._ask(row.node, f"{row.name}/give", gift)
 
     async def give(self, name: str, gift: Gift) -> api.Process:
-        """Gives a job of this node what its home has set apart."""
+        """Credits a local job with a top-up reserved by its home node."""
         row = self._member.core.jobs.get(name)
         if row is None or not await self._member.until(
             lambda: self._has(row, gift), within_s=NOTED_S
@@ -87,7 +83,7 @@ class Funding:
         return now is not None and any(gift in life.gifts for life in now.lives)
 
     def _is_over(self, row: JobRow) -> bool:
-        """Returns whether the life is over that was to get something."""
+        """Returns whether the attempt being topped up has ended."""
         now = self._member.core.jobs.get(row.name)
         return now is None or all(life.fence != row.fence for life in now.lives)
 
@@ -97,7 +93,7 @@ class Funding:
 
 
 def _with(row: JobRow, fence: int, gift: Gift) -> JobRow:
-    """Returns a row with a gift for one life, if that is not over."""
+    """Returns the row with a top-up added to an attempt, if that attempt is still open."""
     lives = tuple(
         replace(life, gifts=(*life.gifts, gift))
         if life.fence == fence and gift not in life.gifts

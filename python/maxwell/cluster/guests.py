@@ -1,4 +1,4 @@
-"""What runs on this node for the cluster: ordinary processes of the node."""
+"""Runs cluster jobs as ordinary processes in the local engine."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 LEAVE_S: Final = 2.0
 _HELD_PPM: Final = 1
-"""Who bids so little gets no time."""
+"""A bid too low to win CPU time, used to pause a job."""
 _MISTAKES: Final = ("MX10", "MX11", "MX12", "MX15")
-"""Codes of what no node could run."""
+"""Prefixes of error codes that would recur on every node."""
 
 _POOR: Final = "MX1301"
-"""The account holds too little: at a job's home that is said to who submits it."""
+"""Insufficient funds. On a job's home node, this error is returned to the submitter."""
 _BUSY: Final = (_POOR, "MX2005", "MX2007")
 """Codes of conditions that a queued job waits out: no funds, name in use, admission paused."""
 START_RETRY_S: Final = 600.0
@@ -48,13 +48,10 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Guests:
-    """Runs them.
+    """Starts, monitors and stops the jobs assigned to this node.
 
-    Args:
-        member: this node's part of the cluster.
-        engine: the node's.
-        uploads: its files.
-        lives: a file that says what runs, for another life of this part.
+    Active attempts are journaled to the file `lives`, so that a restarted API process can adopt
+    them.
     """
 
     def __init__(
@@ -71,10 +68,10 @@ class Guests:
         self._uploads = uploads
         self._tasks: set[asyncio.Task[None]] = set()
         self._bids: dict[str, int | None] = {}
-        """What each was submitted with."""
+        """Each job's original bid."""
         self._frozen: set[str] = set()
         self._leased = Lease(0, 0)
-        """What the cells were told."""
+        """The last lease sent to the cells."""
         self._stopping: set[tuple[str, int]] = set()
         self._unpacked: set[str] = set()
         """Jobs that may have a working directory on this node."""
@@ -82,13 +79,13 @@ class Guests:
         """When this node first failed to prepare each job, by job ID."""
         self._lives = Lives(lives)
         self.read: dict[str, verbs.Submit] = {}
-        """Jobs that are being submitted here, by their ids: they need not be read again."""
+        """Parsed submissions in progress, cached by job ID."""
         self.unwanted: set[str] = set()
-        """Jobs that somebody has ended."""
+        """Names of killed jobs, which must not restart."""
         engine.on_checkpoint = lambda sent: self._do(store_checkpoint(member, engine, sent))
 
     def adopt(self) -> None:
-        """Finds what an earlier life of this part has begun."""
+        """Reattaches to attempts started before the API process restarted."""
         for name, (job, fence) in self._lives.known.items():
             self._core.adopt(name, job, fence)
             self._unpacked.add(name)
@@ -104,39 +101,39 @@ class Guests:
         await self._follow(name, fence, watch)
 
     def start(self, row: JobRow) -> None:
-        """Runs a job, or finds it running."""
+        """Starts a job, or reattaches if it is already running."""
         self._do(self._supervise(row.name, row.fence, self._run(row)))
 
     def stop(self, name: str, fence: int, reason: str) -> None:
-        """Ends what runs for a job."""
+        """Stops a job's local process in the background."""
         self._do(self._end(name, fence, reason))
 
     def lease(self, lease: Lease) -> None:
-        """Tells the cells until when jobs may run; without news they stop then by themselves."""
+        """Sends the lease deadline to the cells, which pause jobs if it is not renewed."""
         if lease.until_ms != self._leased.until_ms:
             self._leased = lease
             self._do(self._tell(verbs.Lease(lease.epoch, lease.until_ms)))
 
     def renew(self, name: str, epoch: int) -> None:
-        """Lets a job go on that is still this node's after its lease had passed."""
+        """Resumes a job that this node reclaimed after its lease expired."""
         self._do(self._tell(verbs.Renew(name, epoch)))
 
     def freeze(self, name: str) -> None:
-        """Lets it stand still, since the node is too hot."""
+        """Pauses a job because the node is too hot."""
         self._frozen.add(name)
         self._do(self._rebid(name))
 
     def thaw(self, name: str) -> None:
-        """Lets it go on."""
+        """Resumes a job that was paused for cooling."""
         self._frozen.discard(name)
         self._do(self._rebid(name))
 
     def is_frozen(self, name: str) -> bool:
-        """Returns whether it stands still, since the node is too hot."""
+        """Returns whether a job is paused for cooling."""
         return name in self._frozen
 
     async def close(self) -> None:
-        """Does what is left to be done for those that have ended with the node."""
+        """Waits briefly for job cleanup at shutdown, then closes the attempt journal."""
         if self._tasks:
             _, late = await asyncio.wait(self._tasks, timeout=LEAVE_S)
             for task in late:
@@ -206,7 +203,7 @@ class Guests:
         return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
 
     async def _begin(self, row: JobRow, work: api.Submission) -> Watch:
-        """Has a life of a job begin, with all that it needs; returns what becomes of it."""
+        """Fetches a job's files, starts an attempt and returns a watch on its process."""
         await self._member.files.get(work.files.values())
         terms = _terms(row, work)
         if row.folder:
@@ -226,7 +223,7 @@ class Guests:
         return await self._engine.submit(verb)
 
     async def _follow(self, name: str, fence: int, watch: Watch) -> None:
-        """Waits until it has ended."""
+        """Waits for an attempt to exit, then saves its results, bills it and cleans up."""
         self._core.began(name, fence, watch.process.pid)
         self._member.wake()
         if (name, fence) in self._stopping:
@@ -235,7 +232,7 @@ class Guests:
             while not watch.has_ended:
                 await watch.news()
         except MaxwellError:
-            return  # the node has gone, and its next life says how it ended
+            return  # The engine stopped; the outcome is reported after it restarts.
         finally:
             self._engine.leave(watch)
         process = watch.process
@@ -276,18 +273,18 @@ class Guests:
                 await self._member.files.send(row.home, [saved.digest])
 
     async def _end(self, name: str, fence: int, reason: str) -> None:
-        """Ends it; who follows it hears when it has."""
-        self._stopping.add((name, fence))  # it may not even have begun
+        """Asks the engine to kill an attempt; `_follow` handles the exit."""
+        self._stopping.add((name, fence))  # The attempt may not have started yet.
         with suppress(MaxwellError):
             await self._engine.ask(verbs.End(name, reason), verbs.Processes)
 
     async def _tell(self, verb: verbs.Lease | verbs.Renew) -> None:
-        with suppress(MaxwellError):  # it has ended
+        with suppress(MaxwellError):  # The process or engine has exited.
             await self._engine.ask(verb, verbs.Done)
 
     async def _rebid(self, name: str) -> None:
         bid_ppm = _HELD_PPM if self.is_frozen(name) else self._bids.get(name)
-        with suppress(MaxwellError):  # it has ended
+        with suppress(MaxwellError):  # The process has exited.
             await self._engine.ask(verbs.Rebid(name, bid_ppm=bid_ppm), verbs.Processes)
 
 
@@ -297,7 +294,7 @@ def _place(name: str, fence: int) -> str:
 
 
 def _terms(row: JobRow, work: api.Submission) -> dict[str, object]:
-    """Returns how a job runs here: another life is the cluster's to give, and not the node's."""
+    """Returns a job's local process settings. The cluster handles restarts itself."""
     terms = {**(work.process or {}), "name": row.name}
     terms.pop("restart", None)
     if row.node != row.home:

@@ -1,4 +1,4 @@
-"""What a node of a cluster answers its clients: the same as any node, for the jobs of all."""
+"""HTTP handlers that extend the single-node API to all jobs in the cluster."""
 
 from __future__ import annotations
 
@@ -40,11 +40,7 @@ _process: Final = msgspec.json.Decoder(api.Process)
 
 
 class LocalHandlers(Handlers):
-    """Answers for this node alone, and says which one it is.
-
-    Attributes:
-        name: of the node.
-    """
+    """Serves requests for local processes, adding this node's name to responses."""
 
     name = ""
 
@@ -54,19 +50,7 @@ class LocalHandlers(Handlers):
 
 
 class ClusterHandlers(LocalHandlers):
-    """Answers for all nodes.
-
-    Args:
-        engine: the node's.
-        history: of the node.
-        logs: the folder of what its processes print.
-        uploads: files from other machines.
-        member: the node's part in the cluster.
-
-    Attributes:
-        ending: ends jobs.
-        funding: gives them energy.
-    """
+    """Serves client requests for the whole cluster, forwarding to peers as needed."""
 
     def __init__(
         self, engine: Engine, history: History, logs: Path, uploads: Uploads, member: Member
@@ -80,15 +64,15 @@ class ClusterHandlers(LocalHandlers):
         self.name = member.name
 
     async def take(self, submission: api.Submission) -> list[str]:
-        """Has a job run somewhere; what is bound to this node runs here."""
+        """Schedules a job on any node, or runs a pinned submission locally."""
         if SHOWN.get() or not self._member.is_connected:
             return await super().take(submission)
         return await self._submitting.take(submission)
 
-    # Processes, wherever they are.
+    # Process endpoints.
 
     async def processes(self, request: Request) -> Response:
-        """Lists processes of all nodes, and jobs that wait for one."""
+        """Lists processes on all nodes, and jobs awaiting placement."""
         everyone = request.query_params.get("all") in ("1", "true")
         others = self._where.elsewhere.nodes
         answers = await asyncio.gather(*(self._list(node, request.url.query) for node in others))
@@ -105,7 +89,7 @@ class ClusterHandlers(LocalHandlers):
         return json_answer(found)
 
     def _as_paid(self, process: api.Process, node: str) -> api.Process:
-        """Returns a process of a node with the account that pays for it at its home."""
+        """Adds the node name, and a job's paying account and warnings, to a process record."""
         row = self._member.jobs.get(process.name)
         if row is not None and (row.node, row.pid) == (node, process.pid):
             warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
@@ -117,7 +101,7 @@ class ClusterHandlers(LocalHandlers):
         return json_answer(self._as_paid(found, self.name))
 
     def _is_shown(self, process: api.Process, node: str) -> bool:
-        """Tells the present life of a job from those before."""
+        """Returns False for exited attempts that a newer attempt has superseded."""
         row = self._member.jobs.get(process.name)
         is_present = row is None or (row.node, row.pid) == (node, process.pid)
         return is_present or process.outcome is None
@@ -131,7 +115,7 @@ class ClusterHandlers(LocalHandlers):
         return _processes.decode(head.body)
 
     async def process(self, request: Request) -> Response:
-        """Shows a process."""
+        """Returns the status of a process on any node."""
         row = await self._where.away(request)
         if row is None:
             return await self._where.at_its_node(request, super().process)
@@ -143,7 +127,7 @@ class ClusterHandlers(LocalHandlers):
         return json_answer(self._as_paid(_process.decode(bytes(answer.body)), row.node))
 
     async def wait(self, request: Request) -> Response:
-        """Shows a process when it has ended for good, wherever that is."""
+        """Waits for a process on any node to exit without restarting, and returns its status."""
         row = await self._where.job(request)
         if row is None:
             return await self._where.at_its_node(request, super().wait)
@@ -162,16 +146,16 @@ class ClusterHandlers(LocalHandlers):
         found = self._member.jobs.get(row.name)
         if found is None or found.id != row.id:
             return True
-        # What it has written is there when somebody hears that it has ended.
+        # Results must be written back before a waiting client sees the exit.
         return found.state == "ended" and not (found.folder_at and self._where.is_up(found.home))
 
     def _is_stranded(self, row: JobRow) -> bool:
-        """Returns whether a job's node is gone, and no other one ever starts it."""
+        """Returns whether a job's node is down and its policy forbids a restart."""
         found = self._member.jobs.get(row.name, row)
         return found.restart == "never" and self._where.is_lost(found)
 
     async def why(self, request: Request) -> Response:
-        """Explains a process."""
+        """Returns a text explanation of a process's state."""
         row = await self._where.away(request)
         if row is None:
             return await self._where.at_its_node(request, super().why)
@@ -183,7 +167,7 @@ class ClusterHandlers(LocalHandlers):
         return await self._where.ask(row.node, request)
 
     async def logs(self, request: Request) -> Response:
-        """Shows what a process printed; nothing of one that has not begun."""
+        """Streams a process's output, which is empty if it has not started."""
         row = await self._where.away(request)
         if row is not None and not row.pid:
             if request.query_params.get("follow") in ("1", "true"):
@@ -203,7 +187,7 @@ class ClusterHandlers(LocalHandlers):
         return found is None or found.id != row.id or found.state == "ended" or bool(found.pid)
 
     async def kill(self, request: Request) -> Response:
-        """Ends a process."""
+        """Kills a process on any node."""
         row = await self._where.job(request)
         if row is None or (row.state == "ended" and row.node == self._member.name):
             return await self._where.at_its_node(request, super().kill)
@@ -211,7 +195,7 @@ class ClusterHandlers(LocalHandlers):
         return await self.ending.end(row, reason)
 
     async def fund(self, request: Request) -> Response:
-        """Funds a process, out of the account that pays for it at its home."""
+        """Tops up a process from its account on its home node."""
         row = await self._where.job(request)
         if row is not None:
             asked = read_gift(await read_record(request, api.Fund), row.name)
@@ -228,14 +212,14 @@ class ClusterHandlers(LocalHandlers):
         )
 
     async def bid(self, request: Request) -> Response:
-        """Changes a bid."""
+        """Changes the bid of a process on any node."""
         row = await self._where.away(request)
         if row is None:
             return await self._where.at_its_node(request, super().bid)
         return await self._where.ask(row.node, request)
 
     async def page(self, request: Request) -> Response:
-        """Shows the page, which asks for the nodes, too."""
+        """Serves the web UI with the node list enabled."""
         found = await super().page(request)
         text = bytes(found.body).replace(b"<body>", f'<body data-nodes="{NODES}">'.encode(), 1)
         headers = {key: value for key, value in found.headers.items() if key != "content-length"}

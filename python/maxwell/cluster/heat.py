@@ -1,7 +1,7 @@
-"""Heat in charge: what the pilot decides for jobs of this node, done by the cluster.
+"""Applies the thermal controller's decisions to this node's cluster jobs.
 
-Heat goes from node to node by itself, without the engine, which may be away longer than a hot part
-can wait.
+Nodes exchange thermal state directly, because a JetStream outage may last longer than overheating
+hardware can wait.
 """
 
 from __future__ import annotations
@@ -29,18 +29,11 @@ if TYPE_CHECKING:
 TURN_S: Final = 0.1
 LOOK_S: Final = 1.0
 JOB_MW: Final = 500
-"""What a job draws as long as nobody has measured it."""
+"""The assumed power draw of a job that has not been measured."""
 
 
 class Heat:
-    """Moves jobs off a node that gets too hot, and stops those that find no place.
-
-    Args:
-        member: the node.
-        joined: has its sensor.
-        engine: the node's.
-        key: the node's own.
-    """
+    """Migrates jobs off an overheating node, and pauses those that cannot move."""
 
     def __init__(self, member: Member, joined: Joined, engine: Engine, *, key: bytes) -> None:
         self._member = member
@@ -53,10 +46,10 @@ class Heat:
         self._hosted: dict[int, str] = {}
 
     async def run(self, shared: bytes) -> None:
-        """Follows the sensor until the node ends.
+        """Runs the thermal control loop until shutdown.
 
         Args:
-            shared: a key that all nodes of the cluster have.
+            shared: the cluster-wide shared key.
         """
         heat = self._joined.heat
         if heat is None:
@@ -89,22 +82,22 @@ class Heat:
                 has_changed = heat != core.figures.heat
                 core.figures = replace(core.figures, heat=heat, temperature_c=round(t_c, 1))
                 if has_changed:
-                    core.say()  # at once: nobody is to send it anything
+                    core.say()  # Publish now, so that peers stop sending jobs to a hot node.
                 await asyncio.sleep(TURN_S)
         finally:
             looking.cancel()
             await pilot.close()
 
     def drain(self, *, is_on: bool) -> None:
-        """Has the pilot take nothing in, or take jobs again."""
+        """Sets whether the thermal controller rejects incoming jobs."""
         if self._pilot is not None:
             (self._pilot.drain if is_on else self._pilot.resume)()
 
     def lose_fan(self) -> None:
-        """Has the fan of a simulated part fail.
+        """Simulates a fan failure.
 
         Raises:
-            ConfigError: MX1000 when there is none.
+            ConfigError: MX1000 if the node has no simulated sensor.
         """
         part = None if self._pilot is None else self._pilot.sensor.part
         if part is None:
@@ -115,7 +108,7 @@ class Heat:
         part.lose_fan()
 
     async def _look(self) -> None:
-        """Tells the pilot what runs here, and where the others are."""
+        """Periodically updates the thermal controller with local jobs and peer addresses."""
         while True:
             with suppress(MaxwellError):
                 node = (await self._engine.ask(verbs.About(), verbs.NodeInfo)).node
@@ -127,7 +120,7 @@ class Heat:
             await asyncio.sleep(LOOK_S)
 
     def send_rest(self) -> None:
-        """Sends away what still runs here: so little that a node sleeps, and needs no promise."""
+        """Migrates a sleeping node's remaining jobs, which are too small to need a reservation."""
         core = self._member.core
         for name, guest in core.guests.items():
             row = core.jobs.get(name)
@@ -182,12 +175,12 @@ class Heat:
 
 
 def number_of(row: JobRow) -> int:
-    """Returns the number by which pilots know a job."""
+    """Returns the numeric job ID used by thermal controllers."""
     return int.from_bytes(hashlib.blake2b(row.id.encode(), digest_size=8).digest(), "little")
 
 
 def own_address(url: str) -> str:
-    """Returns the address of this machine from which it reaches the cluster; nothing is sent."""
+    """Returns the local IP address that routes to the NATS server, without contacting it."""
     server = urlsplit(url.split(",")[0].strip())
     infos = socket.getaddrinfo(server.hostname, server.port or 4222, type=socket.SOCK_DGRAM)
     with socket.socket(infos[0][0], socket.SOCK_DGRAM) as probe:

@@ -1,4 +1,4 @@
-"""What the nodes of a cluster ask each other; clients cannot."""
+"""Internal HTTP endpoints for peer nodes, which clients cannot reach."""
 
 from __future__ import annotations
 
@@ -32,15 +32,7 @@ _FILE_TYPE: Final = "application/octet-stream"
 
 
 class Inner:
-    """Answers other nodes.
-
-    Args:
-        member: this node's part.
-        ending: ends jobs.
-        funding: gives them energy.
-        nodes: tells this one what to do.
-        uploads: its files.
-    """
+    """Handles requests from peer nodes."""
 
     def __init__(
         self, member: Member, ending: Ending, funding: Funding, nodes: Nodes, uploads: Uploads
@@ -50,7 +42,7 @@ class Inner:
 
     @property
     def routes(self) -> list[Route]:
-        """What is served besides what clients are."""
+        """The peer-only routes, served in addition to the client API."""
         return [
             Route("/v1/cluster/bills", self.pay, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}", self.job, methods=["GET"]),
@@ -65,12 +57,12 @@ class Inner:
         ]
 
     async def pay(self, request: Request) -> Response:
-        """Pays for a life of a job of this node."""
+        """Pays for a remote attempt of a job that was submitted to this node."""
         await self._member.money.pay(await read_record(request, Bill))
         return Response(status_code=204)
 
     async def job(self, request: Request) -> Response:
-        """Shows a job's row with what only this node knows of it."""
+        """Returns a job's row, including unpublished local state."""
         core = self._member.core
         row = core.jobs.get(request.path_params["name"])
         if row is None:
@@ -78,13 +70,13 @@ class Inner:
         return json_answer(core.begun(row))
 
     async def kill(self, request: Request) -> Response:
-        """Ends a job for good."""
+        """Kills a local job and prevents its restart."""
         name = request.path_params["name"]
         reason = (await read_record(request, api.Kill)).reason
         return await self._ending.end_here(name, reason)
 
     async def fund(self, request: Request) -> Response:
-        """Has a job of this home get more energy, wherever it runs."""
+        """Tops up a job that was submitted to this node, wherever it runs."""
         name = request.path_params["name"]
         gift = await read_record(request, Gift)
         row = self._member.core.jobs.get(name)
@@ -93,34 +85,34 @@ class Inner:
         return json_answer(await self._funding.fund(row, gift.credits))
 
     async def give(self, request: Request) -> Response:
-        """Gives a job of this node more energy."""
+        """Credits a top-up to a job running on this node."""
         name = request.path_params["name"]
         return json_answer(await self._funding.give(name, await read_record(request, Gift)))
 
     async def size(self, request: Request) -> Response:
-        """Says how large a file is."""
+        """Returns the size of a stored file in bytes."""
         size = await asyncio.to_thread(self._uploads.find, request.path_params["digest"])
         if size is None:
             raise _missing()
         return Response(str(size))
 
     async def file(self, request: Request) -> Response:
-        """Sends a file."""
+        """Streams a stored file by digest."""
         digest = request.path_params["digest"]
         path: Path = await asyncio.to_thread(self._uploads.place, digest, "")
         return Stream(read_blocks(path), _FILE_TYPE, lambda: None)
 
     async def get(self, request: Request) -> Response:
-        """Gets files, so that they outlive the node that has them."""
+        """Replicates files to this node, so that they survive the loss of their source."""
         await self._member.files.get((await read_record(request, Wanted)).digests)
         return Response(status_code=204)
 
     async def drain(self, request: Request) -> Response:
-        """Empties this node."""
+        """Starts or cancels draining this node."""
         return self._nodes.drain_here(is_on=(await read_record(request, Drain)).on)
 
     async def lose_fan(self, request: Request) -> Response:
-        """Has a simulated fan fail."""
+        """Simulates a fan failure on this node."""
         del request
         self._member.heat.lose_fan()
         return Response(status_code=204)

@@ -1,4 +1,4 @@
-"""Rows of a cluster in NATS JetStream: written by compare-and-set, and heard by all nodes."""
+"""Stores cluster state in NATS JetStream, with compare-and-set writes and a watch."""
 
 from __future__ import annotations
 
@@ -32,74 +32,75 @@ KEY_BYTES: Final = 32
 ANSWER_S: Final = 5.0
 PING_S: Final = 2
 PINGS: Final = 2
-"""A server that is silent after so many pings is left: one whose machine is gone says nothing."""
+"""Unanswered pings before failover. A crashed host does not close its connections."""
 AGAIN_S: Final = 2
-"""Another server answers in this time, or the next one is asked. So a node has another one after
-3 × 2 s + 2 s, and its lease lasts for 16 s at least."""
+"""Reconnect timeout per server. Failover takes 3 × 2 s + 2 s, within the 16 s or more left on the
+lease.
+"""
 REPLICAS: Final = 3
 ROW_BYTES_MAX: Final = 512 << 10
-"""A job's row holds its words and variables; the server's own limit for a message is 1 MiB."""
+"""A job's row includes its arguments and environment. The NATS message limit is 1 MiB."""
 _GONE_S: Final = 300.0
-"""The server forgets who has not listened for so long."""
+"""The server deletes a consumer that is inactive for this long."""
 SILENT_S: Final = 4.0
-"""Rows that were written and not heard after so long are asked for again."""
+"""Interval between checks for a stalled watch."""
 _WRONG_REVISION: Final = (10071, 10164)
-"""The second is what servers of a cluster answer while another write of that row is under way."""
+"""Revision conflict codes. Clustered servers return the second during a concurrent write."""
 _FULL: Final = (10002, 10023, 10028, 10047, 10077)
-"""What a server answers whose store, or whose account's, has no room."""
+"""Error codes for exhausted server or account storage."""
 _NO_REPLICAS: Final = (10074, 10005)
 
 
 class Message(Protocol):
-    """What somebody has sent."""
+    """A received NATS message."""
 
     data: bytes
 
     async def respond(self, data: bytes) -> None:
-        """Answers."""
+        """Replies to the sender."""
         ...
 
 
 class Subscription(Protocol):
-    """What comes on a subject."""
+    """A subscription to a NATS subject."""
 
-    async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - the client's
+    async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - NATS API
         """Waits for the next message."""
         ...
 
     async def unsubscribe(self) -> None:
-        """Wants no more."""
+        """Cancels the subscription."""
         ...
 
 
 class Client(Protocol):
-    """The NATS client, as far as it is used; its own types are incomplete."""
+    """The subset of the NATS client used here; its own type hints are incomplete."""
 
     @property
     def is_connected(self) -> bool:
-        """Whether a server is there now."""
+        """Whether the client is connected to a server."""
         ...
 
     def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
-        """Returns what keeps streams."""
+        """Returns a JetStream context."""
         ...
 
     def new_inbox(self) -> str:
-        """Returns a subject that nobody else has."""
+        """Returns a unique reply subject."""
         ...
 
     async def request(self, subject: str, payload: bytes, *, timeout: float) -> Message:  # noqa: ASYNC109
-        """Asks, and returns the answer."""
+        """Sends a request and waits for the reply."""
         ...
 
     async def subscribe(
         self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
     ) -> Subscription:
-        """Hears what comes on a subject."""
+        """Subscribes to a subject."""
         ...
 
     async def close(self) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
         ...
 
 
@@ -110,23 +111,23 @@ _job: Final = msgspec.json.Decoder(JobRow)
 
 
 def key_of(kind: str, name: str) -> str:
-    """Returns the key of a row: a dot in a name would divide it."""
+    """Returns a row's key, escaping dots because NATS treats them as separators."""
     return f"{kind}.{name.replace('.', '=')}"
 
 
 class Rows:
-    """The rows.
+    """Writes and watches node and job rows in JetStream.
 
     Args:
-        client: connected to JetStream.
-        on_node: told of each node's row, with its revision.
-        on_job: told of each job's row, by its name; None when it was dropped.
-        on_back: told when the engine has forgotten something that it had confirmed.
-        on_synced: told when all rows were heard once.
+        client: a connected NATS client.
+        on_node: called with each node row and its revision.
+        on_job: called with each job's name, row (None if deleted) and revision.
+        on_back: called when JetStream has lost acknowledged writes.
+        on_synced: called when the initial sync completes.
 
     Attributes:
-        heard: the last revision that was heard; rows are heard in their order.
-        is_synced: whether all rows were heard once.
+        heard: the latest revision received; rows arrive in revision order.
+        is_synced: whether the initial sync has completed.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class Rows:
         self._is_over = False
 
     async def open(self) -> None:
-        """Makes the stream when there is none; three servers keep it where there are so many."""
+        """Creates the stream if missing, with three replicas if enough servers exist."""
         try:
             await self._js.stream_info(STREAM)
         except NotFoundError:
@@ -161,14 +162,14 @@ class Rows:
                     return
 
     async def shared_key(self) -> bytes:
-        """Returns a key that all nodes have; whoever asks first makes it."""
+        """Returns the cluster-wide shared key, creating it on first use."""
         bucket = await self._js.key_value(BUCKET)
         while True:
             try:
                 return bytes((await bucket.get(KEY)).value)
             except KeyNotFoundError:
                 headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
-                with suppress(NatsError, asyncio.TimeoutError):  # else somebody was faster
+                with suppress(NatsError, asyncio.TimeoutError):  # A peer may create it first.
                     await self._js.publish(
                         f"{SUBJECTS}{KEY}", secrets.token_bytes(KEY_BYTES), headers=headers
                     )
@@ -176,16 +177,16 @@ class Rows:
                 await asyncio.sleep(1)
 
     async def write(self, action: WriteNode | WriteJob) -> int | None:
-        """Writes a row; returns its revision, or None when it was refused or nobody answers.
+        """Writes a row and returns its revision, or None on conflict or timeout.
 
         Raises:
-            NodeError: MX2034 when the engine has no room.
+            NodeError: MX2034 if JetStream is full.
         """
         kind = "node" if isinstance(action.row, NodeRow) else "job"
         headers = {"Nats-Expected-Last-Subject-Sequence": str(action.last)}
         subject = f"{SUBJECTS}{key_of(kind, action.row.name)}"
         if not self._client.is_connected:
-            return None  # the client would keep it, and send it when nobody wants it any more
+            return None  # The client would buffer the write and send it when it is stale.
         try:
             return (await self._js.publish(subject, _encode(action.row), headers=headers)).seq
         except BadRequestError as error:
@@ -199,20 +200,20 @@ class Rows:
                     code="MX2034",
                     hint="give its JetStream more: `max_file_store`, or a larger disk",
                 ) from error
-            return None  # nobody knows; the rows say it when they are heard
+            return None  # The outcome is unknown until the watch delivers the row.
 
     async def drop(self, name: str, last: int) -> None:
-        """Drops a job's row."""
+        """Deletes a job's row if its revision is still `last`."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
-        with suppress(NatsError, asyncio.TimeoutError):  # else another time
+        with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
             await self._js.publish(f"{SUBJECTS}{key_of('job', name)}", b"", headers=headers)
 
     def close(self) -> None:
-        """Has `listen` end when it is cancelled: the client takes that for the end of a wait."""
+        """Tells `listen` to exit, because the NATS client can swallow a cancellation."""
         self._is_over = True
 
     async def listen(self) -> None:
-        """Hears all rows, and then each that changes, until `close`."""
+        """Loads all rows, then watches for changes until `close` is called."""
         while not self._is_over:
             try:
                 await self.open()
@@ -228,15 +229,15 @@ class Rows:
                 try:
                     info = await subscription.consumer_info()
                     if not (info.num_pending or info.delivered.consumer_seq):
-                        self._end_sync()  # there are none
+                        self._end_sync()  # The stream is empty.
                     await self._follow()
                 finally:
                     await subscription.unsubscribe()
             except (TimeoutError, NatsError):
                 await asyncio.sleep(1)
 
-    async def _take(self, message: Any) -> None:  # noqa: ANN401 - the client's
-        """Hears a row."""
+    async def _take(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
+        """Handles a row update from the watch."""
         self._messages += 1
         meta = message.metadata
         self._hear(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
@@ -248,7 +249,7 @@ class Rows:
         self._on_synced()
 
     async def _follow(self) -> None:
-        """Sees whether rows are heard; returns when they are not."""
+        """Monitors the watch and returns if it stalls."""
         is_behind = False
         while not self._is_over:
             messages = self._messages
@@ -256,19 +257,19 @@ class Rows:
             if self._messages > messages:
                 is_behind = False
                 continue
-            # A consumer may have gone with its server, and nobody says so.
+            # A consumer can disappear silently when its server fails.
             last = await self._check_last()
             if last > self.heard and is_behind:
                 return
             is_behind = last > self.heard
 
     async def _check_last(self) -> int:
-        """Returns the last revision; notes when it is one that was there before."""
+        """Returns the stream's latest revision, or forces a resync if it has rolled back."""
         last: int = (await self._js.stream_info(STREAM)).state.last_seq
         if last < self.heard:
             self.heard = 0
             self._on_back()
-            raise NatsError  # to hear all rows again
+            raise NatsError  # Makes `listen` reload all rows.
         return last
 
     def _hear(self, key: str, value: bytes | None, revision: int) -> None:
@@ -281,7 +282,7 @@ class Rows:
                 row = _job.decode(value) if value else None
                 self._on_job(name.replace("=", "."), row, revision)
         except msgspec.DecodeError as error:
-            # Somebody else's, or a later version's: this node does without it.
+            # Skip rows written by another application or a newer version.
             _log.warning("%s is no row of a cluster: %s", key, error)
 
 
@@ -302,21 +303,21 @@ def _stream(replicas: int) -> StreamConfig:
 async def connect(
     url: str, name: str, *, on_denied: Callable[[str], None] = lambda _: None
 ) -> Client:
-    """Connects to the engine of a cluster, and again whenever it is cut off.
+    """Connects to NATS, with automatic reconnection after the first success.
 
     Args:
-        url: of its servers, with commas between them. Those with `tls://` must have a certificate
-            that this machine, or the file in SSL_CERT_FILE, vouches for.
-        name: of this node; nobody else need read what is sent to its inbox.
-        on_denied: told what the server does not let this node do.
+        url: comma-separated server URLs. A `tls://` server needs a certificate trusted by the
+            system or by SSL_CERT_FILE.
+        name: the node name, used as the inbox prefix so that replies can be kept private.
+        on_denied: called with the text of each permission violation.
 
     Raises:
-        NodeError: MX2030 when nobody answers there.
+        NodeError: MX2030 if the connection fails.
     """
     last: list[Exception] = []
 
     async def note(error: Exception) -> None:
-        """Keeps why a try has failed; later ones show by what is not heard."""
+        """Records the latest connection error and reports permission violations."""
         last[:] = [error]
         if "permissions violation" in str(error).lower():
             on_denied(str(error).removeprefix("nats: "))
@@ -330,7 +331,7 @@ async def connect(
             tls=ssl.create_default_context() if servers[0].startswith("tls:") else None,
             connect_timeout=5,
             reconnect_time_wait=0.5,
-            # Whoever may try again at once would do so for ever, and never say why.
+            # Otherwise the first connect would retry forever without reporting an error.
             allow_reconnect=False,
             max_reconnect_attempts=1,
             ping_interval=PING_S,
@@ -349,7 +350,7 @@ async def connect(
         raise unreachable(url, str(why) or type(why).__name__) from error
     finally:
         if not client.is_connected:
-            await client.close()  # it leaves its socket open when it is refused
+            await client.close()  # The client leaks its socket after a rejected connection.
     client.options |= {
         "allow_reconnect": True,
         "max_reconnect_attempts": -1,
@@ -359,7 +360,7 @@ async def connect(
 
 
 def unreachable(url: str, why: str) -> NodeError:
-    """Says that no engine answers; never with a password."""
+    """Returns the error for an unreachable NATS server, with credentials removed."""
     return NodeError(
         f"no cluster answers at {shown(url)}: {why}",
         code="MX2030",
@@ -368,6 +369,6 @@ def unreachable(url: str, why: str) -> NodeError:
 
 
 def shown(url: str) -> str:
-    """Returns an address without what nobody should read."""
+    """Returns server URLs with credentials removed."""
     parts = [urlsplit(server.strip()) for server in url.split(",")]
     return ",".join(f"{part.scheme}://{part.netloc.rpartition('@')[2]}" for part in parts)

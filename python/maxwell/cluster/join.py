@@ -1,4 +1,4 @@
-"""Where the HTTP child of a node becomes a part of a cluster."""
+"""Sets up cluster membership in a node's API process."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
 
 class Part(NamedTuple):
-    """What the HTTP child gets."""
+    """The application and background task of a cluster-enabled API process."""
 
     app: ASGIApp
-    """Answers clients."""
+    """Serves client requests."""
     run: Coroutine[None, None, None]
-    """Is to be run until the node ends."""
+    """The membership task, which must run until shutdown."""
 
 
 def join(
@@ -41,15 +41,15 @@ def join(
     uploads: Uploads,
     serve: Callable[[Handlers, list[Route]], ASGIApp],
 ) -> Part:
-    """Makes a node's HTTP child a part of a cluster.
+    """Builds the cluster member and its HTTP applications.
 
     Args:
-        joined: which, as `Joined` in JSON.
-        engine: the node's.
-        history: of the node.
-        logs: the folder of what its processes print.
-        uploads: files from other machines.
-        serve: makes an application of handlers, with more routes.
+        joined: a JSON-encoded `Joined`.
+        engine: the local engine client.
+        history: the node's history.
+        logs: the process log directory.
+        uploads: the upload store.
+        serve: builds an ASGI application from handlers and extra routes.
     """
     local = LocalHandlers(engine, history, logs, uploads)
     member = Member(msgspec.json.decode(joined, type=Joined), engine, uploads)

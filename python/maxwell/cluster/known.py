@@ -1,4 +1,4 @@
-"""What a node knows: the rows of its cluster as they were heard, and what runs here for jobs."""
+"""A node's cached view of cluster state and its local job attempts."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ if TYPE_CHECKING:
     from maxwell.records.job_usage import JobUsage
 
 LEAP_MS: Final = 1_000
-"""A node looks at its clock twice as often."""
+"""The most time counted between clock readings; twice the polling interval."""
 WITHDRAWN_MAX: Final = 1_000
-"""So many ids are known of jobs that must not run; the oldest is forgotten first."""
+"""Maximum withdrawn job IDs retained. The oldest is evicted first."""
 
 
 class Guest:
-    """What runs on this node for a job.
+    """A job attempt on this node.
 
     Args:
-        job: the job's id.
-        fence: of its life.
-        epoch: of the node, under which it begins; 0 when an earlier life of this part has begun it.
+        job: the job ID.
+        fence: the attempt's fencing token.
+        epoch: the node's lease epoch at the start; 0 if adopted after an API process restart.
     """
 
     def __init__(self, job: str, fence: int, epoch: int) -> None:
@@ -33,32 +33,32 @@ class Guest:
         self.usage: JobUsage | None = None
         """The job's usage when this attempt ended; None if unknown."""
         self.is_lost = False
-        """Whether it ended with its node or its core, and not by itself."""
+        """Whether the attempt ended because its node or cell stopped."""
         self.is_final = False
-        """Whether it was refused for good, or somebody ended it."""
+        """Whether the job must not be retried, for example after a kill or permanent error."""
         self.epoch = epoch
-        """Without a lease of this one it stands still."""
+        """The attempt is paused unless the node holds a lease for this epoch."""
         self.is_stopping = False
         self.seen_ms: int | None = None
-        """Since when it runs, as this part knows."""
+        """When the reconciler first saw the attempt running."""
         self.target = ""
-        """The node to which it moves."""
+        """The destination node of a pending migration."""
 
     def is_for(self, row: JobRow) -> bool:
-        """Returns whether it is what a row speaks of."""
+        """Returns whether this is the row's current attempt."""
         return (self.id, self.fence) == (row.id, row.fence)
 
 
 class Bound(NamedTuple):
-    """A living process that is no job."""
+    """A name claim by a live process that is pinned to one node."""
 
     node: str
     revision: int
-    """Of the node's row that named it first."""
+    """The revision of the node row that first listed the name."""
 
 
 class Seen(NamedTuple):
-    """Which revision of a row was heard last, and when."""
+    """A row's last observed revision and when it was received."""
 
     revision: int
     at_ms: int
@@ -75,17 +75,15 @@ def is_later(one: JobRow, other: JobRow | None) -> bool:
 
 
 class Known:
-    """Rows and guests.
-
-    Args:
-        name: of this node.
+    """Caches cluster rows and tracks local attempts.
 
     Attributes:
-        nodes: rows of all nodes, by name.
-        jobs: rows of all jobs, by name.
-        guests: what runs here, by the job's name.
-        withdrawn: ids of jobs that were refused, though their rows may still come.
-        bound: living processes that are no jobs, by name, as far as their nodes say them.
+        name: this node's name.
+        nodes: node rows, by name.
+        jobs: job rows, by name.
+        guests: local attempts, by job name.
+        withdrawn: IDs of rejected jobs whose writes may still be applied.
+        bound: published name claims of pinned processes.
     """
 
     def __init__(self, name: str) -> None:
@@ -98,18 +96,18 @@ class Known:
         self._node_seen: dict[str, Seen] = {}
         self._job_seen: dict[str, Seen] = {}
         self._failed: dict[str, Seen] = {}
-        """Writes of jobs that came to nothing: the same is not tried again at once."""
+        """Failed job writes, tracked to delay their retries."""
         self._busy: set[tuple[str, str]] = set()
         self._look: set[str] = set()
         self._amendments: dict[str, list[Amendment]] = {}
         self._remembered: dict[str, JobRow] = {}
-        """Jobs as they were before the engine forgot something."""
+        """Job rows from before a JetStream rollback."""
         self._clock_ms = 0
         self._steady_ms = 0
-        """Time in which this node was awake, and could have heard the others."""
+        """Elapsed time in which this node was awake and could receive heartbeats."""
 
     def saw_job(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
-        """Takes a job's row as it is kept; None when it was dropped."""
+        """Applies a job row update from the store; None means that the row was deleted."""
         seen = self._job_seen.get(name)
         if seen is not None and seen.revision >= revision:
             return
@@ -119,7 +117,7 @@ class Known:
             self._look.add(name)
         if remembered is not None:
             if is_later(remembered, row):
-                return  # it is written again
+                return  # The newer cached row will be rewritten.
             del self._remembered[name]
         if row is None:
             self.jobs.pop(name, None)
@@ -127,10 +125,10 @@ class Known:
             self.jobs[name] = row
 
     def _concerns(self, name: str, row: JobRow | None) -> bool:
-        """Returns whether a row that was heard may want something done here at once.
+        """Returns whether a row update needs immediate reconciliation on this node.
 
-        All jobs that have not ended are looked at once a second, and each whose write is under way
-        when that is over.
+        Unfinished jobs are also scanned once a second, and a job with a write in flight is
+        reconciled when that write completes.
         """
         if ("job", name) in self._busy:
             return False
@@ -141,34 +139,34 @@ class Known:
 
     @property
     def has_work(self) -> bool:
-        """Whether `turn` is worth a call before its time."""
+        """Whether any job is queued for reconciliation."""
         return bool(self._look)
 
     def revision_of(self, name: str) -> int:
-        """Returns the revision of a job's row as it is known here."""
+        """Returns the last observed revision of a job's row."""
         return self._job_seen[name].revision
 
     def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
-        """Changes a job's row, whoever else writes it meanwhile."""
+        """Queues an update to a job's row, which is reapplied after write conflicts."""
         self._amendments.setdefault(name, []).append(
             lambda row: change(row) if row.id == id else row
         )
         self._look.add(name)
 
     def withdraw(self, id: str) -> None:  # noqa: A002
-        """Has a job end that appears later: who submitted it was told that it does not run."""
+        """Cancels a job if its row appears after the submission was reported as failed."""
         self.withdrawn[id] = None
         if len(self.withdrawn) > WITHDRAWN_MAX:
             del self.withdrawn[next(iter(self.withdrawn))]
 
     def _pass(self, now_ms: int) -> int:
-        """Counts time that has passed; a leap of the clock, or a sleep, as a second at most."""
+        """Advances elapsed time, counting a clock jump or suspend as at most one second."""
         self._steady_ms += min(max(0, now_ms - self._clock_ms), LEAP_MS)
         self._clock_ms = now_ms
         return self._steady_ms
 
     def _note_bound(self, row: NodeRow, revision: int) -> None:
-        """Notes which names a node's own processes have; those of one that is gone are free."""
+        """Updates a node's name claims, releasing them all if the node is down."""
         names = {*(row.bound or ())} if row.is_up else set[str]()
         for name in [name for name, bound in self.bound.items() if bound.node == row.name]:
             if name not in names:

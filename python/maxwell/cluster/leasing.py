@@ -1,4 +1,4 @@
-"""A node's lease: how long it may run jobs, and when the others take it for dead."""
+"""Node leases, heartbeats and failure detection."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from maxwell.cluster.rows import BEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
 
 
 class Leasing(Known):
-    """Keeps it.
+    """Renews this node's lease and fences peers whose leases have expired.
 
     Args:
-        name: of this node.
-        folder: the id of its folder.
+        name: the node name.
+        folder: the ID of the node's state directory.
 
     Attributes:
-        epoch: of this node; 0 before it is registered.
+        epoch: the lease epoch; 0 before registration.
         is_taken: whether another node has this name.
     """
 
@@ -29,23 +29,23 @@ class Leasing(Known):
         self.epoch = 0
         self.is_taken = False
         self.figures = NodeRow(name=name, id=folder, epoch=0)
-        """How this node stands; written with each beat."""
+        """The node metrics published with each heartbeat."""
         self.is_draining = False
         self._sent: dict[str, int] = {}
-        """Jobs that each node was given since it last said how it stands."""
+        """The number of jobs assigned to each node since its last heartbeat."""
         self._beats: dict[tuple[int, int], int] = {}
-        """When each beat was sent that is not confirmed."""
+        """Send times of unconfirmed heartbeats."""
         self._beat = 0
         self._beat_at_ms = -BEAT_MS
         self._lease_ms = -1
         self._heard_ms = 0
         self._fresh_ms = 0
-        """Since when this node hears all others without a gap."""
+        """When the current period of uninterrupted connectivity began."""
         self._calm_ms = -1
-        """Until then nobody takes a job: others may still say what became of it."""
+        """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
     def saw_node(self, row: NodeRow, revision: int, now_ms: int) -> None:
-        """Takes a node's row as it is kept."""
+        """Applies a node row update from the store."""
         seen = self._node_seen.get(row.name)
         if seen is not None and seen.revision >= revision:
             return
@@ -61,7 +61,7 @@ class Leasing(Known):
 
     def _saw_self(self, row: NodeRow, now_ms: int) -> None:
         if row.id != self._id:
-            # A name is free again when its node has left, or was taken for dead.
+            # A name can be reused once its node has left or been fenced.
             self.is_taken = row.is_up
             self._lease_ms = -1
             return
@@ -72,16 +72,16 @@ class Leasing(Known):
             if now_ms >= self._lease_ms:
                 self._look.update(self.guests)
             if self._steady_ms - self._heard_ms > 3 * BEAT_MS:
-                # There was a gap: the others may have been as cut off as this one.
+                # Restart failure detection: the outage may have affected peers too.
                 self._fresh_ms = self._steady_ms
             self._heard_ms = self._steady_ms
             self._lease_ms = sent_ms + LEASE_MS
         self._beats = {key: at for key, at in self._beats.items() if key[0] == self.epoch}
 
     def went_back(self, now_ms: int) -> None:
-        """Notes that the engine has forgotten what it had confirmed: an old backup, or nothing.
+        """Handles a JetStream rollback, such as a restored backup or a wiped store.
 
-        What this node knows better is written again, and meanwhile nobody takes a job.
+        Newer cached rows are rewritten, and job assignment is suspended meanwhile.
         """
         self._remembered = dict(self.jobs)
         self._calm_ms = now_ms + LEASE_MS + MARGIN_MS
@@ -95,13 +95,7 @@ class Leasing(Known):
         self._look.update(self.jobs)
 
     def wrote(self, action: WriteNode | WriteJob, revision: int | None, now_ms: int) -> None:
-        """Takes what came of a write.
-
-        Args:
-            action: the write.
-            revision: that it made; None when it was refused, or nobody knows.
-            now_ms: the time.
-        """
+        """Records a write's result. `revision` is None if rejected or unconfirmed."""
         if isinstance(action, WriteNode):
             self._busy.discard(("node", action.row.name))
             if revision is not None:
@@ -115,27 +109,27 @@ class Leasing(Known):
                 self._failed[action.row.name] = Seen(action.last, now_ms)
 
     def holds(self, now_ms: int) -> bool:
-        """Returns whether this node's lease lasts."""
+        """Returns whether this node holds a valid lease."""
         return now_ms < self._lease_ms
 
     @property
     def lease(self) -> Lease:
-        """Until when jobs may run here, and of which epoch."""
+        """The current lease epoch and deadline."""
         return Lease(self.epoch, max(0, self._lease_ms))
 
     def say(self) -> None:
-        """Has the node's row written with the next turn."""
+        """Schedules a heartbeat for the next reconciliation pass."""
         self._beat_at_ms = -BEAT_MS
 
     def leave(self) -> WriteNode | None:
-        """Returns the row of a node that ends in good order; None when it is not its own."""
+        """Returns the write for a graceful leave, or None if this node does not own its row."""
         row, seen = self.nodes.get(self.name), self._node_seen.get(self.name)
         if row is None or seen is None or (row.id, row.epoch) != (self._id, self.epoch):
             return None
         return WriteNode(replace(row, state="left", jobs=0), seen.revision)
 
     def _keep_lease(self, now_ms: int, actions: list[Action]) -> None:
-        """Says that this node lives."""
+        """Queues a heartbeat when one is due, starting a new epoch if the node was fenced."""
         seen = self._node_seen.get(self.name, Seen(0, 0))
         row = self.nodes.get(self.name)
         is_fenced = row is None or row.id != self._id or row.epoch != self.epoch
@@ -157,7 +151,7 @@ class Leasing(Known):
         actions.append(WriteNode(beat, seen.revision))
 
     def _fence_silent(self, now_ms: int, actions: list[Action]) -> None:
-        """Takes nodes for dead that nobody has heard for longer than their lease."""
+        """Fences peers that have sent no heartbeat for longer than their lease."""
         if not self.holds(now_ms):
             return
         for name, row in self.nodes.items():

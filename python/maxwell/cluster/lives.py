@@ -1,4 +1,4 @@
-"""Which lives of jobs were begun on this node, for a later life of its HTTP child."""
+"""Journals local job attempts so that a restarted API process can adopt them."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LINES_MAX: Final = 10_000
-"""The file is written anew after so many changes."""
+"""The journal is compacted after this many appends."""
 
 
 class _Line(msgspec.Struct, frozen=True, array_like=True):
     name: str
     job: str = ""
-    """Empty when it has ended."""
+    """The job ID, or empty if the attempt has ended."""
     fence: int = 0
 
 
@@ -28,13 +28,12 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Lives:
-    """A line for each that begins, and for each that ends.
+    """An append-only journal of attempt starts and exits.
 
-    Args:
-        path: of the file. It need not outlive the machine: then nothing runs.
+    The file need not survive a reboot, because no attempt does.
 
     Attributes:
-        known: those that have not ended: the job's id and the fence, by name.
+        known: the job ID and fencing token of each active attempt, by job name.
     """
 
     def __init__(self, path: Path) -> None:
@@ -46,16 +45,15 @@ class Lives:
         self._begin()
 
     def note(self, name: str, job: str, fence: int) -> None:
-        """Adds one, before it begins."""
+        """Records an attempt. Call this before starting it."""
         self._add(_Line(name, job, fence))
 
     def forget(self, name: str) -> None:
-        """Drops one that has ended."""
+        """Records that an attempt has ended."""
         if name in self.known and not self._file.closed:
             self._add(_Line(name))
 
     def close(self) -> None:
-        """Notes no more."""
         self._file.close()
 
     def _take(self, line: _Line) -> None:

@@ -1,7 +1,6 @@
-"""A node of a cluster: its clients reach all jobs, and it runs its share of them.
+"""Cluster membership: connects the reconciler to JetStream, peers and the engine.
 
-This is a part of the node's HTTP child. It speaks with the node's engine as any client does, with
-JetStream, and with the other nodes.
+This code runs in the node's API process and uses the local engine as an ordinary client.
 """
 
 from __future__ import annotations
@@ -51,46 +50,41 @@ if TYPE_CHECKING:
 
 LIVES_FILE: Final = "cluster.lives"
 TURN_S: Final = 0.5
-"""Leases and silent nodes are looked at so often."""
+"""Maximum interval between reconciliation passes."""
 FIGURES_S: Final = 2.0
 ENDED_MAX: Final = 1_000
-"""Jobs that have ended and are still known."""
+"""The number of finished jobs to retain."""
 TRIES_TOLD: Final = 5
 LEAVE_S: Final = 3.0
 ECHO_S: Final = 1.0
-"""A row that was confirmed is heard in this time, or counts without."""
+"""Maximum wait for an acknowledged write to arrive through the watch."""
 ROOM: Final = 1_000
-"""Jobs that a node takes at most."""
+"""Maximum concurrent jobs per node."""
 
 
 class Joined(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node is told of its cluster."""
+    """A node's cluster configuration."""
 
     url: str
     name: str = ""
-    """Of the node; one is made of the machine's when there is none."""
+    """The node name; derived from the hostname if empty."""
     state: str = ""
-    """The node's folder."""
+    """The node's state directory."""
     idle_mw: int = 0
-    """What it draws at rest,"""
+    """The node's idle power draw."""
     full_mw: int = 0
-    """and with all its cores busy."""
+    """The node's power draw with all cores busy."""
     heat: HeatConfig | None = None
-    """Its sensor."""
+    """Thermal configuration, if the node has a sensor."""
 
 
 class Member:
-    """This node's part.
-
-    Args:
-        joined: which cluster.
-        engine: the node's.
-        uploads: its files.
+    """Runs this node's cluster services.
 
     Attributes:
-        name: of this node.
-        core: decides.
-        relay: asks other nodes; set once connected.
+        name: the node name.
+        core: the reconciler.
+        relay: sends requests to peers; set once connected.
     """
 
     relay: Relay
@@ -104,7 +98,7 @@ class Member:
         self.core: Final = Core(self.name, id_, draw=SystemRandom(), room=self._room)
         self._rows: Rows | None = None
         self._is_full = False
-        """Whether the operator knows that the engine has no room."""
+        """Whether the current out-of-storage condition has been logged."""
         self._is_denied = False
         self._woken = asyncio.Event()
         self._changed: set[asyncio.Event] = set()
@@ -123,38 +117,31 @@ class Member:
 
     @staticmethod
     def now_ms() -> int:
-        """Returns the time since the machine began, during which it slept included.
-
-        Nobody can set this clock.
-        """
+        """Returns monotonic time since boot, including time spent suspended."""
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     @property
     def is_connected(self) -> bool:
-        """Whether the rows are heard, and this node is one of them."""
+        """Whether cluster state is synced and this node's name has no conflict."""
         return self._is_synced and not self.core.is_taken
 
     @property
     def jobs(self) -> dict[str, JobRow]:
-        """The jobs of the cluster; none while another node has this one's name, and so its jobs."""
+        """All cluster jobs; empty while another node holds this node's name."""
         return {} if self.core.is_taken else self.core.jobs
 
     def _room(self) -> int:
         return ROOM - len(self.core.guests)
 
     async def run(self, app: ASGIApp) -> None:
-        """Takes part until the node ends.
-
-        Args:
-            app: answers other nodes.
-        """
+        """Participates in the cluster until shutdown, serving peer requests with `app`."""
         self.guests.adopt()
         joining = asyncio.ensure_future(self._join())
         ended = asyncio.ensure_future(self._engine.ended.wait())
         await asyncio.wait([joining, ended], return_when=asyncio.FIRST_COMPLETED)
         ended.cancel()
         if not joining.done():
-            joining.cancel()  # the node ends, and was never one of the cluster
+            joining.cancel()  # The node stopped before it joined.
             return
         client, rows = joining.result()
         self._rows = rows
@@ -172,7 +159,7 @@ class Member:
                 )
             ]
             await self._engine.ended.wait()
-            self.core.is_draining = True  # it takes none of its jobs back
+            self.core.is_draining = True  # Do not reschedule jobs onto this node.
             await self.guests.close()
             for task in working[1:]:
                 task.cancel()
@@ -184,7 +171,7 @@ class Member:
         await client.close()
 
     async def _join(self) -> tuple[Client, Rows]:
-        """Connects, however long that takes."""
+        """Connects to NATS and opens the stream, retrying indefinitely."""
         client = await self._connect()
         await self.bound.begin()
         rows = Rows(client, self._saw_node, self._saw_job, self._went_back, self.wake)
@@ -193,7 +180,7 @@ class Member:
         return client, rows
 
     async def _heat(self, rows: Rows) -> None:
-        """Follows the sensor, once this node is one of the cluster."""
+        """Runs thermal control once this node holds a lease."""
         if self._joined.heat is None:
             return
         await self.until(lambda: self.core.holds(self.now_ms()))
@@ -211,7 +198,7 @@ class Member:
                 await asyncio.sleep(1)
 
     def _denied(self, what: str) -> None:
-        """Tells the operator that the server does not let this node do what nodes do."""
+        """Logs the first NATS permission violation."""
         if not self._is_denied:
             self._is_denied = True
             log(
@@ -220,7 +207,7 @@ class Member:
             )
 
     def drain(self, *, is_on: bool) -> NodeRow:
-        """Has this node give its jobs away, or take some again; returns its row."""
+        """Starts or cancels draining this node, and returns its updated row."""
         self.core.is_draining = is_on
         self.heat.drain(is_on=is_on)
         if not is_on:
@@ -244,19 +231,19 @@ class Member:
         self.core.went_back(self.now_ms())
 
     def wake(self) -> None:
-        """Has the core look, and all who wait for rows."""
+        """Wakes the reconciler and all tasks waiting for state changes."""
         self._woken.set()
         self._tell()
 
     def _tell(self) -> None:
-        """Has all look who wait for rows, and the core when there is something to be done."""
+        """Wakes tasks waiting for state changes, and the reconciler if it has work."""
         if self.core.has_work:
             self._woken.set()
         for changed in self._changed:
             changed.set()
 
     async def until(self, is_so: Callable[[], bool], *, within_s: float | None = None) -> bool:
-        """Waits until rows say something; returns whether they do in time."""
+        """Waits for a condition on cluster state; returns False on timeout."""
         changed = asyncio.Event()
         self._changed.add(changed)
         try:
@@ -271,10 +258,10 @@ class Member:
         return True
 
     async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
-        """Writes a row; returns its revision, or None when nobody knows.
+        """Writes a row and returns its revision, or None on conflict or timeout.
 
         Raises:
-            NodeError: MX2034 when the engine has no room.
+            NodeError: MX2034 if JetStream is full.
         """
         assert self._rows is not None
         revision = None
@@ -282,7 +269,7 @@ class Member:
             revision = await self._rows.write(action)
             self._is_full &= revision is None
             if revision is not None and revision > self._rows.heard:
-                # All that was written before comes first.
+                # Apply all earlier revisions first.
                 rows = self._rows
                 await self.until(lambda: rows.heard >= revision, within_s=ECHO_S)
         except NodeError as error:
@@ -295,11 +282,11 @@ class Member:
             self.wake()
         return revision
 
-    # What is done.
+    # Reconciliation.
 
     async def _turn(self, app: ASGIApp) -> None:
         loop = asyncio.get_running_loop()
-        # The rows as they are come first.
+        # Wait for the initial sync.
         await self.until(lambda: self._is_synced, within_s=5)
         answering: Subscription | None = None
         told = ""
@@ -323,7 +310,7 @@ class Member:
             timer.cancel()
 
     def _standing(self) -> str:
-        """Says how this node stands in its cluster, once it is known."""
+        """Returns the membership status to log, or an empty string if unknown."""
         if self.core.is_taken:
             return (
                 f"another node is called {self.name}, and this one takes no part: "
@@ -351,11 +338,11 @@ class Member:
                 self.guests.renew(name, epoch)
 
     async def _write_and_forget(self, action: actions.WriteNode | actions.WriteJob) -> None:
-        with suppress(NodeError):  # the operator was told, and the core tries again
+        with suppress(NodeError):  # Already logged; the reconciler retries.
             await self.write(action)
 
     async def _measure(self) -> None:
-        """Says with each beat how the node stands."""
+        """Periodically refreshes heartbeat metrics and prunes finished jobs."""
         while True:
             with suppress(MaxwellError):
                 node = (await self._engine.ask(verbs.About(), verbs.NodeInfo)).node
@@ -372,7 +359,7 @@ class Member:
             await self._rows.drop(row.name, self.core.revision_of(row.name))
 
     async def _leave(self) -> None:
-        """Gives jobs back, and says that this node has gone: nobody need wait for its lease."""
+        """Releases jobs and leaves the cluster, so that peers need not wait for lease expiry."""
         while True:
             for action in self.core.turn(self.now_ms()):
                 if isinstance(action, actions.WriteNode | actions.WriteJob):
@@ -399,13 +386,13 @@ def _figures(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
 
 
 def _machine() -> str:
-    """Returns the machine's name, as a subject of NATS can have it."""
+    """Returns the hostname, sanitized for use in a NATS subject."""
     name = socket.gethostname().partition(".")[0]
     return "".join(c if c.isascii() and c.isalnum() else "-" for c in name)[:40] or "node"
 
 
 def _own_secret(path: Path) -> bytes:
-    """Returns what this node's key is made of; its folder keeps it."""
+    """Loads the seed of this node's key, creating it on first use."""
     try:
         return bytes.fromhex(path.read_text("ascii"))
     except OSError:
@@ -415,7 +402,7 @@ def _own_secret(path: Path) -> bytes:
 
 
 async def _again(work: Callable[[], object], *, is_told: Callable[[], bool]) -> None:
-    """Does something until it is done: a cluster of servers chooses a leader first."""
+    """Retries until success, since the NATS servers may still be electing a leader."""
     for tries in itertools.count(1):
         if tries == TRIES_TOLD and not is_told():
             log("the NATS server keeps no streams: is JetStream on, and may this node use it?")

@@ -1,8 +1,8 @@
-"""What jobs cost that run away from home.
+"""Billing for jobs that run on a node other than the one they were submitted to.
 
-A joule can be drawn at one node alone, so its credits stay there: the node that runs a job pays for
-it as for its own processes. The job's home has set as much apart before, in a grant, and at the end
-of that life takes off what was paid, once.
+Credits represent one node's energy and never leave that node. The executing node funds a job like
+any local process. The home node reserves the same amount in a grant beforehand, and deducts the
+actual cost exactly once when the attempt ends.
 """
 
 from __future__ import annotations
@@ -25,36 +25,31 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 1.0
 LASTS_S: Final = 366 * 86_400
-"""Energy for a life comes back after so long when nobody sends a bill for it."""
+"""A reservation that is never billed is refunded after this time."""
 HOLDER: Final = "cluster"
 
 
 class Bill(msgspec.Struct, frozen=True):
-    """What a node asks of a job's home."""
+    """A charge that the executing node sends to a job's home node."""
 
     grant: str
     credits: int
 
 
 class Money:
-    """Sets energy apart, sends bills and pays them.
-
-    Args:
-        member: the node.
-        engine: its ledger.
-    """
+    """Reserves energy for remote attempts, and sends and pays their bills."""
 
     def __init__(self, member: Member, engine: Engine) -> None:
         self._member = member
         self._engine = engine
         self._made: dict[str, str] = {}
-        """What is set apart for the next life of each job, by its id: the engine may forget it."""
+        """The grant for each job's next attempt, by job ID, in case JetStream loses it."""
 
     async def check(self, account: str) -> None:
-        """Sees whether an account is at this node.
+        """Checks that an account exists on this node.
 
         Raises:
-            NodeError: MX2002 when it is not.
+            NodeError: MX2002 if it does not.
         """
         if account == verbs.DEFAULT_ACCOUNT:
             return
@@ -66,25 +61,25 @@ class Money:
             )
 
     async def set_apart(self, account: str, credits: int) -> str:
-        """Sets energy for one life apart; returns the id of its grant.
+        """Reserves energy for one attempt and returns the grant ID.
 
         Raises:
-            InsufficientEnergy: MX1301 when the account holds less.
+            InsufficientEnergy: MX1301 if the account balance is too low.
         """
         asked = verbs.MakeGrant(credits, HOLDER, account, LASTS_S)
         return (await self._engine.ask(asked, verbs.GrantMade)).made.grant.id
 
     async def release(self, grant: str) -> None:
-        """Takes energy back that was set apart and that nothing was drawn from."""
+        """Refunds an unused reservation."""
         await self._engine.ask(verbs.Settle(grant, 0), verbs.GrantList)
 
     async def pay(self, bill: Bill) -> None:
-        """Pays a bill of another node; a second time it costs nothing."""
+        """Pays a peer's bill. Idempotent."""
         self._made = {job: grant for job, grant in self._made.items() if grant != bill.grant}
         await self._engine.ask(verbs.Settle(bill.grant, bill.credits), verbs.GrantList)
 
     async def bill(self, row: JobRow, credits: int) -> None:
-        """Has a job's home pay for the life that is over; later when it does not answer."""
+        """Bills the home node for a finished attempt. The billing loop retries failures."""
         for life in row.lives:
             if life.fence == row.fence:
                 await self._send(row, life, credits)
@@ -95,7 +90,7 @@ class Money:
         # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
         parts[0] = life.grant, max(row.funds, credits - sum(gift.credits for gift in life.gifts))
         try:
-            for grant, held in parts:  # equal ones whenever it is sent: each is paid once
+            for grant, held in parts:  # Retries split identically, so each part is paid once.
                 part = min(credits, held)
                 credits -= part
                 body = msgspec.json.encode(Bill(grant, part))
@@ -105,21 +100,21 @@ class Money:
         self._member.core.amend(row.name, row.id, _without(life))
 
     async def keep(self) -> None:
-        """Does what was left over: late bills, and energy that nobody needs."""
+        """Periodically retries unpaid bills and maintains reservations."""
         while True:
             await asyncio.sleep(LOOK_S)
-            with suppress(MaxwellError):  # the disk is full, or the node ends
+            with suppress(MaxwellError):  # The disk is full or the node is stopping.
                 await self.look()
 
     async def look(self) -> None:
-        """Does it once."""
+        """Runs one pass of the billing loop."""
         await self._bill_late()
         for row in list(self._member.jobs.values()):
             if row.home == self._member.name:
                 await self._keep_home(row)
 
     async def _bill_late(self) -> None:
-        """Bills lives that ended while nobody followed them, or whose home did not answer."""
+        """Bills attempts that ended unmonitored or whose home node was unreachable."""
         guests = self._member.core.guests
         late = [
             (row, life)
@@ -139,7 +134,7 @@ class Money:
                 await self._send(row, life, 0 if process is None else process.paid_credits)
 
     async def _keep_home(self, row: JobRow) -> None:
-        """Sets energy apart for the next life of a job, and takes back what is left at its end."""
+        """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
         core = self._member.core
         made = self._made.get(row.id, "")
         if row.state == "ended":

@@ -1,4 +1,4 @@
-"""What clients are told of the nodes of a cluster, and what they tell them to do."""
+"""HTTP endpoints for listing and managing cluster nodes."""
 
 from __future__ import annotations
 
@@ -20,18 +20,14 @@ if TYPE_CHECKING:
 
 
 class Nodes:
-    """Answers for all nodes.
-
-    Args:
-        member: this one's part in the cluster.
-    """
+    """Handles node management requests, forwarding them to the target node."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
 
     @property
     def routes(self) -> list[Route]:
-        """What is served besides what each node serves."""
+        """The node management routes, served in addition to the single-node API."""
         return [
             Route(NODES, self.nodes, methods=["GET"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
@@ -45,7 +41,7 @@ class Nodes:
         return json_answer([self._record(core.nodes[name]) for name in sorted(core.nodes)])
 
     async def drain(self, request: Request) -> Response:
-        """Has a node give its jobs away."""
+        """Starts or cancels draining a node."""
         name = self._living(request)
         asked = await read_record(request, Drain)
         if name == self._member.name:
@@ -55,7 +51,7 @@ class Nodes:
         return Response(head.body, media_type=JSON_TYPE)
 
     async def lose_fan(self, request: Request) -> Response:
-        """Has the fan of a simulated part fail."""
+        """Simulates a fan failure on a node."""
         name = self._living(request)
         if name == self._member.name:
             self._member.heat.lose_fan()
@@ -64,7 +60,7 @@ class Nodes:
         return Response(status_code=204)
 
     def _living(self, request: Request) -> str:
-        """Returns the name of the node that is meant."""
+        """Returns the requested node's name after checking that the node is up."""
         name: str = request.path_params["name"]
         own = self._member.name
         if self._member.core.is_taken:
@@ -83,7 +79,7 @@ class Nodes:
         return name
 
     def drain_here(self, *, is_on: bool) -> Response:
-        """Has this node give its jobs away, or take some again."""
+        """Starts or cancels draining this node."""
         node = self._member.drain(is_on=is_on)
         return json_answer(self._record(node))
 

@@ -1,4 +1,4 @@
-"""Who runs a job: where a new one goes, and who takes one that nobody runs any more."""
+"""Assigns new jobs to nodes and reassigns the jobs of failed nodes."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ if TYPE_CHECKING:
     from random import Random
 
 STEWARD_MS: Final = 2_000
-"""Each who stands in for the steward of a job waits so much longer."""
+"""Extra delay per rank before a fallback coordinator acts on a job."""
 OFFER_MS: Final = 3_000
-"""Who is offered a job takes it in this time, or somebody else is asked."""
+"""Time for a node to accept a job before it is offered to another."""
 AGAIN_MS: Final = 5_000
-"""A job that nobody could take is offered to all again after so long."""
+"""Delay before retrying a job that every node rejected."""
 TOO_HOT: Final = ("distress", "draining", "asleep")
-"""How nodes stand that take nothing in."""
+"""Thermal states in which a node accepts no jobs."""
 LIVES_MAX: Final = 16
-"""Lives of a job whose bills are open: it waits until its home has taken some."""
+"""Maximum unpaid attempts per job. At the limit, the job waits for its home node to pay."""
 
 
 class Offering(Leasing):
-    """Decides it.
+    """Decides which node runs each job.
 
     Args:
-        name: of this node.
-        folder: the id of its folder.
-        draw: draws nodes for jobs.
-        room: how many more jobs it can take.
+        name: the node name.
+        folder: the ID of the node's state directory.
+        draw: the random generator for sampling nodes.
+        room: returns how many more jobs this node can accept.
     """
 
     def __init__(
@@ -51,11 +51,11 @@ class Offering(Leasing):
         self._room = room
 
     def pick(self, row: JobRow) -> str:
-        """Returns the node for a new job that can be paid anywhere; empty when there is none."""
+        """Chooses a node for a job, assuming that it is funded; empty if none is eligible."""
         return self._choice(replace(row, grants=("any",)))
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
-        """Returns the first row of a new job; None while one of its name is not over."""
+        """Returns the write that creates a job, or None if its name is still in use."""
         before, seen = self.jobs.get(row.name), self._job_seen.get(row.name, Seen(0, 0))
         if before is not None and (before.state != "ended" or before.lives):
             return None
@@ -68,7 +68,7 @@ class Offering(Leasing):
         return WriteJob(row, seen.revision)
 
     def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Takes a job that waits, or has somebody take it."""
+        """Reserves a waiting job for this node or offers it to a peer."""
         seen = self._job_seen[row.name]
         if row.node == self.name and self._may_take(row, self.nodes[self.name]):
             self._reserve(row, actions)
@@ -88,7 +88,7 @@ class Offering(Leasing):
         self._offer(replace(row, refused=refused), actions)
 
     def _take_over(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Takes a job from a node that is dead or has left; who is never started again stays."""
+        """Reassigns a restartable job whose node has failed or left."""
         node = self.nodes.get(row.node)
         if row.restart == "never" or (node is not None and node.is_up):
             return
@@ -100,12 +100,12 @@ class Offering(Leasing):
             self._offer(replace(row, refused=(), reason=f"node {row.node} is gone"), actions)
 
     def _rank(self, job: str) -> int:
-        """Returns how many nodes look after a job before this one does."""
+        """Returns this node's position in the order of a job's coordinators."""
         order = stewards(job, [node.name for node in self.nodes.values() if node.is_up])
         return order.index(self.name) if self.name in order else len(order)
 
     def _offer(self, row: JobRow, actions: list[Action], *, target: str = "") -> None:
-        """Gives a job back, to whom it fits best."""
+        """Offers a job to `target`, or by default to the best eligible node."""
         target = target or self._choice(row)
         if target == self.name and self._may_take(row, self.nodes[self.name]):
             self._reserve(row, actions)
@@ -115,14 +115,14 @@ class Offering(Leasing):
         self._write(replace(row, state="waiting", node=target, pid=0), actions)
 
     def _choice(self, row: JobRow, *, but: str = "") -> str:
-        """Returns the node that a job fits best."""
+        """Chooses an eligible node for a job, excluding `but`."""
         nodes = [node for node in self.nodes.values() if node.name != but]
         able = [node for node in nodes if self._may_take(row, node)]
         able = [self._as_it_is(node) if node.name == self.name else node for node in able]
         return choose(able, self._sent, self._draw, self.name)
 
     def _as_it_is(self, own: NodeRow) -> NodeRow:
-        """Returns this node's row with the jobs that it has now; new ones draw nothing yet."""
+        """Returns this node's row, adjusted for jobs started since its last heartbeat."""
         living = sum(guest.state in ("starting", "running") for guest in self.guests.values())
         new_mw = JOB_MW * max(0, living - own.jobs)
         return replace(own, jobs=living, headroom_mw=max(0, own.headroom_mw - new_mw))
@@ -140,7 +140,7 @@ class Offering(Leasing):
         self._write(self._reserved(row), actions)
 
     def _send(self, target: str) -> None:
-        """Counts a job until its node has said how it stands with it."""
+        """Counts an assignment against a node until its next heartbeat."""
         self._sent[target] = self._sent.get(target, 0) + 1
 
     def _reserved(self, row: JobRow) -> JobRow:

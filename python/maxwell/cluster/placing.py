@@ -1,8 +1,8 @@
-"""Which node gets a job: the one that places it, or the better one of another that is drawn.
+"""Job placement by the power of two choices: the local node or a random peer.
 
-Whoever always takes the best sends all to it at once, since everybody sees the same old figures.
-What stays costs no messages: as long as a core is free where a job is, it leaves only for energy
-that is notably cheaper.
+Always choosing the best node would overload it, because all nodes see the same stale metrics. Local
+placement needs no messages, so while a local core is free, a job moves only for notably cheaper
+energy.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from maxwell.cluster.rows import NodeRow
 
 JOB_MW = 1_000
-"""A job counts for so much until its node has said how it stands with it."""
+"""The assumed power draw of a job until its node's next heartbeat."""
 WORTH_A_MOVE = 1.1
-"""Energy that costs so many times as much is left for other."""
+"""The local-to-remote cost ratio at which a job moves despite a free local core."""
 
 
 def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], draw: Random, near: str) -> str:
-    """Returns the node for a job; empty when there is none.
+    """Chooses a node for a job; returns an empty string if there is none.
 
     Args:
-        nodes: those that may take it.
-        sent: how many jobs each was given since it last said how it stands.
-        draw: draws nodes.
-        near: the node that places it.
+        nodes: the eligible nodes.
+        sent: the number of jobs assigned to each node since its last heartbeat.
+        draw: the random generator for sampling nodes.
+        near: the node making the decision.
     """
     own = [node for node in nodes if node.name == near]
     others = [node for node in nodes if node.name != near]
@@ -46,9 +46,9 @@ def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], draw: Random, near
 
 
 def _cost(node: NodeRow, sent: int) -> tuple[float, float]:
-    """Returns what a joule costs there, and more the fuller it is: most nodes ask the least price.
+    """Returns a node's sort key: its load-weighted energy price, then jobs per core.
 
-    Of those that are full, the one with the fewest jobs for each core is the best.
+    The weighting is needed because most nodes charge the minimum price.
     """
     room_mw = max(1, node.headroom_mw - JOB_MW * sent)
     price = node.price_ppm * (1 + JOB_MW / room_mw)
@@ -56,7 +56,7 @@ def _cost(node: NodeRow, sent: int) -> tuple[float, float]:
 
 
 def stewards(job: str, nodes: Collection[str]) -> list[str]:
-    """Returns who looks after a job that nobody runs: the first, and those who stand in for him."""
+    """Ranks nodes as coordinators of an unassigned job, by rendezvous hashing."""
 
     def rank(node: str) -> bytes:
         return hashlib.blake2b(f"{job}\n{node}".encode(), digest_size=8).digest()

@@ -1,4 +1,4 @@
-"""What clients are told of the nodes of a cluster."""
+"""API types and request builders for cluster nodes."""
 
 from __future__ import annotations
 
@@ -17,38 +17,38 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
 
     name: str
     state: Literal["up", "draining", "fenced", "left"]
-    """`fenced` was not heard for longer than its lease: its jobs are others' now."""
+    """`fenced` means that the node's lease expired and peers may take over its jobs."""
     is_here: bool
-    """Whether it is the one that was asked."""
+    """Whether this node served the request."""
     cells: int
     price_ppm: int
-    """What a joule costs there."""
+    """The node's price per joule."""
     headroom_mw: int
-    """What it can take in."""
+    """The node's spare power capacity."""
     power_mw: int
     jobs: int
     heat: str
-    """`ok`, `warm` or `distress`, where it has a sensor."""
+    """The thermal state, such as `ok`, `warm` or `distress`; empty without a sensor."""
     temperature_c: float | None
     version: str
 
 
 class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """Whether a node is to give its jobs away and take no more."""
+    """A request to start or cancel draining a node."""
 
     on: bool = True
 
 
 def nodes() -> Call[list[ClusterNode]]:
-    """Which nodes are there?"""
+    """Builds a request to list the cluster's nodes."""
     return Call("GET", NODES, list[ClusterNode])
 
 
 def drain(name: str, *, on: bool) -> Call[ClusterNode]:
-    """Empty a node, or let it take jobs again."""
+    """Builds a request to start or cancel draining a node."""
     return Call("POST", f"{NODES}/{name}/drain", ClusterNode, msgspec.json.encode(Drain(on=on)))
 
 
 def lose_fan(name: str) -> Call[str]:
-    """Have the fan of a simulated part fail."""
+    """Builds a request to simulate a fan failure."""
     return Call("POST", f"{NODES}/{name}/fan", str)

@@ -1,7 +1,7 @@
-"""Requests to another node of the cluster, as its own clients make them, over NATS.
+"""Tunnels HTTP requests between cluster nodes over NATS.
 
-A short answer comes in one message. A long one comes in pieces, and the next one is sent when the
-last was taken: so nobody is flooded, and who stops reading is noticed.
+A short response is one message. A long one is streamed in acknowledged chunks, which provides
+backpressure and detects disconnected readers.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ if TYPE_CHECKING:
 
 PIECE_BYTES: Final = 256 << 10
 ANSWER_S: Final = 30.0
-"""A node answers within this time, or begins to."""
+"""Timeout for the start of a response."""
 WHOLE_S: Final = 0.1
-"""What takes longer comes in pieces."""
+"""A response that takes longer than this is streamed."""
 TAKEN_S: Final = 60.0
-"""Who has not taken a piece for so long has gone."""
+"""Timeout for a reader to acknowledge a chunk."""
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True):
-    """A request."""
+    """An HTTP request relayed to a peer."""
 
     method: str
     path: str
     query: str = ""
     body: bytes = b""
     inbox: str = ""
-    """Where pieces of a long answer go; without it the answer comes whole."""
+    """The subject for streamed chunks. If empty, the response is a single message."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """An answer, or its beginning."""
+    """A complete response, or the first message of a streamed one."""
 
     status: int
     kind: str
@@ -60,23 +60,19 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def subject_of(node: str) -> str:
-    """Returns where a node is asked."""
+    """Returns the NATS subject on which a node receives requests."""
     return f"maxwell.to.{node}"
 
 
 class Relay:
-    """Asks other nodes, and has this one answer.
-
-    Args:
-        client: connected.
-    """
+    """Sends requests to peers and serves requests from them."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._answering: set[asyncio.Task[None]] = set()
 
     async def serve(self, node: str, app: ASGIApp) -> Subscription:
-        """Has an application answer what others ask this node, until it is unsubscribed."""
+        """Serves peer requests with an ASGI application until unsubscribed."""
 
         async def take(message: Message) -> None:
             task = asyncio.create_task(_Answer(self._client, app, message).give())
@@ -88,17 +84,17 @@ class Relay:
     async def ask(
         self, node: str, method: str, path: str, body: bytes = b"", *, within_s: float = ANSWER_S
     ) -> Head:
-        """Returns a whole answer.
+        """Sends a request to a peer and returns the complete response.
 
         Raises:
-            NodeError: MX2031 when the node does not answer.
-            MaxwellError: what it refused.
+            NodeError: MX2031 if the peer is unreachable.
+            MaxwellError: the error returned by the peer.
         """
         path, _, query = path.partition("?")
         return await self._ask(node, Ask(method, path, query, body), within_s)
 
     async def stream(self, node: str, path: str) -> tuple[Head, AsyncIterator[bytes]]:
-        """Returns the beginning of an answer, and all of its content piece by piece."""
+        """Sends a GET request; returns the response head and an iterator over the whole body."""
         path, _, query = path.partition("?")
         inbox = self._client.new_inbox()
         subscription = await self._client.subscribe(inbox)
@@ -140,7 +136,7 @@ class Relay:
 
 
 class _Answer:
-    """One answer of this node."""
+    """Adapts one relayed request to ASGI."""
 
     def __init__(self, client: Client, app: ASGIApp, message: Message) -> None:
         self._client, self._app, self._message = client, app, message
@@ -156,7 +152,7 @@ class _Answer:
         self._is_read = False
 
     async def give(self) -> None:
-        """Has the application answer."""
+        """Runs the application and sends its response."""
         ask = self._ask
         scope: MutableMapping[str, Any] = {
             "type": "http",
@@ -173,7 +169,7 @@ class _Answer:
         try:
             await asyncio.wait([running], timeout=WHOLE_S if ask.inbox else ANSWER_S)
             async with asyncio.timeout(ANSWER_S):
-                await self._has_begun.wait()  # a busy node has no status to tell before
+                await self._has_begun.wait()  # A busy node may not have set the status yet.
             head, content = self._head, bytes(self._content)
             self._content.clear()
             self._has_room.set()
@@ -183,7 +179,7 @@ class _Answer:
             if has_more:
                 await self._pass_on()
         except (TimeoutError, NatsError):
-            pass  # nobody reads it any more
+            pass  # The reader has disconnected.
         finally:
             self._has_gone.set()
             running.cancel()

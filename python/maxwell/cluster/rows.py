@@ -1,7 +1,6 @@
-"""What a cluster keeps in JetStream: a row a node, and a row a job.
+"""The cluster state stored in JetStream: one row per node and one per job.
 
-A row changes by compare-and-set alone: whoever writes says which revision he has seen. Balances are
-never here; each node's books have them.
+Rows change only by compare-and-set. Balances are stored in each node's state database instead.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ import msgspec
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 
 LEASE_MS: Final = 20_000
-"""A node that was not heard for so long stops what it runs for the cluster,"""
+"""A node pauses its cluster jobs after this long without a confirmed heartbeat."""
 MARGIN_MS: Final = 2_000
-"""and the others take its jobs so much later: clocks may differ by a tenth in speed."""
+"""Delay between lease expiry and takeover, which allows for 10% clock drift."""
 BEAT_MS: Final = 4_000
-"""A node says so often that it lives."""
+"""The heartbeat interval."""
 
 NodeState: TypeAlias = Literal["up", "draining", "fenced", "left"]
 JobState: TypeAlias = Literal["waiting", "reserved", "running", "ended"]
@@ -25,104 +24,104 @@ Restart: TypeAlias = Literal["never", "lost", "always"]
 
 
 class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A node, as it last said it stands."""
+    """A node's status as of its last heartbeat."""
 
     name: str
     id: str
-    """Of its folder: another node of the same name has another."""
+    """The ID of the state directory, which distinguishes nodes with the same name."""
     epoch: int
-    """Raised whenever it begins anew, or was taken for dead."""
+    """Incremented when the node restarts or rejoins after being fenced."""
     beat: int = 0
     state: NodeState = "up"
     cells: int = 0
     price_ppm: int = 1_000_000
-    """What a joule costs there."""
+    """The node's price per joule."""
     headroom_mw: int = 0
-    """What it can take in."""
+    """The node's spare power capacity."""
     power_mw: int = 0
     jobs: int = 0
     version: str = ""
     heat: str = ""
-    """How warm it is, where it has a sensor,"""
+    """The thermal state; empty without a sensor."""
     temperature_c: float | None = None
     heat_at: str = ""
-    """where its pilot listens,"""
+    """The host and port of the node's thermal controller."""
     pilot: int = 0
-    """and by which number the pilots know it."""
+    """The numeric ID of the node's thermal controller."""
     bound: tuple[str, ...] | None = ()
-    """Names of living processes there that are no jobs; None when they are too many to say."""
+    """Names of the node's live pinned processes; None if there are too many to list."""
 
     @property
     def is_up(self) -> bool:
-        """Whether it runs jobs, and answers."""
+        """Whether the node is running jobs and serving requests."""
         return self.state in ("up", "draining")
 
 
 class Gift(msgspec.Struct, frozen=True, gc=False):
-    """Energy that a job was given while it ran away from home."""
+    """A top-up for a job running outside its home node."""
 
     grant: str
-    """Its home has set it apart under this id."""
+    """The ID of the reservation on the home node."""
     credits: int
 
 
 class Life(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """One life of a job on a node that is not its home, until it is paid."""
+    """A job attempt outside the home node, tracked until it is paid for."""
 
     node: str
     fence: int
     grant: str
-    """Its home has set energy apart under this id."""
+    """The ID of the reservation on the home node."""
     pid: int = 0
-    """By which the node knows it, once it has begun."""
+    """The process ID on the executing node; 0 until started."""
     gifts: tuple[Gift, ...] = ()
-    """What it was given besides."""
+    """Top-ups added during the attempt."""
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A job. It is in exactly one of four states."""
+    """The specification and scheduling state of a cluster job."""
 
     name: str
     id: str
-    """Another job of the same name has another."""
+    """Distinguishes jobs that reuse a name."""
     home: str
-    """The node at which it was submitted, and whose account pays."""
+    """The node that received the submission and holds the paying account."""
     work: str
-    """What is submitted, as JSON; files are in it by their SHA-256."""
+    """The submission as JSON, with files referenced by SHA-256."""
     account: str = "default"
-    """Who pays at home,"""
+    """The paying account on the home node."""
     funds: int = 0
-    """and how much at most for a life."""
+    """The credits reserved for each attempt."""
     folder: str = ""
-    """Pack of the folder that goes along, by its SHA-256,"""
+    """The SHA-256 of the latest archive of the `--carry` directory."""
     sent: str = ""
-    """as it was at first,"""
+    """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""
-    """and where it came from; empty when it is back."""
+    """The directory's path on the home node; cleared after write-back."""
     warnings: tuple[str, ...] = ()
     """Files that were skipped when its directory was sent, saved or written back."""
     restart: Restart = "never"
     made_at: str = ""
-    """In UTC, ISO 8601."""
+    """The submission time in UTC, ISO 8601."""
     state: JobState = "waiting"
     node: str = ""
-    """Who runs it or has reserved it; of one that waits, to whom it is offered."""
+    """The node that runs, has reserved or is being offered the job."""
     epoch: int = 0
-    """Of that node, when it took the job."""
+    """The assigned node's lease epoch when it claimed the job."""
     fence: int = 0
-    """Raised by each reservation: what an earlier one says does not count."""
+    """The fencing token, incremented by each reservation to invalidate earlier attempts."""
     pid: int = 0
-    """By which that node knows it."""
+    """The process ID on the assigned node."""
     grants: tuple[str, ...] = ()
-    """Energy that its home has set apart for lives elsewhere, and that none has used."""
+    """Unused grants that the home node has reserved for remote attempts."""
     lives: tuple[Life, ...] = ()
-    """Those whose bills are open."""
+    """Remote attempts that have not been paid for."""
     refused: tuple[str, ...] = ()
-    """Nodes that could not take it."""
+    """Nodes that did not accept the job."""
     ending: str = ""
-    """How it ended, as JSON."""
+    """The exit record or error, as JSON."""
     reason: str = ""
-    """Why it waits, or was refused."""
+    """Why the job is waiting or was rejected."""
     usage: JobUsage = NO_USAGE
     """The usage that the next attempt starts from: exact after an attempt has ended, an upper
     bound while one with a lifetime limit runs."""

@@ -1,4 +1,4 @@
-"""Submissions to a node of a cluster: jobs that any node may run, and work that is bound to it."""
+"""Handles submissions of cluster jobs and of processes pinned to this node."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
     from maxwell.serve.uploads import Uploads
 
 PLACED_S: Final = 10.0
-"""Who submits a job hears its name when it runs, or after so long."""
+"""Maximum time that a submission waits for its job to start before returning."""
 WORK_BYTES_MAX: Final = 256 << 10
-"""All nodes have it in memory; a row has room for it and for how it ends."""
+"""Maximum job spec size. Every node caches the spec, and its row must also fit the result."""
 
 
 class Submitting:
-    """Takes them.
+    """Routes submissions to the cluster or the local engine.
 
     Args:
-        member: the node's part in the cluster.
-        uploads: files of this node.
-        elsewhere: processes of other nodes that are no jobs.
-        take: has this node alone run something; returns the names.
+        member: the local cluster member.
+        uploads: the upload store.
+        elsewhere: looks up pinned processes on peers.
+        take: submits to the local engine and returns the process names.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Submitting:
         self._entering = Entering(member, self._is_living)
 
     async def take(self, submission: api.Submission) -> list[str]:
-        """Has a job run somewhere; what is bound to this node runs here."""
+        """Schedules a job on any node, or runs a pinned submission locally."""
         if not can_travel(submission):
             return await self._take_here(submission)
         if files_of(submission):
@@ -110,7 +110,7 @@ class Submitting:
         return [row.name]
 
     async def _take_here(self, submission: api.Submission) -> list[str]:
-        """Takes work that is bound to this node, under a name that no other node has."""
+        """Runs a pinned submission locally under a name that is unique in the cluster."""
         process, bound = submission.process, self._member.bound
         if process is None:
             return await self._take(submission)
@@ -129,13 +129,13 @@ class Submitting:
         raise taken(stem)
 
     async def _is_taken(self, name: str) -> bool:
-        """Returns whether a job has a name, or a process of another node."""
+        """Returns whether an unfinished job or a process on a peer has this name."""
         row = self._member.jobs.get(name)
         is_job = row is not None and row.state != "ended"
         return is_job or await self._elsewhere.has_living(name)
 
     async def _is_living(self, name: str) -> bool:
-        """Returns whether a process of this name lives at any node."""
+        """Returns whether a live process on any node has this name."""
         return self._member.bound.is_living(name) or await self._elsewhere.has_living(name)
 
     def _is_placed(self, row: JobRow) -> bool:

@@ -1,4 +1,4 @@
-"""What is said of jobs for which no node can answer, from their rows alone."""
+"""Derives a job's status from its row when no node can report it."""
 
 from __future__ import annotations
 
@@ -20,12 +20,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 def standing_of(row: JobRow, *, is_lost: bool = False) -> str:
-    """Says in words how a job stands that no node can explain.
-
-    Args:
-        row: of the job.
-        is_lost: whether the node that has it is gone.
-    """
+    """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
     if is_lost:
         then = "another one starts it anew"
         if row.restart == "never":
@@ -40,7 +35,7 @@ def standing_of(row: JobRow, *, is_lost: bool = False) -> str:
 
 
 def taken(name: str) -> NodeError:
-    """Says that a name is not free."""
+    """Returns the error for a process name that is already in use."""
     return NodeError(
         f"a living process is named {name!r}",
         code="MX2005",
@@ -49,12 +44,12 @@ def taken(name: str) -> NodeError:
 
 
 def refusal_text(error: MaxwellError) -> str:
-    """Returns why a job was refused, for its row."""
+    """Encodes an error as JSON for a job's row."""
     return _encode(api.Error(code=error.code, message=error.message, hint=error.hint)).decode()
 
 
 def refusal_of(text: str) -> MaxwellError:
-    """Returns why a job was refused, as its row has it."""
+    """Decodes an error stored in a job's row."""
     error = calls.decoder_of(api.Error).decode(text.encode())
     return error_of(error.code, error.message, hint=error.hint)
 
@@ -67,7 +62,7 @@ def failure_of(row: JobRow) -> str | None:
 
 
 def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
-    """Returns a job as a process that no node has, or none that answers."""
+    """Builds an API process record from a job's row."""
     node = row.node or msgspec.UNSET
     if row.ending[:1] == "{" and '"name"' in row.ending:
         ended = _process.decode(row.ending)

@@ -1,4 +1,4 @@
-"""The nodes of a cluster as a table of plain text: what `maxwell node ls` prints."""
+"""Formats the table printed by `maxwell node ls`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
-    """Returns a line a node, after the titles."""
+    """Returns a header followed by one line per node."""
     is_up = [node.state in ("up", "draining") for node in nodes]
 
     def of_living(cells: list[str]) -> list[str]:
@@ -34,7 +34,7 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
 
 
 def _state(node: ClusterNode) -> str:
-    """Names how a node stands; how warm it is, if that is not as it should be."""
+    """Formats a node's state, adding its thermal state if abnormal."""
     words = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
     return f"{words}, {node.heat}" if node.heat not in ("", "ok", "draining") else words
 

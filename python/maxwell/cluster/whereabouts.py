@@ -1,4 +1,4 @@
-"""Which node has what a client asks about, and its answer from there."""
+"""Locates the node that runs a process and forwards client requests to it."""
 
 from __future__ import annotations
 
@@ -28,19 +28,11 @@ if TYPE_CHECKING:
 
 
 GONE: Final = "its node is gone"
-"""Why a wait ends for what may go on, if its node comes back."""
+"""The reason given to waiting clients when a node is down. The process may still resume."""
 
 
 class Whereabouts:
-    """Finds it.
-
-    Args:
-        member: the node's part in the cluster.
-        engine: the node's.
-
-    Attributes:
-        elsewhere: processes of other nodes that are no jobs.
-    """
+    """Resolves process names to the nodes that run them."""
 
     def __init__(self, member: Member, engine: Engine) -> None:
         self._member = member
@@ -48,19 +40,19 @@ class Whereabouts:
         self.elsewhere: Final = Elsewhere(member)
 
     async def job(self, request: Request) -> JobRow | None:
-        """Returns the job that is meant; None when it is a process of this node alone."""
+        """Returns the requested job's row, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
         row = None if SHOWN.get() else self._member.jobs.get(name)
         if row is not None and row.state == "ended" and await self.elsewhere.has_living(name):
-            return None  # a process has the name now
+            return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:
             return None if row is None else self._member.core.begun(row)
         if self._member.bound.is_living(name) and name not in self._member.core.guests:
-            return None  # it has the same name, and is bound to this node
+            return None  # A local pinned process with this name takes precedence.
         return await self._begun(row)
 
     async def _begun(self, row: JobRow) -> JobRow:
-        """Returns a job's row as its node knows it, which says late that one has begun."""
+        """Refreshes a reserved job's row from its node, which publishes starts with a delay."""
         if row.state != "reserved" or not self.is_up(row.node):
             return row
         try:
@@ -74,7 +66,7 @@ class Whereabouts:
     async def at_its_node(
         self, request: Request, answer: Callable[[Request], Awaitable[Response]]
     ) -> Response:
-        """Has the node answer that has a process which is no job."""
+        """Forwards a request to a pinned process's node, or serves it locally with `answer`."""
         name: str = request.path_params["name"]
         own = None if SHOWN.get() else await self.own(name)
         if SHOWN.get() or (own is not None and own.outcome is None):
@@ -95,7 +87,7 @@ class Whereabouts:
     async def while_up(
         self, node: str, pieces: AsyncIterator[bytes], last: bytes = b""
     ) -> AsyncIterator[bytes]:
-        """Yields what another node says as long as it is up; `last` when that is nothing."""
+        """Yields a peer's response while the peer is up, or `last` if it sent nothing."""
         gone = asyncio.ensure_future(self._member.until(lambda: not self.is_up(node)))
         coming: asyncio.Future[bytes | None] | None = None
         try:
@@ -105,7 +97,7 @@ class Whereabouts:
                 piece = coming.result() if coming.done() else None
                 if piece is None:
                     break
-                last = b""  # it has said something
+                last = b""  # The fallback is no longer needed.
                 yield piece
             if last:
                 yield last
@@ -115,29 +107,29 @@ class Whereabouts:
                 coming.cancel()
 
     async def away(self, request: Request) -> JobRow | None:
-        """Returns the job that is meant, when this node's engine does not know it best."""
+        """Returns the requested job's row, or None if it started locally or is not a job."""
         row = await self.job(request)
         is_here = row is not None and row.node == self._member.name and row.pid
         return None if is_here else row
 
     async def ask(self, node: str, request: Request) -> Response:
-        """Passes a request on to another node."""
+        """Forwards a request to a peer."""
         body = await request.body()
         path = f"{request.url.path}?{request.url.query}"
         head = await self._member.relay.ask(node, request.method, path, body)
         return Response(head.body, media_type=head.kind)
 
     def is_up(self, name: str) -> bool:
-        """Returns whether a node lives, as far as anybody knows; this one does."""
+        """Returns whether a node is believed to be up; always true for this node."""
         node = self._member.core.nodes.get(name)
         return name == self._member.name or (node is not None and node.is_up)
 
     def is_lost(self, row: JobRow) -> bool:
-        """Returns whether a job runs, as far as anybody knows, on a node that is gone."""
+        """Returns whether a job is reserved or running on a node that is down."""
         return row.state in ("reserved", "running") and not self.is_up(row.node)
 
     async def own(self, name: str) -> api.Process | None:
-        """Returns the process of this node that has a name."""
+        """Looks up a local process by name."""
         with suppress(MaxwellError):
             return (await self._engine.ask(verbs.Find(name), verbs.Processes)).processes[0]
         return None

@@ -1,4 +1,4 @@
-"""Work that any node can run: what is submitted, with its files by their SHA-256."""
+"""Converts submissions to portable job specs that reference files by SHA-256."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from maxwell.serve.verbs import Submit
 
 _BOUND: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
-"""Keys of a process that name something of the node to which it was submitted."""
+"""Process settings that refer to local resources and so pin a process to its node."""
 _EVERYWHERE: Final = re.compile(r"(samples|pypi):")
-"""Begins names of what each node finds by itself."""
+"""Prefixes of references that every node can resolve."""
 _CACHED: Final = "cache:"
 
 
 def can_travel(submission: Submission) -> bool:
-    """Returns whether any node can run it."""
+    """Returns whether a submission can run on any node."""
     process = submission.process
     if process is None or submission.attach or process.get("account", "") is None:
         return False
@@ -37,7 +37,7 @@ def can_travel(submission: Submission) -> bool:
 
 
 def files_of(submission: Submission) -> list[tuple[str, str]]:
-    """Returns which files it names that are not uploaded, with the keys that name them."""
+    """Returns (setting, file name) pairs for referenced files that are not yet uploaded."""
     named = [(key, (submission.process or {}).get(key)) for key in ("module", "stdin")]
     return [
         (key, name)
@@ -47,10 +47,10 @@ def files_of(submission: Submission) -> list[tuple[str, str]]:
 
 
 def gather(submission: Submission, uploads: Uploads) -> Submission:
-    """Returns it with all files that it names kept among the uploads.
+    """Adds a submission's files to the upload store and returns the updated submission.
 
     Raises:
-        ConfigError: MX1101 when one is not there.
+        ConfigError: MX1101 if a file is missing.
     """
     files = dict(submission.files)
     for key, name in files_of(submission):
@@ -60,10 +60,10 @@ def gather(submission: Submission, uploads: Uploads) -> Submission:
 
 
 async def read_work(submission: Submission, uploads: Uploads) -> Submit:
-    """Returns what a node's engine is asked to take in.
+    """Converts a submission to an engine request.
 
     Raises:
-        ConfigError: as `read_submission`; files have the names that their user knows.
+        ConfigError: see `read_submission`. Messages use the submitter's file names.
     """
     try:
         return await read_submission(submission, uploads)
