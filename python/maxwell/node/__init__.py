@@ -1,1 +1,1 @@
-"""The node: records, views, and (with the compiled module) the parent of the cells."""
+"""The engine that schedules, meters and bills a node's processes, and its subsystems."""

@@ -1,9 +1,9 @@
-"""The main program of a cell: `python cell.py maxwell.node.cell FD NATIVE`.
+"""Entry point of a cell process: `python cell.py maxwell.node.cell FD NATIVE`.
 
-It ignores the terminal's signals (the parent decides when a run ends) and hands its end of the
-control pipe to the kernel, which returns when the parent stops it or goes away. It loads the
-compiled module from its file NATIVE: importing the package around it would take longer than the
-rest. The first argument is what `ps` and `pgrep` show and find.
+The cell ignores SIGINT, because the parent decides when a run ends. It passes the control
+descriptor FD to the Rust kernel, which returns when the parent stops it or exits. The native
+extension is loaded directly from the file NATIVE, since importing the package would dominate
+startup time. The first argument only identifies the process in `ps` and `pgrep`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from importlib.machinery import ExtensionFileLoader, ModuleSpec
 
 
 def main(arguments: list[str]) -> int:
-    """Runs a cell on the descriptor that the parent named; returns the exit code."""
+    """Runs a cell on the inherited control descriptor and returns the exit code."""
     descriptor, path = int(arguments[1]), arguments[2]
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

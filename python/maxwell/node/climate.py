@@ -1,4 +1,4 @@
-"""The node's heat as one of its parts: what a sensor says becomes prices and a cap."""
+"""The thermal subsystem, which derives a reserve price and power cap from temperature."""
 
 from __future__ import annotations
 
@@ -17,17 +17,12 @@ if TYPE_CHECKING:
 
 
 class Climate(Part):
-    """Takes the sensor's word to the auctions and to the mint.
+    """Adjusts the auction reserve price and the minting cap from a temperature sensor.
 
-    Args:
-        host: the engine.
-        config: which sensor.
-        node: the node's configuration.
-        model: its energy model.
-        power_mw: returns what it draws now.
+    The `power_mw` callback returns the node's current power draw.
 
     Raises:
-        EnergyError: MX1402 when the sensor shows nothing.
+        EnergyError: MX1402 if the sensor provides no reading.
     """
 
     def __init__(
@@ -52,15 +47,15 @@ class Climate(Part):
 
     @property
     def reserve_ppm(self) -> int:
-        """Lowest bid that the auctions take now."""
+        """The lowest bid that the auctions currently accept."""
         return self._heat.reserve_ppm
 
     def view(self) -> HeatView:
-        """Returns what the live table and Prometheus show."""
+        """Returns the thermal metrics for the live table and Prometheus."""
         return self._heat.view()
 
     def epoch(self) -> None:
-        """Reads the sensor."""
+        """Reads the sensor and applies the new reserve price and cap."""
         heat, host = self._heat, self._host
         now_ns = host.clock.elapsed_ns
         change = heat.epoch(now_ns // 1_000_000, self._power_mw())

@@ -1,7 +1,7 @@
-"""The clock of a node: real, or the virtual one of a deterministic run.
+"""The node's clock: real time, or virtual time in a deterministic run.
 
-On the real clock two times go on side by side: one that never stands still, by which events are
-told, and one without the pauses of this program (Ctrl-Z), by which limits hold and money is minted.
+The real clock tracks two durations. Total elapsed time is used for event timestamps. Run time
+excludes suspensions (Ctrl-Z) and is used for limits and minting.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ NS: Final = 1_000_000_000
 
 
 class RunClock:
-    """Tells a node's time.
+    """Tracks the time since a node started.
 
     Args:
-        is_virtual: whether the driver sets it, epoch by epoch.
+        is_virtual: whether the event loop advances the clock explicitly each epoch.
 
     Attributes:
-        elapsed_ns: since the start.
-        run_ns: of it, without pauses.
-        start_ns: the machine's clock at the start.
+        elapsed_ns: time since the start.
+        run_ns: time since the start, excluding pauses.
+        start_ns: the system's monotonic time at the start.
     """
 
     def __init__(self, *, is_virtual: bool) -> None:
@@ -32,17 +32,17 @@ class RunClock:
         self._paused_at_ns = 0
         self._paused_ns = 0
         self._paused_before_ns = 0
-        """Of the pauses, those before the start."""
+        """Time spent paused before the clock was started."""
 
     def start(self) -> None:
-        """Begins at zero."""
+        """Starts the clock at zero."""
         self.start_ns, self._paused_before_ns = time.monotonic_ns(), self._paused_ns
 
     def read(self) -> None:
-        """Reads the real clock."""
+        """Updates `elapsed_ns` and `run_ns` from the monotonic clock."""
         while True:
             paused_ns, now = self._paused_ns, time.monotonic_ns()
-            if paused_ns == self._paused_ns:  # no pause came between the two
+            if paused_ns == self._paused_ns:  # no pause between the two reads
                 break
         self.elapsed_ns = now - self.start_ns
         self.run_ns = self.elapsed_ns - (paused_ns - self._paused_before_ns)
@@ -53,13 +53,13 @@ class RunClock:
         self.elapsed_ns = self.run_ns = elapsed_ns
 
     def pause(self) -> None:
-        """Notes that this program is about to stand still."""
+        """Records that this process is about to be suspended."""
         self._paused_at_ns = time.monotonic_ns()
 
     def go_on(self) -> None:
-        """Notes that it goes on."""
+        """Records that this process has resumed."""
         self._paused_ns += time.monotonic_ns() - self._paused_at_ns
 
     def awake_s(self) -> float:
-        """Returns a clock for patience with others, who stand still in pauses too."""
+        """Returns monotonic time excluding pauses, for timeouts on children that also pause."""
         return time.monotonic() - self._paused_ns / NS

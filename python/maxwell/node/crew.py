@@ -1,4 +1,4 @@
-"""The node's cells together: starting them, waiting for what they say, and starting them again."""
+"""Starts, polls and restarts the node's cell processes."""
 
 from __future__ import annotations
 
@@ -23,23 +23,19 @@ if TYPE_CHECKING:
     from maxwell.node.wire import EpochReport, Message
 
 GUESTS_PER_CELL_MAX: Final = 5_000
-"""Guests alive on one cell: 5 mappings each stay below the usual 65,530."""
+"""Limit on live guests per cell. At 5 mappings each, they fit the usual 65,530 maximum."""
 READY_S_MAX: Final = 60.0
-"""A cell that is not ready after this time is a failure of this machine."""
+"""Timeout for a cell to become ready, or to send its final report."""
 
 _log = logging.getLogger(__name__)
 
 
 class Crew:
-    """Speaks with all cells of a node.
-
-    Args:
-        clock: the node's.
-        energy: counts the cells' CPU time.
+    """Manages the node's pool of cells and multiplexes their control connections.
 
     Attributes:
-        cells: in the order of their numbers.
-        loads: of each cell, the sum of its bidders' rates, as it said last or as is expected.
+        cells: the cells, indexed by cell number.
+        loads: the sum of bidder rates on each cell, as last reported or estimated.
     """
 
     def __init__(self, clock: RunClock, energy: NodeEnergy) -> None:
@@ -50,20 +46,19 @@ class Crew:
         self.loads: list[int] = []
 
     def __iter__(self) -> Iterator[Cell]:
-        """Yields the cells."""
         return iter(self.cells)
 
     @property
     def open(self) -> list[Cell]:
-        """Cells that can take a message."""
+        """The cells whose control connection is open."""
         return [cell for cell in self.cells if cell.is_open]
 
     def watch(self, source: int) -> None:
-        """Lets `wait` return when something else than a cell is readable."""
+        """Registers an additional file descriptor that wakes `wait` when readable."""
         self._selector.register(source, selectors.EVENT_READ)
 
     def unwatch(self, source: int) -> None:
-        """Waits for it no more; call before it is closed."""
+        """Unregisters a file descriptor. Call this before closing it."""
         self._selector.unregister(source)
 
     def start(
@@ -77,13 +72,13 @@ class Crew:
         """Starts the cells and waits until all are ready.
 
         Args:
-            configs: the first frame of each.
-            environ: of their processes.
-            stdin: what a guest's input is asked for over.
-            news: what all cells must be told when the standard streams say something.
+            configs: the initial configuration message for each cell.
+            environ: the environment of the cell processes.
+            stdin: the socket over which cells request a guest's standard input.
+            news: returns pending standard-stream notifications to broadcast to the cells.
 
         Raises:
-            MaxwellError: MX1901 when a cell does not start.
+            MaxwellError: MX1901 if a cell fails to start.
         """
         self._news = news
         for number, config in enumerate(configs):
@@ -109,14 +104,14 @@ class Crew:
             cell.take_reports()
 
     def wait(self, timeout_s: float | None) -> None:
-        """Waits for messages, or for what else is watched, and reads what cells say."""
+        """Waits until a watched descriptor is ready, then performs pending cell I/O."""
         events = self._selector.select(timeout_s)
         for message in self._news():
             self.broadcast(message)
         for key, ready in events:
             cell = key.fileobj
             if not isinstance(cell, Cell):
-                continue  # A part's: it is asked in its turn.
+                continue  # Subsystems poll their own descriptors.
             if ready & selectors.EVENT_READ:
                 cell.receive()
             if ready & selectors.EVENT_WRITE:
@@ -128,20 +123,20 @@ class Crew:
             cell.queue(message)
 
     def flush(self) -> None:
-        """Sends what is queued."""
+        """Sends the queued messages of every open cell."""
         for cell in self.cells:
             if cell.is_open:
                 cell.flush()
                 self._watch(cell)
 
     def _watch(self, cell: Cell) -> None:
-        """Waits for room in a cell's pipe only while something waits to be sent."""
+        """Polls a cell's connection for writability only while output is pending."""
         wanted = selectors.EVENT_READ | (selectors.EVENT_WRITE if cell.wants_write else 0)
         if self._selector.get_key(cell).events != wanted:
             self._selector.modify(cell, wanted)
 
     def bury(self, cell: Cell) -> str:
-        """Waits for a cell that died; returns how it ended."""
+        """Reaps a failed cell and returns a description of its exit status."""
         self._selector.unregister(cell)
         if cell.failure is not None:
             cell.kill()
@@ -150,7 +145,7 @@ class Crew:
         return cell.await_end()
 
     def restart(self, cell: Cell) -> bool:
-        """Starts a cell again that was buried; returns whether it gets another life."""
+        """Restarts a reaped cell. Returns False if it has reached its restart limit."""
         clock = self._clock
         if not cell.may_restart(clock.elapsed_ns):
             cell.given_up = True
@@ -163,9 +158,9 @@ class Crew:
         return True
 
     def await_last(self) -> list[EpochReport]:
-        """Waits for the last reports; returns them in the order of the cells' numbers.
+        """Waits for the final reports and returns them in cell order.
 
-        Which of them ends first is chance.
+        The order in which cells exit is nondeterministic.
         """
         deadline = self._clock.awake_s() + READY_S_MAX
         waiting = self.open
@@ -184,7 +179,7 @@ class Crew:
             cell.send_signal(number)
 
     def close(self) -> None:
-        """Waits until all have ended."""
+        """Waits for all cells to exit and closes the selector."""
         for cell in self.cells:
             if cell.fileno() >= 0:
                 cell.await_end()
@@ -201,16 +196,16 @@ def cell_configs(
     rent: tuple[int, int],
     dozes: bool,
 ) -> list[Message]:
-    """Returns the first frame of each cell.
+    """Builds the initial configuration message for each cell.
 
     Args:
-        config: the node's.
-        model: what cells charge by.
-        epoch_ns: time between two reports.
-        guests_max: guests that may live at once.
-        slots_path: where the meters are.
-        rent: a second, of a process and of a MiB.
-        dozes: whether cells say less while nobody is on them.
+        config: the node configuration.
+        model: the energy model used for billing.
+        epoch_ns: the interval between reports.
+        guests_max: the limit on concurrent guests per cell.
+        slots_path: the shared-memory file of the meter slots.
+        rent: rent per second, as (per process, per MiB).
+        dozes: whether empty cells report less often.
     """
     cores = sorted(os.sched_getaffinity(0))
     return [
@@ -238,7 +233,7 @@ def cell_configs(
 
 
 def _rates(model: EnergyModel, *, timed: bool) -> dict[str, int]:
-    """Returns what cells charge by: CPU time alone where guests count nothing else."""
+    """Returns the billing rates for cells. Timed guests pay no fuel, byte or call charge."""
     return {
         "alpha_pj_per_fuel": 0 if timed else model.alpha_pj_per_fuel,
         "beta_pj_per_ns": model.core_power_mw if timed else model.beta_pj_per_ns,

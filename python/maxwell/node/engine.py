@@ -1,10 +1,9 @@
-"""The engine: one node's processes, money and cells, turned by a driver.
+"""The engine, which owns a node's processes, ledger and cells.
 
-A driver (`maxwell.node.node` for a run, `maxwell.serve` for a node that stays up) waits for cells
-with `crew.wait`, has the engine `hear` them, and ends an epoch ten times a second. All that the
-node does beyond placing, settling and ending is in parts, which are called in the order of
-`self.parts`: the climate sets prices before anybody is placed, whoever asked something is answered
-before results are judged, receipts are signed over what was settled, and figures come last.
+An event loop (the fleet runner or the daemon) waits for cell reports, passes them to the engine and
+ends an epoch ten times a second. Most features are subsystems, called in the order of `self.parts`.
+The order matters: thermal control sets prices before placement, requests are answered before
+results are evaluated, receipts are signed after settlement, and metrics are published last.
 """
 
 from __future__ import annotations
@@ -62,38 +61,37 @@ if TYPE_CHECKING:
 
 EPOCH_NS: Final = 100_000_000
 CROWD: Final = 64
-"""Fleets above this size are settled and shown once a second instead of ten times."""
+"""Above this many processes, settlement and metrics run once a second, not every epoch."""
 CROWD_EPOCHS: Final = 10
 
 
 class Past(NamedTuple):
-    """What a node goes on with that had a life before."""
+    """State recovered from the daemon's previous boot."""
 
     ledger: Ledger
     meters: Path
-    """Where the meters are made, so that they outlive this life."""
+    """Location of the shared meter slots, chosen so that they survive a daemon restart."""
     last_pid: int
 
 
 class Engine:
-    """Sets a node up, and keeps its processes.
+    """Initializes a node and manages the lifecycle of its processes.
 
     Args:
-        stack: ends what was started, in the driver's good time.
-        fleet: what is there from the beginning.
-        journal: whom to tell.
-        resolvers: resolvers by reward name that a program brought itself.
-        streams: standard streams for the only process; None gives it no input.
-        give_up: whether the user wants it to end, though something is still waited for.
-        places: how many processes may live at once on a node that takes more; None for a run, whose
-            processes are all known.
-        past: what it goes on with; None for a run, and for money that ends with the node.
+        stack: receives the cleanup callbacks; the event loop decides when to close it.
+        fleet: the node configuration and the initial processes.
+        journal: receives events, warnings and process output.
+        resolvers: custom resolvers by reward name.
+        streams: standard streams for a single-process run; None provides no input.
+        give_up: returns whether the user has cancelled, to abort blocking waits.
+        places: the daemon's limit on concurrent processes; None for a fleet run.
+        past: recovered state; None for a fleet run or a ledger that is not persisted.
 
     Attributes:
-        stopping: why the node stops; None while it goes on.
+        stopping: the shutdown reason, or None while the node is running.
 
     Raises:
-        MaxwellError: the fleet cannot be run; nothing has run then.
+        MaxwellError: the fleet cannot be run. No process has started.
     """
 
     def __init__(
@@ -132,7 +130,7 @@ class Engine:
             ledger=None if past is None else past.ledger,
         )
         self.secure: Callable[[], bool] = lambda: True
-        """Puts what was booked on disk; says whether it is there, and others may be spoken to."""
+        """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
         self.usage_store = UsageStore()
         self.climate = self._make_climate()
         requests = Requests(self, fleet)
@@ -209,15 +207,15 @@ class Engine:
 
     @property
     def reading(self) -> NodeReading:
-        """The last one of the node's meter."""
+        """The latest reading of the node's energy meter."""
         return self.income.reading
 
     @property
     def compiled_folder(self) -> Path:
-        """Where modules lie that cells can run."""
+        """The directory from which cells load compiled modules."""
         return self._place.folder
 
-    # Setting up.
+    # Initialization.
 
     def _make_climate(self) -> Climate | None:
         config = self._fleet.heat
@@ -230,7 +228,7 @@ class Engine:
         )
 
     def _open_folders(self, stack: ExitStack, give_up: Callable[[], bool]) -> FreshFolders | None:
-        """Deterministic runs work on copies of the folders that guests write to."""
+        """Sets up private copies of writable guest directories for a deterministic run."""
         if not self.clock.is_virtual:
             return None
         folders = FreshFolders(self._place.folder, self._fleet.base_dir, self.warn, give_up=give_up)
@@ -238,7 +236,7 @@ class Engine:
         return folders
 
     def _open_inferences(self, stack: ExitStack, give_up: Callable[[], bool]) -> Inferences | None:
-        """Loads the models of the fleet; a run without any loads nothing of all that."""
+        """Loads the fleet's models. The inference code is imported only if there are any."""
         if not self._fleet.models:
             return None
         from maxwell.node.inference import Inferences
@@ -266,7 +264,7 @@ class Engine:
         return inputs
 
     def _open_commands(self, stack: ExitStack) -> Commands | None:
-        """Loads what commands need where there may be any."""
+        """Creates the process driver, unless this is a fleet run without commands."""
         if self._is_run and not any(process.command for process in self._fleet.processes):
             return None
         from maxwell.node.commands import Commands
@@ -294,7 +292,7 @@ class Engine:
         return commands
 
     def _admit(self) -> dict[str, Admitted]:
-        """Admits the modules of the fleet; returns them by the names of their processes."""
+        """Validates and compiles the fleet's modules; returns them by process name."""
         environ = child_environment()
         admissions = Admissions(
             self._place.folder,
@@ -318,10 +316,10 @@ class Engine:
         }
 
     def add(self, process: ProcessConfig, admitted: Admitted) -> Entry:
-        """Takes a process in whose module was admitted; it is placed when it is due.
+        """Registers an admitted process, to be placed on a cell at its start time.
 
         Raises:
-            GuestError: MX1203 when its memory is too small for its module.
+            GuestError: MX1203 if its memory limit is below the module's initial memory.
         """
         check_memory(process, admitted)
         entry = Entry(self.living.new_pid(), process, admitted)
@@ -334,7 +332,7 @@ class Engine:
         return entry
 
     def forget(self, entry: Entry) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards all state of an exited process."""
         for part in self.parts:
             part.forget(entry)
         if entry.placed:
@@ -365,7 +363,7 @@ class Engine:
         )
 
     def announce(self) -> None:
-        """Begins the run's files, and tells what there is."""
+        """Opens the run's output files and logs the startup events."""
         self._copy_folders()
         self.journal.start()
         node = self._fleet.node
@@ -398,14 +396,14 @@ class Engine:
             self.journal.receipts.open(self._fleet)
 
     def _copy_folders(self) -> None:
-        """Copies what those who start at once work on, while the run can still be refused."""
+        """Copies the directories of processes with no start delay, so errors surface early."""
         for entry in self.living.known.values():
             if entry.config.start_after_ns == 0:
                 for folder in entry.config.dirs:
                     self.placing.host_dir(entry, folder.host, folder.read_only)
 
     def tell_admitted(self, entry: Entry) -> None:
-        """Tells of a module that may run."""
+        """Logs the `admitted` event of a process."""
         info = entry.admitted.info
         self.journal.event(
             "admitted",
@@ -417,28 +415,28 @@ class Engine:
             admission_credits=entry.admitted.admission_credits,
         )
 
-    # What parts ask for.
+    # Services for subsystems.
 
     def warn(self, text: str) -> None:
-        """Notes a warning for the report."""
+        """Records a warning for the run report."""
         self.journal.warn(self.clock.elapsed_ns, text)
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what the parts add to the message that starts a process."""
+        """Returns the fields that subsystems add to a process's spawn message."""
         fields: Message = {}
         for part in self.parts:
             fields |= part.terms(entry)
         return fields
 
     def settle(self, entry: Entry) -> Slot:
-        """Books what a living process has spent so far; returns its meter."""
+        """Posts a live process's spending to the ledger and returns its meter slot."""
         slot = self.living.slot(entry)
         if entry.is_alive:
             self.economy.ledger.settle(entry.pid, slot)
         return slot
 
     def fund(self, entry: Entry, credits: int) -> None:
-        """Tells a purse of credits, unless its cell is giving it back or has not got it yet."""
+        """Adds credits to a purse; deferred while the process is starting or migrating."""
         credits = admit_credits(self.economy.ledger, entry, credits)
         if entry.revoking or not entry.is_held:
             entry.withheld_credits += credits
@@ -455,20 +453,20 @@ class Engine:
         self.crew.broadcast(message)
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to all that works for the node."""
+        """Sends a signal to all cells and to the prover."""
         self.crew.send_signal(number)
         if self.inferences is not None:
             self.inferences.prover.send_signal(number)
 
-    # A turn: what cells and others said.
+    # Event handling.
 
     def turn(self) -> None:
-        """Takes what the parts have waited for."""
+        """Polls every subsystem for completed work."""
         for part in self.parts:
             part.turn()
 
     def take(self, report: EpochReport) -> None:
-        """Takes what a cell said."""
+        """Processes a cell's epoch report and dispatches its events."""
         if report.price_mean_ppm:
             self.figures.price_ppm = report.price_mean_ppm
         if report.slices:
@@ -480,15 +478,15 @@ class Engine:
 
     def _hear(self, event: CellEvent) -> None:
         if isinstance(event, Unknown):
-            return  # the credits are in the lease still, and went back when it was closed
+            return  # the credits stayed in the lease and were refunded when it closed
         entry = self.living.known.get(event.pid)
         if entry is None:
             if self._is_run:
                 raise InternalError(f"a cell speaks of process {event.pid}")
-            return  # it was forgotten meanwhile
+            return  # the process has since been removed
         if entry.death is not None and not isinstance(event, Output):
-            # Its cell was lost before this was read: its accounts are closed, and all it had went
-            # back to its account.
+            # The cell crashed before this event was read. The process's lease is already closed and
+            # refunded.
             return
         if isinstance(event, Died):
             outcome: Outcome = event.outcome  # type: ignore[assignment]
@@ -503,14 +501,14 @@ class Engine:
         self.hear(entry, event)
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Lets the parts have what a process said."""
+        """Dispatches a process event to the subsystems that subscribe to its type."""
         for part in self._hearers[type(event)]:
             part.hear(entry, event)
 
     # The end of an epoch.
 
     def end_epoch(self) -> None:
-        """Places who is due, settles all who live, pays and shows."""
+        """Starts pending processes, settles leases, pays rewards and publishes metrics."""
         self.epoch += 1
         for part in self.parts:
             part.epoch()
@@ -520,7 +518,7 @@ class Engine:
         self.settle_all()
 
     def settle_all(self) -> None:
-        """Settles all who live, checks that nothing is lost, and lets the parts know."""
+        """Settles all leases, checks that credits are conserved and notifies subsystems."""
         slots = self.living.slots()
         for pid, slot in slots.items():
             self.living.known[pid].note(self.clock.elapsed_ns, slot)
@@ -529,10 +527,10 @@ class Engine:
         for part in self.parts:
             part.settled(slots)
 
-    # Ends.
+    # Process exit and shutdown.
 
     def end(self, entry: Entry, death: Death, t_ns: int) -> None:
-        """Ends a process that its cell speaks of no more, or never heard of."""
+        """Records the exit of a process that has left its cell or never reached one."""
         if entry.death is not None:
             return
         if not entry.placed:
@@ -555,20 +553,20 @@ class Engine:
         self.journal.event("died", t_ns, **death_fields(entry.record()))
 
     def close(self, entry: Entry, ending: str, t_ns: int) -> int:
-        """Closes a process's lease; returns the credits that its account got back."""
+        """Closes a process's lease and returns the credits refunded to its account."""
         slot = self.living.slot(entry)
         credits = self.economy.close(entry, slot)
         for part in self.parts:
             part.ended(entry, slot, ending, t_ns)
         if ending == MOVED:
-            # It goes on under another number.
+            # A migrated process continues under a new pid.
             self.economy.forget(entry.pid)
         return credits
 
     def lose(self, cell: Cell) -> None:
-        """A cell died: its processes end with `lost` and correct accounts; it is started again."""
+        """Handles a cell crash: settles its started processes as `lost` and restarts it."""
         how = self.crew.bury(cell)
-        # A command that is not held yet is told to the cell that takes its place.
+        # Commands that are still starting will be sent to the replacement cell.
         lost = [entry for entry in self.living if entry.cell == cell.number and entry.is_held]
         waiting = [
             entry
@@ -593,14 +591,14 @@ class Engine:
             cell.queue({"op": "reserve", "ppm": self.climate.reserve_ppm})
         self.journal.event("cell_restarted", now_ns, cell=cell.number)
         for entry in waiting:
-            # What was withheld while its cell was to give it back is part of its lease.
+            # The lease balance already includes credits withheld during migration.
             entry.revoking, entry.withheld_credits = False, 0
             self.placing.send(
                 entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
             )
 
     def stop(self, outcome: Outcome, reason: str) -> None:
-        """Ends everybody, and settles a last time."""
+        """Stops all processes and performs the final settlement."""
         self.stopping = reason
         self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
         self.crew.flush()
@@ -616,7 +614,7 @@ class Engine:
         self._results.settled({})
         self.economy.check({})
         if not self.figures.is_shown:
-            # A run that ends before its first settlement is seen once, too.
+            # Publish metrics once even if the run ended before its first settlement.
             self.figures.settled({})
 
 
@@ -634,10 +632,10 @@ def command_environment(process: ProcessConfig) -> dict[str, str]:
 
 
 def check_memory(process: ProcessConfig, admitted: Admitted) -> None:
-    """Refuses a process whose memory is too small for its module.
+    """Checks that a process's memory limit covers its module's initial memory.
 
     Raises:
-        GuestError: MX1203 when it is.
+        GuestError: MX1203 if the limit is too low.
     """
     need = admitted.info.memory_bytes_min
     if need > process.memory_max_bytes:

@@ -1,4 +1,4 @@
-"""What the parent keeps of one process."""
+"""Per-process state held by the engine."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ STATES: Final[dict[int, ProcessState]] = {
     6: "broke",
 }
 MOVED: Final = "moved"
-"""How a chain of receipts ends whose process its cell gave back; it begins again elsewhere."""
+"""Final status of a receipt chain whose process migrated; a new chain starts afterwards."""
 TREND_NS: Final = 1_000_000_000
-"""Power and time to bankruptcy are means over about a second."""
+"""Averaging window for a process's power and estimated time to bankruptcy."""
 _NS: Final = 1_000_000_000
 
 
@@ -49,40 +49,39 @@ class Death(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entry:
-    """A process from its configuration to its record.
+    """The configuration, placement and usage counters of one process.
 
     Args:
-        pid: its place in the fleet, from 1 on.
-        config: what the fleet says of it.
-        admitted: its module.
+        pid: the node-local process ID, starting at 1.
+        config: the process configuration.
+        admitted: the admitted module or program.
     """
 
     def __init__(self, pid: int, config: ProcessConfig, admitted: Admitted) -> None:
         self.number = pid
-        """What other guests know it by."""
+        """The stable ID by which other guests address this process."""
         self.pid = pid
-        """What its cell and its slot know it by: another one once it was placed again."""
+        """The ID used by the cell and the meter slot. It changes on migration."""
         self.place = 0
-        """Where its meter is."""
+        """The index of the process's meter slot."""
         self.epoch = 0
-        """Of its node's lease, under which it may run; 0 when it is no job of a cluster."""
+        """The node lease epoch under which a cluster job may run; 0 for other processes."""
         self.config = config
         self.admitted = admitted
         self.cell: int | None = None
         self.placed = False
         self.started = False
         self.metered_by = ""
-        """What counts a command's CPU time."""
+        """The mechanism that measures a command's CPU time."""
         self.is_held = True
-        """Whether its cell knows it; a command is told of when it has started."""
+        """Whether the process is registered with its cell; False while a command starts."""
         self.revoking = False
         self.withheld_credits = 0
-        """Credits its purse is not told of while its cell may be giving it back."""
+        """Credits whose delivery to the purse is deferred during startup or migration."""
         self.restarts = 0
-        """How often it was started again."""
         self.death: Death | None = None
         self.ended_ns = 0
-        """When its death was noticed; its slot says when it died, unless its cell was killed."""
+        """When the engine saw the exit. The slot has the exact time unless the cell crashed."""
         self.slot: Slot | None = None
         self.rewards_open = False
         self.results = 0
@@ -92,9 +91,9 @@ class Entry:
         self.inferences = 0
         self.macs = 0
         self.inference_uj = 0
-        """Joules of the host's runs for it."""
+        """Energy of the inferences that the host ran for this process."""
         self.proof_uj = 0
-        """Joules of proving, verifying and auditing for it."""
+        """Energy of proving, verifying and auditing this process's inferences."""
         self.inference_uncollected_uj = 0
         self.inference_premium = 0
         self.claims_paid = 0
@@ -106,17 +105,17 @@ class Entry:
         self.stake_lost_credits = 0
         self.stdout_bytes = 0
         self.returned_credits = 0
-        """What its account got back at the end: its purse, and what had not reached it yet."""
+        """Credits refunded at exit: the purse balance plus undelivered credits."""
         self.taken_in_s = time.time()
-        """When it was taken in, by the machine's calendar,"""
+        """Registration time as a Unix timestamp."""
         self.taken_in_ns = 0
-        """and by the node's clock."""
+        """Registration time on the node's clock."""
         self.seen_ns = 0
-        """When its slot was last read."""
+        """When the process's meter slot was last read."""
         self.folder: Path = Path("/")
-        """What its relative paths start from, on a node that stays up;"""
+        """The base directory for relative paths of a process submitted to the daemon."""
         self.is_attached = False
-        """and whether a client there writes its standard input."""
+        """Whether a daemon client supplies the process's standard input."""
         self.calls: ModelCalls | None = None
         """A command's model gateway, if it has one."""
         self.models: tuple[ModelBill, ...] = ()
@@ -134,16 +133,15 @@ class Entry:
 
     @property
     def name(self) -> str:
-        """Its name."""
         return self.config.name
 
     @property
     def trend(self) -> Iterable[tuple[int, int, int]]:
-        """Time, joules and balance in the epochs of the last second."""
+        """Samples of (time in ns, energy in µJ, balance in credits) over the last second."""
         return self._trend
 
     def rebid(self, *, bid_ppm: int | None, urgency_millis: int | None) -> None:
-        """Notes another bid: an explicit one, or the proxy's at an urgency."""
+        """Sets an explicit bid, or the urgency used for automatic bidding."""
         if urgency_millis is None:
             urgency_millis = self.config.urgency_millis
         self.config = msgspec.structs.replace(
@@ -152,17 +150,17 @@ class Entry:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it is placed and has not ended."""
+        """Whether the process has been placed and has not exited."""
         return self.placed and self.death is None
 
     @property
     def host_uj(self) -> int:
-        """Joules that the host spent on its behalf."""
+        """Energy that the host spent on inferences and proofs for this process."""
         return self.inference_uj + self.proof_uj
 
     @property
     def energy_uj(self) -> int:
-        """Joules metered so far, those of the host on its behalf included."""
+        """Energy metered so far, including host work on behalf of the process."""
         return (0 if self.slot is None else self.slot.energy_uj) + self.host_uj
 
     @property
@@ -210,7 +208,7 @@ class Entry:
         )
 
     def note(self, now_ns: int, slot: Slot) -> None:
-        """Takes the slot of this epoch."""
+        """Stores the latest meter reading and updates the trend window."""
         self.slot = slot
         self.seen_ns = now_ns
         self._trend.append((now_ns, self.energy_uj, slot.purse + slot.escrow + slot.stake))
@@ -218,7 +216,7 @@ class Entry:
             self._trend.popleft()
 
     def view(self) -> ProcessView:
-        """Returns what the live table shows of it."""
+        """Returns the process's row for the live table."""
         slot = self.slot
         power_mw, bankrupt_in_s = self._trends()
         state: ProcessState = "dead" if self.death else "pending"
@@ -260,7 +258,7 @@ class Entry:
         return power_mw, left_s
 
     def record(self) -> ProcessRecord:
-        """Returns the account of its life."""
+        """Returns the process's outcome and usage record."""
         slot = self.slot
         death = self.death or Death(outcome="killed", reason="it never started")
 

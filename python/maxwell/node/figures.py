@@ -1,4 +1,4 @@
-"""What the node shows once an epoch: prices, power, where joules and credits are, its processes."""
+"""Samples the node's price, power, energy, credit and process metrics."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ if TYPE_CHECKING:
 
 
 QUIET_NS: Final = 5_000_000_000
-"""An empty node reads its meter so often: the counters of some machines turn over in 40 s."""
+"""Meter polling interval on an idle node. Some hardware counters wrap around in 40 s."""
 
 
 class Figures(Part):
-    """Keeps and shows them.
+    """Publishes the node's metrics after each settlement.
 
     Args:
         host: the engine.
-        living: who is there.
-        energy: the node's meter.
-        reserve_ppm: the price before the first slice.
-        duration_ns: when the run ends, if it does by itself.
-        heat: returns what is known of the node's heat; None without a sensor.
+        living: the process table.
+        energy: the node's energy meter.
+        reserve_ppm: the price to report before the first slice.
+        duration_ns: the run's time limit, if any.
+        heat: returns the thermal metrics; None without a sensor.
 
     Attributes:
-        price_ppm: mean price of the last slices.
-        power_mw: mean power over the last epoch.
-        is_shown: whether anything was shown yet.
-        setup: energy that setting up took.
-        setup_ns: how long that was.
+        price_ppm: the mean price of recent slices.
+        power_mw: the mean power over the last epoch.
+        is_shown: whether a sample has been published.
+        setup: the energy used during startup.
+        setup_ns: the duration of startup.
     """
 
     def __init__(
@@ -65,9 +65,9 @@ class Figures(Part):
         self.setup_ns = 0
 
     def begin(self, reading: NodeReading) -> None:
-        """Takes the reading at the start: what was drawn before is that of the set-up.
+        """Records the baseline meter reading at the end of startup.
 
-        It belongs to the run's energy, not to the power of its first epoch.
+        Startup energy counts toward the run's total, but not toward the first epoch's power.
         """
         self._last_power = (reading.metered_uj, 0)
         if not self._host.clock.is_virtual:
@@ -75,7 +75,7 @@ class Figures(Part):
             self.setup_ns = reading.elapsed_ns
 
     def turn(self) -> None:
-        """Goes on metering while nobody is there, and no epoch ends."""
+        """Keeps polling the energy meter while the node is idle and no epochs run."""
         clock = self._host.clock
         if self._living.current or clock.is_virtual:
             return
@@ -83,7 +83,7 @@ class Figures(Part):
             self._note_power(self._energy.read().metered_uj)
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
-        """Shows an epoch."""
+        """Publishes a metrics snapshot and logs a `sample` event."""
         host, clock = self._host, self._host.clock
         split = self._energy.split(self._energy.read(), self._living.processes_uj)
         self._note_power(split.metered)

@@ -1,4 +1,4 @@
-"""Who is on the node: processes by what cells, guests and people call them, and their meters."""
+"""The node's process table and its shared-memory meter slots."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ if TYPE_CHECKING:
 
 
 class Living:
-    """Knows the processes of a node.
+    """Indexes a node's processes and allocates their meter slots.
 
     Args:
-        path: where the meters are made.
-        capacity: how many may have one at a time.
-        last_pid: the highest number that a process had before.
+        path: the shared-memory file to create for the slots.
+        capacity: the number of slots.
+        last_pid: the highest pid allocated in previous boots.
 
     Attributes:
-        known: by pid, those that ended included until they are forgotten.
-        current: of those, who has not ended, in the order in which they came.
-        by_name: as people call them.
-        by_number: as other guests call them.
-        ended_uj: joules of those that ended.
-        capacity: how many may be there at once.
-        last_pid: the highest number that a process has or had.
+        known: processes by pid, including exited ones that have not been removed.
+        current: processes that have not exited, in insertion order.
+        by_name: processes by name.
+        by_number: processes by the stable ID that guests use.
+        ended_uj: the total energy of exited processes.
+        capacity: the maximum number of concurrent processes.
+        last_pid: the highest pid allocated so far.
 
     Raises:
-        MaxwellError: MX1901 when there is no memory for the meters.
+        MaxwellError: MX1901 if shared memory cannot be allocated.
     """
 
     def __init__(self, path: Path, capacity: int, *, last_pid: int = 0) -> None:
@@ -48,7 +48,7 @@ class Living:
         self.last_pid = last_pid
         self._free: list[int] = []
         self._leased: set[int] = set()
-        """Places of meters whose process is a job, or was."""
+        """Indexes of the slots whose current or last process is a cluster job."""
         self._next_slot = 1  # slot 0 stays empty
         try:
             self._slots: Final = Slots.create(str(path), capacity)
@@ -61,33 +61,33 @@ class Living:
         self._empty: Final = self._slots.read(0)
 
     def __iter__(self) -> Iterator[Entry]:
-        """Yields who lives: is placed and has not ended."""
+        """Yields the processes that have been placed and have not exited."""
         return (entry for entry in self.current.values() if entry.is_alive)
 
     @property
     def processes_uj(self) -> int:
-        """Joules of all processes so far."""
+        """The total energy of all processes, including exited ones."""
         return self.ended_uj + sum(entry.energy_uj for entry in self.current.values())
 
     @property
     def has_room(self) -> bool:
-        """Whether one more process can have a meter."""
+        """Whether a meter slot is free."""
         return bool(self._free) or self._next_slot < self._slots.capacity
 
     def new_pid(self) -> int:
-        """Returns a number that no process had."""
+        """Allocates a pid. Pids are never reused."""
         self.last_pid += 1
         return self.last_pid
 
     def add(self, entry: Entry) -> None:
-        """Takes a process in."""
+        """Registers a process and allocates its meter slot."""
         self._meter(entry)
         self.known[entry.pid] = self.current[entry.pid] = entry
         self.by_name[entry.name] = entry
         self.by_number[entry.number] = entry
 
     def move(self, entry: Entry) -> None:
-        """Gives a process a new number and a new meter: its cell gave it back before it ran."""
+        """Assigns a new pid and slot to a process that migrates before it has run."""
         del self.known[entry.pid], self.current[entry.pid]
         place = entry.place
         entry.pid = self.new_pid()
@@ -104,43 +104,43 @@ class Living:
         self.keep(entry, entry.epoch)
 
     def keep(self, entry: Entry, epoch: int) -> None:
-        """Has a process run under an epoch of the node's lease."""
+        """Binds a process to an epoch of the node's cluster lease."""
         entry.epoch = epoch
-        if epoch or entry.place in self._leased:  # a lone node has no jobs
+        if epoch or entry.place in self._leased:  # only cluster jobs have an epoch
             self._slots.set_epoch(entry.place, epoch)
             (self._leased.add if epoch else self._leased.discard)(entry.place)
 
     def lease(self, epoch: int, until_ms: int) -> None:
-        """Says until when jobs of an epoch may run, in time since the machine began.
+        """Sets when the jobs of a lease epoch must stop, in milliseconds since system boot.
 
-        Their cells look there by themselves.
+        Cells read the deadline directly from shared memory.
         """
         self._slots.set_lease(epoch, until_ms)
 
     def end(self, entry: Entry) -> None:
-        """Notes that a process has ended."""
+        """Marks a process as exited."""
         del self.current[entry.pid]
         self.ended_uj += entry.energy_uj
         self._departed.append(entry)
 
     def begin(self, entry: Entry) -> None:
-        """Notes that a process has run for the first time."""
+        """Marks a process as started. Repeated calls have no effect."""
         if not entry.started:
             entry.started = True
             self._began.append(entry)
 
     def take_began(self) -> list[Entry]:
-        """Returns who has begun since the last call."""
+        """Returns the processes that started since the last call."""
         taken, self._began = self._began, []
         return taken
 
     def take_departed(self) -> list[Entry]:
-        """Returns who has ended since the last call."""
+        """Returns the processes that exited since the last call."""
         taken, self._departed = self._departed, []
         return taken
 
     def forget(self, entry: Entry) -> None:
-        """Drops a process that ended; its meter is another one's from now on."""
+        """Removes an exited process and frees its meter slot."""
         del self.known[entry.pid]
         if self.by_number.get(entry.number) is entry:
             del self.by_number[entry.number]
@@ -154,7 +154,7 @@ class Living:
         return slot if slot.pid == entry.pid else self._empty
 
     def slots(self) -> dict[int, Slot]:
-        """Reads the meters of all who live, by pid."""
+        """Reads the meter slots of all live processes, keyed by pid."""
         entries = list(self)
         found = self._slots.read_many([entry.place for entry in entries])
         return {

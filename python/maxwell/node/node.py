@@ -1,8 +1,7 @@
-"""A run: one fleet from its start to its end, and the record of it.
+"""The event loop that runs one fleet to completion.
 
-Wall mode: cells run freely and report ten times a second; the engine reads their reports and the
-shared slots. Deterministic mode: all cells stop at each epoch's end, the engine applies their
-reports in the order of their numbers and lets them go on together.
+In wall-clock mode, cells run independently and report ten times a second. In deterministic mode,
+all cells wait at a barrier after each epoch while the engine applies their reports in cell order.
 """
 
 from __future__ import annotations
@@ -31,16 +30,16 @@ if TYPE_CHECKING:
 
 
 class Node:
-    """Runs one fleet to its end.
+    """Runs one fleet to completion.
 
     Args:
-        fleet: what to run.
-        journal: whom to tell.
-        resolvers: resolvers by reward name that a program brought itself.
-        streams: standard streams for the only process; None gives it no input.
+        fleet: the fleet configuration.
+        journal: receives events, warnings and process output.
+        resolvers: custom resolvers by reward name.
+        streams: standard streams for a single-process run; None provides no input.
 
     Raises:
-        MaxwellError: the fleet cannot be run; nothing has run then.
+        MaxwellError: the fleet cannot be run. No process has started.
     """
 
     def __init__(
@@ -61,18 +60,18 @@ class Node:
         self._stop: tuple[Outcome, str] | None = None
         self._interrupted = False
 
-    # What a program may ask for while the fleet runs.
+    # Control of a running fleet.
 
     def interrupt(self) -> None:
         """Ends the run at the next epoch; everything is settled first."""
         self._interrupted = True
         self._stop = ("killed", "the run was interrupted")
         if self._streams is not None and self._clock.is_virtual:
-            # A deterministic cell waits for input, whatever the time.
+            # A deterministic cell would otherwise block on input indefinitely.
             self._streams.hang_up()
 
     def end(self, reason: str) -> None:
-        """Ends the run at the next epoch, as at the end of its duration."""
+        """Ends the run at the next epoch, as if its duration had expired."""
         if self._stop is None:
             self._stop = ("deadline", reason)
 
@@ -82,12 +81,12 @@ class Node:
             self._engine.placing.kill(name, reason)
 
     def pause(self) -> None:
-        """Lets all that works for the run stand still, before this program is stopped."""
+        """Suspends the cells and the prover before this process is suspended."""
         self._clock.pause()
         self._signal(signal.SIGSTOP)
 
     def go_on(self) -> None:
-        """Continues after `pause`. The time between counts for no limit and mints nothing."""
+        """Resumes after `pause`. Paused time counts toward no limit and mints no credits."""
         self._clock.go_on()
         self._signal(signal.SIGCONT)
 
@@ -95,7 +94,7 @@ class Node:
         if self._engine is not None:
             self._engine.send_signal(number)
 
-    # The run.
+    # Event loop.
 
     def run(self) -> RunRecord:
         """Runs the fleet and returns its record.
@@ -171,7 +170,7 @@ class Node:
         engine.crew.flush()
 
     def _await_reports(self, engine: Engine) -> list[EpochReport]:
-        """Waits until each cell has reported; in the order of their numbers."""
+        """Waits for every cell's epoch reports and returns them in cell order."""
         crew = engine.crew
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in crew}
         complete: set[int] = set()
@@ -184,8 +183,8 @@ class Node:
                     if not report.more:
                         complete.add(cell.number)
                 if not cell.is_open and cell.number not in complete:
-                    # What a cell says when it is started again is its report of this epoch; the
-                    # common barrier lets it go on with the others.
+                    # A restarted cell's first report counts for this epoch. The next barrier
+                    # releases it together with the other cells.
                     engine.lose(cell)
         return [report for number in sorted(reports) for report in reports[number]]
 

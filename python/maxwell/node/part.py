@@ -1,7 +1,7 @@
-"""What the engine's parts look like, and what they may ask of it.
+"""Interfaces between the engine and its subsystems.
 
-A part is one concern of the node: outbound requests, inferences, information, heat, receipts. The
-engine calls its parts in one written order and knows nothing of what they do.
+A subsystem implements one feature, such as outbound requests, inference, thermal control or
+receipts. The engine calls the hooks of its subsystems in a fixed order.
 """
 
 from __future__ import annotations
@@ -33,41 +33,41 @@ class UsageStore:
 
 
 class Host(Protocol):
-    """The engine, as its parts see it."""
+    """The engine operations that are available to subsystems."""
 
     @property
     def clock(self) -> RunClock:
-        """The node's time."""
+        """The node's real or virtual clock."""
         ...
 
     @property
     def epoch(self) -> int:
-        """Epochs that have ended."""
+        """The number of completed epochs."""
         ...
 
     @property
     def economy(self) -> Economy:
-        """The money."""
+        """The node's ledger, accounts and rewards."""
         ...
 
     @property
     def journal(self) -> Journal:
-        """Whom to tell."""
+        """The sink for events, warnings and process output."""
         ...
 
     @property
     def reading(self) -> NodeReading:
-        """The last one of the node's meter."""
+        """The latest reading of the node's energy meter."""
         ...
 
     @property
     def stopping(self) -> str | None:
-        """Why the node stops; None while it goes on."""
+        """The shutdown reason, or None while the node is running."""
         ...
 
     @property
     def secure(self) -> Callable[[], bool]:
-        """Puts what was booked on disk; says whether it is there, and others may be spoken to."""
+        """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
         ...
 
     @property
@@ -76,27 +76,27 @@ class Host(Protocol):
         ...
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what the parts add to the message that starts a process."""
+        """Returns the fields that subsystems add to a process's spawn message."""
         ...
 
     def settle(self, entry: Entry) -> Slot:
-        """Books what a living process has spent so far; returns its meter."""
+        """Posts a live process's spending to the ledger and returns its meter slot."""
         ...
 
     def close(self, entry: Entry, ending: str, t_ns: int) -> int:
-        """Closes a process's lease; returns the credits that its account got back."""
+        """Closes a process's lease and returns the credits refunded to its account."""
         ...
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Passes on what a process said that no cell speaks for."""
+        """Dispatches a process event that did not arrive through a cell."""
         ...
 
     def end(self, entry: Entry, death: Death, t_ns: int) -> None:
-        """Ends a process that its cell speaks of no more, or never heard of."""
+        """Records the exit of a process that has left its cell or never reached one."""
         ...
 
     def fund(self, entry: Entry, credits: int) -> None:
-        """Tells a purse of credits that its lease has."""
+        """Adds credits that are already in a process's lease to its purse."""
         ...
 
     def tell(self, entry: Entry, message: Message) -> None:
@@ -109,48 +109,47 @@ class Host(Protocol):
 
 
 class Part:
-    """One concern; a part defines what it needs of this.
+    """Base class for engine subsystems. Subclasses override the hooks they need.
 
     Attributes:
-        hears: which events of cells it takes.
-        source: what to wait for besides the cells; `turn` follows when it is readable.
+        hears: the cell event types that the subsystem subscribes to.
     """
 
     hears: ClassVar[tuple[type[CellEvent], ...]] = ()
 
     @property
     def source(self) -> int | None:
-        """Returns a descriptor."""
+        """A file descriptor that wakes the event loop when it is readable, or None."""
         return None
 
     def announce(self) -> None:
-        """Tells what there is, when a run begins."""
+        """Logs the subsystem's startup events."""
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what the cell of a new process must know."""
+        """Returns extra fields for a process's spawn message."""
         del entry
         return {}
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Takes what a living process said, or that it printed something before it ended."""
+        """Handles an event from a live process, or late output from an exited one."""
 
     def turn(self) -> None:
-        """Takes what came from elsewhere since the last turn."""
+        """Polls for completed work, once per event-loop iteration."""
 
     def epoch(self) -> None:
-        """Begins the end of an epoch."""
+        """Runs at the end of each epoch, before leases are settled."""
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
-        """Takes the meters of all who live, by process, after their leases were settled."""
+        """Runs after settlement, with the meter slots of all live processes by pid."""
 
     def let_go(self, entry: Entry) -> None:
-        """Settles what a process that ends has open, before its lease is closed."""
+        """Settles an exiting process's pending operations before its lease is closed."""
 
     def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Takes note of a lease that was closed; `ending` is the outcome, or `entry.MOVED`."""
+        """Runs after a lease is closed. `ending` is the process's outcome or `MOVED`."""
 
     def forget(self, entry: Entry) -> None:
-        """Drops whatever is kept of a process that ended."""
+        """Discards the subsystem's state for an exited process."""
 
     def close(self) -> None:
-        """Ends what it started."""
+        """Releases the subsystem's resources."""

@@ -1,4 +1,4 @@
-"""Which cell a process runs on: placing it, moving it to one that has nothing to do, ending it."""
+"""Places processes on cells, migrates them to idle cells and handles kill requests."""
 
 from __future__ import annotations
 
@@ -32,29 +32,24 @@ if TYPE_CHECKING:
 
 
 class Surroundings(NamedTuple):
-    """What processes find around them."""
+    """The directories, streams and process driver needed to start a process."""
 
     place: Workplace
     folders: FreshFolders | None
-    """Copies of folders, in deterministic mode."""
+    """Private copies of writable directories, in deterministic mode."""
     streams: GuestStreams | None
-    """The program's own, for the only process."""
+    """The caller's standard streams, in a single-process run."""
     commands: Commands | None
-    """What starts commands, where there may be any."""
+    """The process driver, or None for a fleet without commands."""
     inputs: Inputs | None
-    """What clients write for their processes, on a node that stays up."""
+    """Standard input supplied by daemon clients."""
 
 
 class Placing(Part):
-    """Sends processes to cells.
+    """Assigns processes to cells.
 
-    Args:
-        host: the engine.
-        living: who is there.
-        crew: the cells.
-        config: of the node.
-        around: what processes find around them.
-        horizon_uj: of processes that name none; a quarter of its own funds when None.
+    `horizon_uj` is the default bidding horizon. If it is None, each process defaults to a quarter
+    of its own funds.
     """
 
     hears = (Started, Revoked)
@@ -84,7 +79,7 @@ class Placing(Part):
         self._kills.append((name, reason))
 
     def epoch(self) -> None:
-        """Ends who is to be killed, and places who is due."""
+        """Applies pending kill requests and places processes whose start time has come."""
         self.end_killed()
         now_ns = self._host.clock.elapsed_ns
         for entry in list(self._living.current.values()):
@@ -95,7 +90,7 @@ class Placing(Part):
                 self.place(entry)
 
     def end_killed(self) -> None:
-        """Ends who is to be killed, as far as that is possible now."""
+        """Applies pending kill requests, deferring those for migrating processes."""
         later: list[tuple[str, str]] = []
         for name, reason in self._kills:
             entry = self._living.by_name.get(name)
@@ -115,7 +110,7 @@ class Placing(Part):
         self._kills = later
 
     def place(self, entry: Entry) -> None:
-        """Sends a process to the cell with the least to do, if its account can pay."""
+        """Places a process on the least loaded cell, if its account can fund it."""
         cells = self._crew.open
         if not cells:
             return
@@ -150,7 +145,7 @@ class Placing(Part):
         )
 
     def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Counts it on its cell no more."""
+        """Decrements the process count of the cell that the process has left."""
         del slot, ending, t_ns
         self._uncount(entry)
 
@@ -164,7 +159,7 @@ class Placing(Part):
         return (load, placed) if load else (0, placed)
 
     def send(self, entry: Entry, credits: int, cell: Cell) -> None:
-        """Has a cell start a process with so much in its purse."""
+        """Spawns a process on `cell` with an opening balance of `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
         entry.cell = self._cell_of[entry.pid] = cell.number
@@ -172,7 +167,7 @@ class Placing(Part):
         horizon = (
             config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
         )
-        # What the auction will add up, (b/reserve)^(1/T), so that later placements see it.
+        # Add the expected auction rate, (bid/reserve)^(1/T), so later placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
         self._crew.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
@@ -222,7 +217,7 @@ class Placing(Part):
         return standard_input(entry.config, self._around.streams, place)
 
     def _start(self, entry: Entry, credits: int, cell: Cell, common: Message) -> None:
-        """Starts a command; its cell hears of it when it stands ready, which takes a while."""
+        """Starts a command asynchronously and registers it with its cell once it is ready."""
         commands = self._around.commands
         assert commands is not None, "a fleet with commands has what starts them"
 
@@ -232,21 +227,21 @@ class Placing(Part):
             rest: Message = {"env": [], "dirs": [], "random_seed": None, "rewards_open": False}
             cell.queue({**common, **rest, "credits": purse, "tree": tree})
 
-        # No cell gives it back before it runs: it has begun.
+        # Mark the command as started so that it is never migrated.
         self._living.begin(entry)
         entry.is_held = False
         commands.start(entry, cell.core, spawn)
 
     def host_dir(self, entry: Entry, host: Path, read_only: bool) -> Path:
-        """Returns the folder itself; in deterministic mode a fresh copy of one that may change."""
+        """Returns the directory to mount; deterministic runs get a copy if it is writable."""
         if self._around.folders is None or read_only:
             return host.resolve()
         return self._around.folders.copy_of(entry.name, host)
 
-    # Cells that have nothing to do.
+    # Work stealing.
 
     def feed(self, idle: Cell) -> None:
-        """Lets an idle cell have a process that another one has not started yet."""
+        """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
         if not self._living.has_room:
             return
         for entry in self._living:
@@ -263,7 +258,7 @@ class Placing(Part):
         return cell.is_open and cell.last is not None and cell.last.runnable > 1
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """A process began, or its cell gave it back."""
+        """Handles a process starting, or being released by its cell for migration."""
         match event:
             case Started():
                 self._living.begin(entry)
@@ -275,7 +270,7 @@ class Placing(Part):
                 raise InternalError(f"placing hears {event!r}")
 
     def _keep(self, entry: Entry) -> None:
-        """A process started before its cell could give it back: it gets what was held back."""
+        """Cancels the migration of a process that has started; delivers withheld credits."""
         if not entry.revoking:
             return
         entry.revoking = False
@@ -284,7 +279,7 @@ class Placing(Part):
             self._host.fund(entry, credits)
 
     def _move(self, entry: Entry) -> None:
-        """Places a process that its cell gave back before it ran: a new number, the same money."""
+        """Places a released process again, with a new pid and the same balance."""
         economy, now_ns = self._host.economy, self._host.clock.elapsed_ns
         credits = self._host.close(entry, MOVED, now_ns)
         entry.revoking = False

@@ -1,9 +1,9 @@
-"""Compiled code of earlier runs, ready to be loaded without another admission.
+"""On-disk cache of compiled modules that lets later runs skip admission.
 
-What admission found out about a module and its compiled code are one file in the cache, whose name
-follows from the module, the processor, and the native module that checked and compiled it: another
-one admits anew. The code has its digest with it, so that a damaged file is none. Whoever can write
-to the cache folder could run code as its owner, as with the compiler's own cache in it.
+Each file holds a module's metadata and compiled code. The cache key covers the module, the
+processor and the native extension that compiled it. A checksum turns corrupt code into a cache
+miss. As with the compiler's own cache, write access to the directory allows running code as its
+owner.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from maxwell.kept import machine_id, write_whole
 
 FOLDER: Final = "ready"
 CODE_BYTES_MAX: Final = 64 << 20
-"""Larger modules are admitted again, from the compiler's cache: a second matters less to them."""
+"""Largest cached artifact. Larger modules use the compiler's cache, at about a second more."""
 FOLDER_BYTES_MAX: Final = 512 << 20
-"""The oldest files go first."""
+"""Cache size limit. The least recently used files are evicted first."""
 
 
 class ModuleInfo(msgspec.Struct, frozen=True):
-    """What admission learnt about a module; `maxwell._native.ModuleInfo`."""
+    """Module metadata collected during admission; mirrors `maxwell._native.ModuleInfo`."""
 
     module_bytes: int
     functions: int
@@ -36,7 +36,7 @@ class ModuleInfo(msgspec.Struct, frozen=True):
     has_start: bool
     imports: list[str]
     counted: list[str]
-    """Functions whose frees are counted, by the names that they were found by."""
+    """Names of the deallocation functions that are instrumented to count freed memory."""
     artifact_bytes: int
     cached: bool
 
@@ -48,11 +48,11 @@ class _Ready(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadyCode:
-    """The ready code in one cache folder.
+    """Reads and writes cached compiled modules.
 
     Args:
-        cache: the folder of compiled modules.
-        timed: whether the code is that of timed guests.
+        cache: the root cache directory.
+        timed: whether the code is compiled for CPU-time metering.
     """
 
     def __init__(self, cache: Path, *, timed: bool = False) -> None:
@@ -60,20 +60,20 @@ class ReadyCode:
         self._timed = timed
 
     def take(self, digest: str, artifact: Path) -> ModuleInfo | None:
-        """Writes a module's code to `artifact`; returns what is known of it, or None."""
+        """Copies cached code to `artifact` and returns its metadata, or None on a miss."""
         path = self._path(digest)
         with suppress(OSError, msgspec.MsgspecError):
             ready = msgspec.msgpack.decode(path.read_bytes(), type=_Ready)
             if hashlib.sha256(ready.code).digest() != ready.sha256:
                 return None
-            write_whole(artifact, ready.code)  # a cell may be running what is there
+            write_whole(artifact, ready.code)  # atomic: a cell may be running the old file
             with suppress(OSError):
                 os.utime(path)
             return msgspec.structs.replace(ready.info, cached=True)
         return None
 
     def keep(self, digest: str, artifact: Path, info: ModuleInfo) -> None:
-        """Keeps what an admission found and made; a cache that is full or gone is left as it is."""
+        """Caches a compiled module. I/O errors such as a full disk are ignored."""
         if info.artifact_bytes > CODE_BYTES_MAX:
             return
         with suppress(OSError):

@@ -1,8 +1,8 @@
-"""Ctrl-Z and `fg`: what works for this program stands still with it.
+"""Job control: suspends and resumes child processes on Ctrl-Z and `fg`.
 
-The terminal stops the processes of its job alone. Cells and the prover are in process groups of
-their own, so that Ctrl-C does not reach them, and would go on computing and paying. They share this
-program's session: should it be killed while they stand still, the system wakes them, and they end.
+The terminal signals only the foreground process group. Cells and the prover have their own groups
+to shield them from Ctrl-C, so they would otherwise keep running and spending. They share this
+process's session: if it is killed while they are suspended, the kernel wakes them and they exit.
 """
 
 from __future__ import annotations
@@ -18,16 +18,15 @@ if TYPE_CHECKING:
     from types import FrameType
 
 STOPS: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-"""Ctrl-Z, and touching the terminal from the background."""
+"""The stop signals sent on Ctrl-Z and on terminal access from a background job."""
 
 
 @contextmanager
 def stops(pause: Callable[[], None], go_on: Callable[[], None]) -> Generator[None]:
-    """Calls `pause` before this program is stopped by its terminal, and `go_on` when it continues.
+    """Calls `pause` before the terminal suspends this process, and `go_on` on resume.
 
-    Contexts within each other pause from the inner one outwards, and go on the other way round.
-    What is ignored stays ignored. In another thread than the main one nothing is heard, as with all
-    signals of Python.
+    Nested contexts pause innermost first and resume in reverse order. Ignored signals stay ignored.
+    This has no effect outside the main thread, where Python cannot install signal handlers.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
@@ -40,7 +39,7 @@ def stops(pause: Callable[[], None], go_on: Callable[[], None]) -> Generator[Non
         try:
             if outer == signal.SIG_DFL:
                 signal.signal(number, signal.SIG_DFL)
-                os.kill(os.getpid(), number)  # returns when somebody continues this program
+                os.kill(os.getpid(), number)  # returns after SIGCONT
                 signal.signal(number, stop)
             else:
                 cast("Callable[[int, FrameType | None], object]", outer)(number, frame)
