@@ -1,7 +1,7 @@
-"""How to add what an extra brings to the environment that Maxwell runs in, however it got there.
+"""Builds the commands that install optional dependencies into the current environment.
 
-`pip install "maxwell-hypervisor[proofs]"` looks for Maxwell itself in a package index, though it
-came from a file or a repository, and installs into whatever environment that `pip` belongs to.
+`pip install "maxwell-hypervisor[proofs]"` is unreliable: it looks up Maxwell in a package index
+even if it was installed from a file or repository, and `pip` may belong to another environment.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _REQUIREMENT: Final = re.compile(r"([^;]+?)\s*;\s*extra == ['\"]([a-z]+)['\"]")
 
 
 def install_command(*requirements: str) -> str:
-    """Returns the command line that adds packages; environments that uv makes have no pip."""
+    """Returns a command that installs packages, using uv if the environment has no pip."""
     words = shlex.join(requirements)
     python = shlex.quote(sys.executable)
     if importlib.util.find_spec("pip") is not None:
@@ -26,11 +26,7 @@ def install_command(*requirements: str) -> str:
 
 
 def extra_command(extra: str) -> str:
-    """Returns the command line that adds what an extra of this distribution brings.
-
-    Args:
-        extra: such as `proofs`.
-    """
+    """Returns a command that installs the dependencies of an extra, such as `proofs`."""
     from importlib.metadata import PackageNotFoundError, requires
 
     try:

@@ -1,7 +1,7 @@
-"""Files that a user named: read whole within a bound; written as `cp` does it.
+"""Size-limited reads and `cp`-style writes of user-specified files.
 
-A regular file is written whole or not at all, and keeps its rights, its owner and its other names.
-A device, a FIFO and a link are written through: what they lead to gets the data, and they stay.
+Regular files are replaced atomically where possible, and retain their permissions, owner and hard
+links. Devices, FIFOs and symlinks are written through, never replaced.
 """
 
 from __future__ import annotations
@@ -22,25 +22,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
 LINKS_MAX: Final = 40
-"""Links that are followed in a row, as Linux does."""
+"""Maximum length of a symlink chain, as in Linux."""
 CHUNK_BYTES: Final = 1 << 20
 _NOT_BESIDE: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ENOTSUP})
-"""Why a file cannot be replaced by a new one though it may be written: its folder is closed, it is
-a mount point, or its owner and attributes cannot be given to another file."""
+"""Errors that force an in-place write instead of an atomic rename: the directory is read-only, the
+file is a mount point, or its owner and attributes cannot be copied.
+"""
 
 Source = bytes | Path
-"""What is written: bytes, or the content of a regular file."""
+"""Content to write: bytes, or the path of a regular file to copy."""
 
 
 def read_file(path: Path, bytes_max: int) -> bytes:
-    """Returns all of a regular file, whose size is looked at before it is read.
-
-    Args:
-        path: its name; a pipe is not waited for.
-        bytes_max: the most that it may have.
+    """Reads a regular file of at most `bytes_max` bytes. Never blocks on a FIFO.
 
     Raises:
-        OSError: it cannot be read; EINVAL when it is no regular file, EFBIG when it is larger.
+        OSError: the read failed; EINVAL for a non-regular file, EFBIG if it is too large.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
     with os.fdopen(descriptor, "rb") as file:
@@ -49,7 +46,7 @@ def read_file(path: Path, bytes_max: int) -> bytes:
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
         if not stat.S_ISREG(there.st_mode):
             raise OSError(errno.EINVAL, "not a regular file", str(path))
-        # Some files grow, and those of the kernel have no size.
+        # The file may grow while it is read, and procfs files report a size of zero.
         data = b"" if there.st_size > bytes_max else file.read(bytes_max + 1)
         if there.st_size > bytes_max or len(data) > bytes_max:
             raise OSError(errno.EFBIG, f"larger than {size_text(bytes_max)}", str(path))
@@ -57,7 +54,7 @@ def read_file(path: Path, bytes_max: int) -> bytes:
 
 
 def size_text(size: int) -> str:
-    """Writes a limit in the unit that it was chosen in.
+    """Formats a byte count in the largest binary unit that divides it exactly.
 
     >>> size_text(4 << 20), size_text(65_537)
     ('4 MiB', '65,537 bytes')
@@ -69,20 +66,20 @@ def size_text(size: int) -> str:
 
 
 def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = True) -> None:
-    """Writes a file that the user named.
+    """Writes to a user-specified path.
 
     Args:
-        path: its folder must exist.
-        data: all of its new content.
-        secret: whether only its owner may read it; it is on the disk when this returns.
-        wait: for a FIFO's reader; without, what nobody takes at once is dropped.
+        path: the destination, whose directory must exist.
+        data: the complete new content.
+        secret: make the file readable only by its owner; a newly created file is fsynced.
+        wait: block until a FIFO has a reader. If False, data that would block is dropped.
 
     Raises:
-        OSError: it cannot be written; a regular file is then as it was.
+        OSError: the write failed. A regular file is left unchanged.
     """
     descriptor = _own_descriptor(path)
     if descriptor is not None:
-        # `/dev/stdout` in a file or a pipe: after what was printed, and not over it.
+        # For a redirected `/dev/stdout`, append to earlier output instead of truncating it.
         sys.stdout.flush()
         waiting.write_all(descriptor, data)
         return
@@ -93,7 +90,7 @@ def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = Tr
     if there is not None and not stat.S_ISREG(there.st_mode):
         _write_through(path, data, wait=wait)
         return
-    # A link stays, also one to a file that does not exist yet.
+    # Preserve symlinks, including dangling ones.
     target = Path(os.path.realpath(path))
     if there is not None and not os.access(target, os.W_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
@@ -101,16 +98,16 @@ def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = Tr
 
 
 def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = False) -> None:
-    """Gives a regular file new content, or makes one; follows no link.
+    """Creates or replaces a regular file without following symlinks.
 
     Args:
-        target: its name.
+        target: the destination.
         source: the content.
-        mode: rights of a new file, from which the process's umask is taken; others keep theirs.
-        secret: whether only its owner may read it; it is on the disk when this returns.
+        mode: permissions of a new file, before the umask. An existing file retains its own.
+        secret: make the file readable only by its owner; a newly created file is fsynced.
 
     Raises:
-        OSError: it cannot be written; it is then as it was.
+        OSError: the write failed. The file is left unchanged.
     """
     try:
         there = target.lstat()
@@ -130,28 +127,23 @@ def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = 
 
 
 def copy_content(source: Path, target: Path, *, give_up: Callable[[], bool]) -> None:
-    """Copies a file into a new one; holes, as images of disks have them, stay holes.
-
-    Args:
-        source: a regular file.
-        target: its name.
-        give_up: asked before each MiB.
+    """Copies a regular file to a new path, preserving sparse regions.
 
     Raises:
-        KeyboardInterrupt: `give_up` said so.
-        OSError: it cannot be read or written.
+        KeyboardInterrupt: `give_up`, which is polled before each MiB, returned True.
+        OSError: a read or write failed.
     """
     with source.open("rb") as given, target.open("xb") as made:
         if os.fstat(given.fileno()).st_size:
             _copy_data(given.fileno(), made.fileno(), give_up=give_up)
-        else:  # files of the kernel say so, whatever they hold
+        else:  # procfs files report a size of zero regardless of content
             shutil.copyfileobj(given, made)
 
 
 def _replace(
     target: Path, source: Source, there: os.stat_result | None, *, mode: int, secret: bool
 ) -> None:
-    """Puts a new file in a name's place, whole or not at all, with what the old one had."""
+    """Atomically replaces a file, preserving its metadata."""
     made = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(made, flags, mode)
@@ -173,9 +165,9 @@ def _replace(
 
 
 def _overwrite(target: Path, source: Source) -> None:
-    """Writes new content into an existing file, so that all its names have it.
+    """Overwrites a file in place so that all its hard links see the new content.
 
-    Room for a longer content is taken first: a full disk leaves the file as it was.
+    Space is allocated first, so a full disk leaves the file unchanged.
     """
     descriptor = os.open(target, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     try:
@@ -194,7 +186,7 @@ def _overwrite(target: Path, source: Source) -> None:
 
 
 def _make_alike(descriptor: int, target: Path, like: os.stat_result) -> None:
-    """Gives a new file the owner, the attributes and the rights of the one that it replaces."""
+    """Copies the owner, extended attributes and permissions of `target` to a new file."""
     made = os.fstat(descriptor)
     if (made.st_uid, made.st_gid) != (like.st_uid, like.st_gid):
         os.fchown(descriptor, like.st_uid, like.st_gid)
@@ -208,13 +200,13 @@ def _make_alike(descriptor: int, target: Path, like: os.stat_result) -> None:
 
 
 def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
-    """Writes into what is no regular file."""
+    """Writes to a special file, such as a device or FIFO."""
     flags = os.O_WRONLY | os.O_CLOEXEC | os.O_NOCTTY | (0 if wait else os.O_NONBLOCK)
     try:
         descriptor = os.open(path, flags)
     except OSError as error:
         if not wait and error.errno == errno.ENXIO and path.is_fifo():
-            return  # Nobody reads it now.
+            return  # The FIFO has no reader.
         raise
     try:
         with suppress(BlockingIOError):
@@ -224,7 +216,7 @@ def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
 
 
 def _pour(source: Source, descriptor: int) -> None:
-    """Gives a regular file its content, and nothing after it."""
+    """Writes `source` to a regular file and truncates the file to that length."""
     if isinstance(source, bytes):
         _write_all(descriptor, source)
         os.ftruncate(descriptor, len(source))
@@ -234,7 +226,7 @@ def _pour(source: Source, descriptor: int) -> None:
 
 
 def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: False) -> None:
-    """Makes a regular file like another; holes, as images of disks have them, stay holes."""
+    """Copies data between two file descriptors, preserving sparse regions."""
     size = os.fstat(given).st_size
     at = 0
     for start, end in _parts(given, 0, size):
@@ -245,14 +237,14 @@ def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: F
                 raise KeyboardInterrupt
             data = os.pread(given, min(CHUNK_BYTES, end - at), at)
             if not data:
-                break  # Somebody cuts it meanwhile.
+                break  # The source was truncated during the copy.
             at += os.pwrite(made, data, at)
     _clear(made, at, size)
     os.ftruncate(made, min(size, os.fstat(given).st_size))
 
 
 def _clear(descriptor: int, start: int, end: int) -> None:
-    """Writes zeros over what a file holds where a hole is to be."""
+    """Zeroes any existing data in a byte range."""
     for at, stop in _parts(descriptor, start, end):
         while at < stop:
             at += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - at)), at)
@@ -266,7 +258,7 @@ def _parts_of(source: Source) -> list[tuple[int, int]]:
 
 
 def _parts(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
-    """Returns from where to where a file holds data; the rest are holes."""
+    """Yields the (start, end) offsets of a file's data extents, skipping holes."""
     while start < end:
         try:
             start = os.lseek(descriptor, start, os.SEEK_DATA)

@@ -1,9 +1,8 @@
-"""What was measured once on this machine and holds for later runs: small records in the cache.
+"""On-disk cache of per-machine measurements, such as calibration results.
 
-Each record belongs to a machine (its processor and how many of them) and to this version of
-Maxwell, so that a cache folder that several machines share, or an upgrade, gives a new measurement
-and never another machine's. A record that is missing, damaged or cannot be written costs the time
-to measure again, and nothing else.
+Records are keyed by processor model, CPU count and Maxwell version, so a shared cache directory or
+an upgrade never returns a foreign measurement. A missing, corrupt or unwritable record only causes
+the measurement to be repeated.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ Record = TypeVar("Record")
 
 @cache
 def machine_id() -> str:
-    """Returns 16 hexadecimal digits that stand for this kind of machine and version of Maxwell."""
+    """Returns a 16-digit hex fingerprint of the machine type and the Maxwell version."""
     lines: list[str] = []
     with suppress(OSError):
         first, _, _ = _CPUINFO.read_text(encoding="utf-8", errors="replace").partition("\n\n")
@@ -46,16 +45,16 @@ def machine_id() -> str:
 def recall(
     kind: str, key: str, type_: type[Record], *, age_s_max: float | None = None
 ) -> Record | None:
-    """Returns a record that `keep` wrote on this machine; None when there is none to trust.
+    """Loads a cached record; returns None if it is missing, invalid or expired.
 
     Args:
-        kind: what was measured, such as `calibration`; a plain word.
-        key: everything that the measurement depends on.
-        type_: a msgspec structure.
-        age_s_max: older ones do not count.
+        kind: the measurement type, a single word such as `calibration`.
+        key: all inputs that the measurement depends on.
+        type_: the msgspec struct to decode.
+        age_s_max: the maximum age of the record.
     """
     path = _path(kind, key)
-    # Records check their own ranges, with errors of ours.
+    # Records validate their own ranges and raise MaxwellError.
     with suppress(OSError, msgspec.MsgspecError, ValueError, MaxwellError):
         age_s = time.time() - path.stat().st_mtime
         if age_s_max is not None and not -60 <= age_s <= age_s_max:
@@ -66,7 +65,7 @@ def recall(
 
 
 def keep(kind: str, key: str, record: object) -> None:
-    """Writes a record for later runs; a cache that cannot be written to is left as it is."""
+    """Caches a record for later runs. Write errors are ignored."""
     data = msgspec.json.encode(record)
     assert len(data) <= RECORD_BYTES_MAX, f"BUG: a record of {len(data)} bytes; please report"
     with suppress(OSError):
@@ -74,12 +73,12 @@ def keep(kind: str, key: str, record: object) -> None:
 
 
 def write_whole(path: Path, data: bytes) -> None:
-    """Writes a file of the cache, whole or not at all, with its folder; for its owner alone.
+    """Atomically writes an owner-only cache file, creating its directory if needed.
 
-    Runs that start together each write a file of their own; the last one stands.
+    With concurrent writers, the last one wins.
 
     Raises:
-        OSError: it cannot be written.
+        OSError: the write failed.
     """
     from maxwell.files import put_file
 

@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 def lazy_names(
     package: str, homes: Mapping[str, Iterable[str]], *, also: Iterable[str] = ()
 ) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Returns a package's `__getattr__` and `__dir__`.
+    """Returns `__getattr__` and `__dir__` functions that import a package's names lazily.
 
     Args:
-        package: its `__name__`.
-        homes: the public names of each module that defines some.
-        also: public names that the package has itself.
+        package: the package's `__name__`.
+        homes: the public names, grouped by defining module.
+        also: public names that the package defines directly.
     """
     home_of = {name: home for home, names in homes.items() for name in names}
     shown = sorted({*home_of, *also})

@@ -1,8 +1,8 @@
-"""What this process's own control groups allow it: memory and CPU time, on version 1 and 2.
+"""Reads the current process's cgroup memory and CPU limits (v1 and v2).
 
-A limit holds for all groups below the one that it is set on. In a container the mounted tree may
-begin at the container's own group, while `/proc/self/cgroup` names it from the host's root: then
-the place that is named does not exist, and the root of the tree is its own group.
+A limit applies to all descendant cgroups. In a container, the mounted hierarchy may be rooted at
+the container's cgroup while `/proc/self/cgroup` gives a path from the host's root. That path then
+does not exist, and the mount root is the process's cgroup.
 """
 
 from __future__ import annotations
@@ -19,23 +19,19 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 NO_LIMIT_BYTES: Final = 1 << 62
-"""Version 1 writes a number just below 2^63 for none."""
+"""Threshold for "unlimited", which cgroup v1 reports as a value just below 2^63."""
 
 
 class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """The tightest limits that hold here; None for none."""
+    """The effective cgroup limits of a process. None means unlimited."""
 
     memory_bytes: int | None = None
     cores: Fraction | None = None
-    """CPU time a second, such as 3/2."""
+    """The CPU quota in cores, such as 3/2."""
 
 
 def group_limits(host: HostPaths | None = None) -> GroupLimits:
-    """Reads the limits of this process's groups and of those above them.
-
-    Args:
-        host: where sysfs and procfs are.
-    """
+    """Returns the tightest limits among this process's cgroups and their ancestors."""
     memory: list[int] = []
     cores: list[Fraction] = []
     for folder in _groups(HostPaths() if host is None else host):
@@ -49,7 +45,7 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
 
 
 def _groups(host: HostPaths) -> Iterator[Path]:
-    """Yields the folders of this process's groups, each with all above it."""
+    """Yields the directories of this process's cgroups and their ancestors."""
     root = host.sysfs / "fs" / "cgroup"
     try:
         text = (host.procfs / "self/cgroup").read_text(encoding="utf-8", errors="surrogateescape")
@@ -60,15 +56,15 @@ def _groups(host: HostPaths) -> Iterator[Path]:
         controllers, _, path = place.partition(":")
         names = [word for word in path.split("/") if word]
         if ".." in names:
-            names = []  # outside of what this process may see
-        # Version 2 beside version 1 is mounted as `unified`.
+            names = []  # outside this process's cgroup namespace
+        # In hybrid mode, cgroup v2 is mounted as `unified`.
         for tree in (root / (controllers or "unified"), *(() if controllers else (root,))):
             for depth in range(len(names), -1, -1):
                 yield tree.joinpath(*names[:depth])
 
 
 def _figures(*paths: Path) -> list[int]:
-    """Returns the numbers in these files; nothing when one cannot be read or says `max`."""
+    """Returns the integers in the files, or [] if any is unreadable or contains `max`."""
     try:
         return [int(word) for path in paths for word in path.read_text(encoding="ascii").split()]
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""The machine that a figure was measured on, in the words that stand beside the figure."""
+"""Describes the date and hardware of a measurement."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def processor() -> str:
-    """Returns the processor's name, or its architecture where the system does not tell."""
+    """Returns the processor model name, falling back to the architecture."""
     with suppress(OSError):
         text = Path("/proc/cpuinfo").read_text(encoding="utf-8", errors="replace")
         for line in text.splitlines():
@@ -21,7 +21,7 @@ def processor() -> str:
 
 
 def today() -> str:
-    """Returns the day, as it stands beside figures."""
+    """Returns the current UTC date as YYYY-MM-DD."""
     return f"{datetime.now(UTC):%Y-%m-%d}"
 
 
@@ -36,5 +36,5 @@ def day_and_machine(day: str, name: str, count: int) -> str:
 
 
 def here() -> str:
-    """Returns the same of today and of this machine."""
+    """Returns a label with today's date and this machine's processor and core count."""
     return day_and_machine(today(), processor(), cores())

@@ -1,8 +1,8 @@
-"""What memory and being there cost, in credits a second: guests and commands pay the same."""
+"""Rent rates for processes and resident memory, shared by guests and commands."""
 
 from typing import Final
 
 RENT_PER_PROCESS: Final = 2_000
-"""Credits per second of a process."""
+"""Credits per second for each live process."""
 RENT_PER_MIB: Final = 400
-"""Credits per second of a resident MiB."""
+"""Credits per second for each MiB of resident memory."""

@@ -1,4 +1,4 @@
-"""The version of Maxwell, apart from everything else so that asking for it costs nothing."""
+"""The Maxwell version, in its own module so that it is cheap to import."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
-"""Reading and writing descriptors that somebody else may have set not to block.
+"""Blocking I/O on file descriptors that may be in non-blocking mode.
 
-That is a property of the open file and not of the descriptor: one program on a terminal or a pipe
-(node, ssh) changes it for all others. A stream that is not ready is then an error to them.
+O_NONBLOCK belongs to the open file description, so another program that shares a terminal or pipe
+(Node.js, ssh) can set it for this process too. These functions retry on EAGAIN.
 """
 
 from __future__ import annotations
@@ -15,11 +15,7 @@ if TYPE_CHECKING:
 
 
 def read(descriptor: int, size: int) -> bytes:
-    """Reads what is there, once there is anything; nothing is the end.
-
-    Raises:
-        OSError: it cannot be read.
-    """
+    """Blocks until data is available and reads up to `size` bytes; empty at EOF."""
     while True:
         try:
             return os.read(descriptor, size)
@@ -28,11 +24,7 @@ def read(descriptor: int, size: int) -> bytes:
 
 
 def write(descriptor: int, data: Buffer) -> int:
-    """Writes what fits, once anything does; returns how many bytes that were.
-
-    Raises:
-        OSError: it cannot be written to.
-    """
+    """Blocks until some data can be written and returns the number of bytes written."""
     while True:
         try:
             return os.write(descriptor, data)
@@ -41,18 +33,14 @@ def write(descriptor: int, data: Buffer) -> int:
 
 
 def write_all(descriptor: int, data: Buffer) -> None:
-    """Writes everything.
-
-    Raises:
-        OSError: it cannot be written to.
-    """
+    """Writes all of `data`, blocking as needed."""
     rest = memoryview(data).cast("B")
     while rest:
         rest = rest[write(descriptor, rest) :]
 
 
 def wait(descriptor: int, event: int, *, timeout_ms: int | None = None) -> None:
-    """Waits until a descriptor of any number is ready, or has failed."""
+    """Waits until a descriptor is ready or has failed. Not limited by FD_SETSIZE."""
     poll = select.poll()
     poll.register(descriptor, event)
     poll.poll(timeout_ms)

@@ -1,8 +1,9 @@
-"""The admission process: `python -m maxwell.node.admit PARENT MODULE ARTIFACT METERING [CACHE]`.
+"""Subprocess that validates and compiles one Wasm module.
 
-It checks and compiles one module under limits of its own (address space, CPU time), so that a
-hostile module can exhaust this process and nothing else, and prints what it learnt as one JSON
-object: `{"info": …}` or `{"error": [kind, message]}`.
+Usage: `python -m maxwell.node.admit PARENT MODULE ARTIFACT METERING [CACHE]`.
+
+Address-space and CPU limits confine resource exhaustion by a malicious module to this process. The
+output is one JSON object: `{"info": …}` or `{"error": [kind, message]}`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from maxwell.node.ready import ModuleInfo
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
 """Compiling the largest known module (69 MB) takes about 4 GiB; reservations count as well."""
 CPU_S_MAX: Final = 1_200
-"""The same module takes 92 s of CPU time."""
+"""Compiling the largest known module takes 92 s of CPU time."""
 
 
 PR_SET_PDEATHSIG: Final = 1
@@ -31,10 +32,9 @@ PR_SET_PDEATHSIG: Final = 1
 
 
 def die_with_parent(parent: int) -> bool:
-    """Asks to be killed when the process `parent` is; returns False when it has already gone.
+    """Requests SIGKILL when the parent exits; returns False if it already has.
 
-    Compiling a large module takes minutes, for nobody once the parent is dead. Where the system
-    refuses (it is Linux's own call), the limits on CPU time end it.
+    This avoids minutes of orphaned compilation. If `prctl` fails, the CPU limit still applies.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -42,7 +42,7 @@ def die_with_parent(parent: int) -> bool:
 
 
 def main(arguments: list[str]) -> int:
-    """Admits one module; returns the exit code, 0 also for a refusal."""
+    """Admits one module and returns the exit code, which is 0 even if it is rejected."""
     if not die_with_parent(int(arguments[0])):
         return 1
     resource.setrlimit(resource.RLIMIT_AS, (ADDRESS_SPACE_BYTES_MAX, ADDRESS_SPACE_BYTES_MAX))

@@ -1,4 +1,4 @@
-"""What is minted as time passes, and what accounts and purses get of it."""
+"""Mints credits over time and distributes them to accounts and purses."""
 
 from __future__ import annotations
 
@@ -18,16 +18,12 @@ if TYPE_CHECKING:
 
 
 class Income(Part):
-    """Pays it once an epoch.
+    """Pays income and tops up purses after each settlement.
 
-    Args:
-        host: the engine.
-        living: who is there.
-        energy: the node's meter.
-        accepts_jobs: whether more processes can be submitted later.
+    `accepts_jobs` indicates whether more processes can be submitted later.
 
     Attributes:
-        reading: the meter's last one.
+        reading: the latest reading of the node's energy meter.
     """
 
     reading: NodeReading

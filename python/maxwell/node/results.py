@@ -1,4 +1,4 @@
-"""What processes print and hand in, judged and paid by sponsors, and credits sent among them."""
+"""Handles process output, reward payouts and credit transfers between processes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,7 @@ if TYPE_CHECKING:
 
 
 class Results(Part):
-    """Pays for results.
-
-    Args:
-        host: the engine.
-        living: who is there.
-    """
+    """Evaluates the results that processes report and pays their rewards."""
 
     hears = (Output, Reported, Transferred)
 
@@ -34,7 +29,7 @@ class Results(Part):
         self._living = living
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Passes output on, pays for results, and books transfers."""
+        """Forwards output, pays rewards and records transfers."""
         rewards = self._host.economy.rewards
         match event:
             case Output():
@@ -57,12 +52,12 @@ class Results(Part):
         self._host.fund(target, event.credits)
 
     def epoch(self) -> None:
-        """Pays for what had waited to be judged."""
+        """Pays rewards for results whose evaluation was deferred."""
         for process, payouts in self._host.economy.rewards.epoch().items():
             self._pay(self._living.known[int(process)], payouts)
 
     def let_go(self, entry: Entry) -> None:
-        """Judges a last line without an end."""
+        """Evaluates an exiting process's final line of output if it has no newline."""
         self._pay(entry, self._host.economy.rewards.finish(entry.pid))
 
     def _pay(self, entry: Entry, payouts: list[Payout]) -> None:
@@ -79,13 +74,13 @@ class Results(Part):
             )
         if credits and entry.is_alive:
             self._host.fund(entry, credits)
-        # Looking at all who live takes time, and most payouts empty no escrow.
+        # Scanning all processes is expensive, and most payouts do not exhaust an escrow.
         ledger = self._host.economy.ledger
         if any(ledger.free_balance(payout.sponsor) <= 0 for payout in payouts):
             self.close_empty()
 
     def close_empty(self) -> None:
-        """Tells who works for a sponsor whose escrow is empty."""
+        """Notifies processes whose sponsor's escrow is exhausted."""
         for entry in self._living:
             for message in self._host.economy.close_questions(entry.pid):
                 self._host.tell(entry, message)
@@ -94,7 +89,7 @@ class Results(Part):
                 self._host.tell(entry, {"op": "rewards", "pid": entry.pid, "open": False})
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
-        """Tells of results that were refused."""
+        """Logs rejected results."""
         del slots
         for refusal in self._host.economy.refusals():
             entry = self._living.known.get(int(refusal.process))
@@ -109,7 +104,7 @@ class Results(Part):
 
 
 def _worth(payout: Payout) -> dict[str, object]:
-    """Returns the bits of a result, and what a reader needs to recompute them."""
+    """Returns a result's information score in bits and the inputs needed to verify it."""
     worth = payout.worth
     if worth is None:
         return {}

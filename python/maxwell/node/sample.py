@@ -1,7 +1,7 @@
-"""The sample process: `python -m maxwell.node.sample`.
+"""Subprocess that measures metering overhead: `python -m maxwell.node.sample`.
 
-It reads a JSON list of `[path of a module, arguments]` from standard input and prints, for each,
-`[metered_ns, unmetered_ns]` on a line, under limits of its own: guests run here without a meter.
+It reads a JSON list of `[module path, arguments]` from standard input and prints one line of
+`[metered_ns, unmetered_ns]` for each. It sets resource limits because guests run unmetered here.
 """
 
 from __future__ import annotations
