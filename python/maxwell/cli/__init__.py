@@ -1,7 +1,7 @@
-"""The command line: one file a verb, rendering only. `main` is the entry point `maxwell`.
+"""The `maxwell` CLI, with one module per subcommand and `main` as the entry point.
 
-Data goes to standard output, everything else to standard error. Nothing heavy is imported before
-the verb is known: `maxwell --version` answers without importing click.
+Data goes to stdout and diagnostics to stderr. Imports are deferred until the subcommand is known;
+`maxwell --version` does not import click.
 """
 
 from __future__ import annotations
@@ -21,13 +21,9 @@ EXIT_INTERRUPTED: Final = 130
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the command line.
+    """Runs the CLI and returns an exit code from docs/reference/command-line.md.
 
-    Args:
-        arguments: Without the program's name; those of this process when None.
-
-    Returns:
-        The exit code of docs/reference/command-line.md.
+    `arguments` defaults to `sys.argv[1:]`.
     """
     given = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
@@ -35,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         open_streams()
     if given in (["--version"], ["-V"]):
-        # Whatever is wrong with the stream is told below, as of all verbs.
+        # On a write error, fall through to the normal error reporting.
         with suppress(Exception):
             sys.stdout.write(f"maxwell {__version__}\n")
             sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""`maxwell account`: who pays for the processes of a node."""
+"""`maxwell account`: manages the accounts that fund a node's processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The program: its verbs, its errors, its exit codes."""
+"""Subcommand dispatch, error reporting and exit codes."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ EXIT_USAGE: Final = 2
 EXIT_OURS: Final = 125
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: whoever read our output stopped reading."""
+"""128 + SIGPIPE: the reader closed stdout."""
 
 EXHAUSTED: Final = frozenset({errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC})
-"""What the system answers that has no more processes, files, memory or space."""
+"""The errno values that indicate resource exhaustion."""
 
 
 class Verb(NamedTuple):
-    """Where a verb is, and what `--help` says of it without importing it."""
+    """A subcommand's module path and help summary, available without importing it."""
 
     module: str
     help: str
@@ -87,19 +87,18 @@ ELSEWHERE: Final = {
     "attach": "`maxwell logs -f NAME` follows what a process prints",
     "inspect": "`maxwell why NAME` explains a process; `maxwell ps --json` has all figures",
 }
-"""Where to find what other programs have a verb for."""
+"""Hints for subcommands that users know from other tools."""
 
 
 class Program(click.Group):
-    """A group that imports a verb when it is called, and knows near misses."""
+    """A click group that imports subcommands lazily and suggests fixes for typos."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Returns the verbs in the order of their importance."""
+        """Returns the subcommand names, most important first."""
         del ctx
         return list(VERBS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Imports a verb."""
         del ctx
         verb = VERBS.get(cmd_name)
         if verb is None:
@@ -111,7 +110,7 @@ class Program(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Finds the verb; a file in its place is answered with `run`."""
+        """Resolves a subcommand, or raises a usage error with a suggestion."""
         word = args[0] if args else ""
         if word == "help":
             if len(args) > 1:
@@ -130,7 +129,7 @@ class Program(click.Group):
         raise UnknownVerb(word, hint)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Completes a verb without importing any."""
+        """Completes subcommand names without importing their modules."""
         from click.shell_completion import CompletionItem
 
         verbs = [
@@ -141,14 +140,14 @@ class Program(click.Group):
         return verbs + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Writes the verbs without importing them."""
+        """Lists subcommands in the help without importing their modules."""
         del ctx
         with formatter.section("Verbs"):
             formatter.write_dl([(name, verb.help) for name, verb in VERBS.items()])
 
 
 class UnknownVerb(click.UsageError):
-    """The first word is no verb."""
+    """Usage error for an unknown subcommand."""
 
     def __init__(self, word: str, hint: str) -> None:
         super().__init__(f"no such verb: {word!r}")
@@ -184,7 +183,7 @@ def run_command_line(arguments: Sequence[str]) -> int:
         )
         sys.stdout.flush()
     except (BrokenPipeError, SystemExit) as error:
-        # Click turns a broken pipe below a verb into `sys.exit(1)`.
+        # Click turns a broken pipe in a subcommand into `sys.exit(1)`.
         if isinstance(error, SystemExit) and error.code != 1:
             raise
         drop_output()
@@ -207,7 +206,7 @@ def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
     from maxwell.cli.console import print_error
 
     message = error.format_message()
-    if message.startswith("Usage: "):  # A group of verbs was named, and none of them.
+    if message.startswith("Usage: "):  # A group was invoked without a subcommand.
         click.echo(message, err=True)
         return EXIT_USAGE
     message = message.rstrip(".")
@@ -220,7 +219,7 @@ def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
 
 
 def _ours(error: MaxwellError, settings: Settings) -> int:
-    """Reports an error that Maxwell raised on purpose."""
+    """Reports an expected error and returns its exit code."""
     from maxwell.cli.console import print_maxwell_error
 
     if error.code == "MX1903":
@@ -232,7 +231,7 @@ def _ours(error: MaxwellError, settings: Settings) -> int:
 
 
 def _report_lack(error: Exception, settings: Settings) -> int | None:
-    """Reports what the system had no more of; returns None when something else went wrong."""
+    """Reports a missing system resource; returns None for any other error."""
     from maxwell.cli.console import print_error
 
     words = str(error)
@@ -260,7 +259,7 @@ def _report_lack(error: Exception, settings: Settings) -> int | None:
 
 
 def _has_folder() -> bool:
-    """Tells whether the current folder exists; it may have been removed."""
+    """Returns whether the working directory still exists."""
     try:
         os.getcwd()
     except FileNotFoundError:
@@ -269,7 +268,7 @@ def _has_folder() -> bool:
 
 
 def _bug(error: Exception, settings: Settings) -> int:
-    """Reports an error that nobody expected."""
+    """Reports an unexpected exception as a bug."""
     from maxwell.cli.console import print_error
 
     if settings.debug:
@@ -283,7 +282,6 @@ def _bug(error: Exception, settings: Settings) -> int:
 
 
 def _print_traceback() -> None:
-    """Prints the traceback of the error in hand."""
     import traceback
 
     sys.stderr.write(traceback.format_exc())

@@ -1,4 +1,4 @@
-"""`maxwell submit --wait`: a process of a node, with this terminal as its own."""
+"""`maxwell submit --wait`: attaches local stdio to a submitted process."""
 
 from __future__ import annotations
 
@@ -29,29 +29,29 @@ if TYPE_CHECKING:
 
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: whoever read our output stopped reading."""
+"""128 + SIGPIPE: the reader closed stdout."""
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _READ_BYTES: Final = 1 << 16
 
 
 class Interruption:
-    """Ends processes when somebody ends this program; the second time nobody waits for them."""
+    """Kills submitted processes on the first signal and stops waiting on the second."""
 
     def __init__(self) -> None:
         self._processes: list[SyncProcess] | None = None
         self.came = False
 
     def watch(self, processes: list[SyncProcess]) -> None:
-        """Says whom to end."""
+        """Registers the processes to kill; kills them now if a signal already arrived."""
         self._processes = processes
         if self.came:
             self._end()
 
     @contextmanager
     def heard(self) -> Generator[None]:
-        """Listens to Ctrl-C, SIGTERM and a terminal that closes."""
+        """Installs temporary handlers for SIGINT, SIGTERM and SIGHUP."""
         before = {number: signal.getsignal(number) for number in _SIGNALS}
-        # What is ignored stays ignored, as for a job in the background.
+        # Preserve ignored signals, for example in a background job.
         heard = [number for number, handler in before.items() if handler != signal.SIG_IGN]
         for number in heard:
             signal.signal(number, self._hear)
@@ -67,20 +67,19 @@ class Interruption:
             raise KeyboardInterrupt
         self.came = True
         if self._processes is not None:
-            # Not from here: this program is in the middle of an answer.
+            # Use a thread: the signal may have interrupted a response read.
             threading.Thread(target=self._end, daemon=True).start()
 
     def _end(self) -> None:
         for process in self._processes or ():
-            with suppress(MaxwellError):  # It has ended by itself.
+            with suppress(MaxwellError):  # The process already exited.
                 process.kill("interrupted by its owner")
 
 
 def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
-    """Hands in work, passes the streams of one process through, and waits for the end of all.
+    """Submits work and waits for it, forwarding stdio unless it is a fleet.
 
-    Returns:
-        The exit code of `maxwell run` for the same target.
+    Returns the exit code that `maxwell run` would return for the same target.
     """
     is_fleet = work.fleet is not None
     reads = work.process is not None and "stdin" not in work.process and _has_input()
@@ -114,7 +113,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
 
 
 def _has_input() -> bool:
-    """Tells whether there is a standard input that this job may read."""
+    """Returns whether stdin can be read without triggering SIGTTIN."""
     try:
         return not os.isatty(0) or os.tcgetpgrp(0) == os.getpgrp()
     except OSError:
@@ -123,20 +122,20 @@ def _has_input() -> bool:
 
 def _feed(process: SyncProcess) -> None:
     def pieces() -> Iterator[bytes]:
-        with suppress(OSError):  # What cannot be read has ended.
+        with suppress(OSError):  # Treat a read error as EOF.
             while data := waiting.read(0, _READ_BYTES):
                 yield data
 
     try:
         process.write(pieces())
     except NodeError:
-        pass  # It has ended without reading all.
+        pass  # The process exited before reading all input.
     except MaxwellError as error:
         print_maxwell_error(error)
 
 
 def _pass_output(process: SyncProcess) -> bool:
-    """Writes what a process prints where it belongs; ends it when nobody reads that any more."""
+    """Forwards process output; on a broken pipe, kills it and returns False."""
     targets = {STDOUT: sys.stdout.fileno(), STDERR: sys.stderr.fileno()}
     for stream, data in process.output():
         if stream not in targets:

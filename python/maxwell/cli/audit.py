@@ -1,4 +1,4 @@
-"""`maxwell audit`: whether the folder of a run or a node is what was signed."""
+"""`maxwell audit`: verifies the signed records of a run or node."""
 
 from __future__ import annotations
 

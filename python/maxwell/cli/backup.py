@@ -14,10 +14,10 @@ from maxwell.errors import ConfigError
 
 
 def folder_of(node: str | None) -> Path:
-    """Returns the folder of a node that the command line names.
+    """Returns the state directory of the selected node.
 
     Raises:
-        ConfigError: MX1000 when its machine is another one.
+        ConfigError: MX1000 if the node is remote.
     """
     from maxwell.serve.address import find_node
 

@@ -1,4 +1,4 @@
-"""`maxwell bid`: another bid of a process of a node."""
+"""`maxwell bid`: changes a running process's bid."""
 
 from __future__ import annotations
 

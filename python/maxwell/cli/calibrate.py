@@ -1,4 +1,4 @@
-"""`maxwell calibrate`: what work costs on this machine; with `--thermal` its thermal constants."""
+"""`maxwell calibrate`: measures the host's energy costs or thermal constants."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 PERIOD_S: Final = 1.0
 HALF_S: Final = 30
-"""Seconds of load and of rest, in turn: what makes the temperature move."""
+"""Duration of each alternating load and idle phase that varies the temperature."""
 
 SECONDS: Final = 180
 INLET_C: Final = 24.0
@@ -121,7 +121,6 @@ def command(
 
 
 def _show_energy(found: Calibration, *, json: bool) -> None:
-    """Prints what was measured."""
     if json:
         import msgspec
 

@@ -1,4 +1,4 @@
-"""What `maxwell doctor` looks at: each check reads the machine and says what it found."""
+"""Host diagnostics for `maxwell doctor`."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ if TYPE_CHECKING:
 Status = Literal["ok", "note", "warning", "failed"]
 
 OPEN_FILES_MIN: Final = 1_024
-"""Two pipes and a few files a process: 256 processes a node."""
+"""File descriptors needed for the pipes and files of 256 processes."""
 
 SHARED_MEMORY_BYTES_MIN: Final = 16 << 20
-"""Slots take 512 bytes a process; the rest is room."""
+"""Minimum free shared memory: a 512-byte slot per process, plus headroom."""
 
 CACHE_BYTES_MIN: Final = 512 << 20
 """A large module compiles to about 200 MiB."""
 
 CLOCK_READS: Final = 10_000
 CLOCK_NS_MAX: Final = 1_000
-"""A clock that needs a system call to read costs more than a decision."""
+"""Clock read latency above which a read costs more than a scheduling decision."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
-    """What one check found."""
+    """The result of one diagnostic check."""
 
     name: str
     status: Status
@@ -49,7 +49,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
-    """Runs all checks, in the order in which a person would want to read them."""
+    """Runs all checks in display order."""
     where = HostPaths() if host is None else host
     checks: tuple[Callable[[], Check], ...] = (
         check_engine,
@@ -72,7 +72,7 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
 
 
 def check_engine() -> Check:
-    """Is the compiled module there?"""
+    """Checks that the native extension can be imported."""
     python = f"Python {platform.python_version()}"
     try:
         native = import_module("maxwell._native")
@@ -89,7 +89,7 @@ def check_engine() -> Check:
 
 
 def check_cores() -> Check:
-    """How many cells can this process pin?"""
+    """Reports how many cores are available for cells."""
     usable = sorted(os.sched_getaffinity(0))
     everyone = os.cpu_count() or len(usable)
     detail = f"{len(usable)} of {everyone} cores usable: at most {len(usable)} cells"
@@ -104,7 +104,7 @@ def check_cores() -> Check:
 
 
 def check_rapl(host: HostPaths) -> Check:
-    """Are there energy counters in the processor, and do they move?"""
+    """Checks that RAPL energy counters are readable and advancing."""
     from maxwell.energy.sources.rapl import STILL_NS, RaplSource
     from maxwell.errors import EnergyError
 
@@ -137,7 +137,7 @@ def check_rapl(host: HostPaths) -> Check:
 
 
 def check_hwmon(host: HostPaths) -> Check:
-    """Are there power or energy sensors of the board?"""
+    """Lists hwmon power and energy sensors."""
     found = [
         _text(folder / "name") or folder.name
         for folder in _entries(host.sysfs / "class" / "hwmon")
@@ -153,7 +153,7 @@ def check_hwmon(host: HostPaths) -> Check:
 
 
 def check_temperature(host: HostPaths) -> Check:
-    """Which temperature is the processor's?"""
+    """Reports the CPU temperature and its sensor."""
     from maxwell.heat.host_sensors import processor_thermometer
 
     sensor = processor_thermometer(host.sysfs / "class")
@@ -165,7 +165,7 @@ def check_temperature(host: HostPaths) -> Check:
 
 
 def check_model() -> Check:
-    """What do joules cost here, how sure is that, and since when is it known?"""
+    """Reports the energy model, its uncertainty and its calibration time."""
     try:
         from maxwell.node.calibration import calibration
     except ImportError:
@@ -183,7 +183,7 @@ def check_model() -> Check:
 
 
 def model_text(found: Calibration) -> str:
-    """Writes the energy model of this machine, where it comes from and when it was measured."""
+    """Formats the energy model with its source and calibration time."""
     from maxwell.cli.running import clock
     from maxwell.node.calibration import is_kept
 
@@ -198,11 +198,11 @@ def model_text(found: Calibration) -> str:
 
 
 def check_kvm(device: Path) -> Check:
-    """Could this machine run microVM guests?"""
+    """Checks whether the KVM device is accessible."""
     if not device.exists():
         detail = "absent: guests are WebAssembly only, which is all that this version runs"
     elif os.access(device, os.R_OK | os.W_OK):
-        # On some machines it opens, makes a processor, and every guest hangs.
+        # Access is not sufficient: some hosts create a vCPU, but every guest hangs.
         detail = f"{device} may be opened, no guest was tried: this version runs WebAssembly only"
     else:
         detail = f"{device} present, not accessible; not needed in this version"
@@ -210,7 +210,7 @@ def check_kvm(device: Path) -> Check:
 
 
 def check_clock(host: HostPaths) -> Check:
-    """Is reading the time cheap?"""
+    """Measures the cost of reading the monotonic clock."""
     source = _text(host.sysfs / "devices/system/clocksource/clocksource0/current_clocksource")
     started = time.perf_counter_ns()
     for _ in range(CLOCK_READS):
@@ -229,7 +229,7 @@ def check_clock(host: HostPaths) -> Check:
 
 
 def check_open_files() -> Check:
-    """Are there descriptors enough?"""
+    """Checks the file descriptor limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     detail = f"{soft:,} (hard limit {hard:,})"
     if soft < OPEN_FILES_MIN:
@@ -239,7 +239,7 @@ def check_open_files() -> Check:
 
 
 def check_shared_memory(folder: Path) -> Check:
-    """Is there room for the slots that parent and cells share?"""
+    """Checks free space for the slots shared between the parent and its cells."""
     try:
         free = shutil.disk_usage(folder).free
     except OSError as error:
@@ -253,7 +253,7 @@ def check_shared_memory(folder: Path) -> Check:
 
 
 def check_cgroup(host: HostPaths) -> Check:
-    """Is this process limited in CPU time or memory?"""
+    """Reports cgroup CPU and memory limits."""
     from maxwell.limits import group_limits
 
     found = group_limits(host)
@@ -273,7 +273,7 @@ def check_cgroup(host: HostPaths) -> Check:
 
 
 def check_confine() -> Check:
-    """Can a command be confined? The walls are made once, around nothing."""
+    """Checks sandbox support by starting an empty sandbox."""
     from maxwell.command.confine_kernel import Attempt
     from maxwell.errors import ConfigError
 
@@ -287,7 +287,7 @@ def check_confine() -> Check:
 
 
 def check_samples() -> Check:
-    """Are the sample guests there?"""
+    """Checks that the sample modules are installed."""
     from importlib.resources import files
 
     try:
@@ -306,7 +306,7 @@ def check_samples() -> Check:
 
 
 def check_cache() -> Check:
-    """Can compiled modules be kept? A file is written where they would be, and removed."""
+    """Checks that the module cache is writable and has enough free space."""
     from maxwell.errors import ConfigError
     from maxwell.modules import CACHE_VARIABLE, cache_dir, make_cache
 
@@ -317,7 +317,7 @@ def check_cache() -> Check:
         make_cache(existing)
     except ConfigError as error:
         detail = error.message
-        # Only a folder that the user chose must be writable.
+        # Fail only if the user configured this directory.
         status = "failed" if os.environ.get(CACHE_VARIABLE) else "warning"
         return Check(name="cache", status=status, detail=detail, hint=error.hint)
     if shutil.disk_usage(existing).free < CACHE_BYTES_MIN:
@@ -326,7 +326,7 @@ def check_cache() -> Check:
 
 
 def _entries(folder: Path) -> list[Path]:
-    """Lists a folder; an absent one is empty."""
+    """Lists a directory, or returns an empty list if it is unreadable."""
     try:
         return sorted(folder.iterdir())
     except OSError:
@@ -334,7 +334,7 @@ def _entries(folder: Path) -> list[Path]:
 
 
 def _text(path: Path) -> str | None:
-    """Reads a small file of the kernel; None when it cannot be read."""
+    """Reads a sysfs file, or returns None if it is unreadable."""
     try:
         return path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:

@@ -1,4 +1,4 @@
-"""`maxwell run -- COMMAND`: a Linux command, metered and paid for, with the terminal as its own."""
+"""`maxwell run -- COMMAND`: runs a metered Linux command in the foreground."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def run_script(context: click.Context, settings: Settings) -> int:
 def _run(
     options: Mapping[str, object], settings: Settings, argv: tuple[str, ...], *, confined: str
 ) -> int:
-    """Runs a command; `confined` is what the first line says about that, if it is."""
+    """Runs a command. A non-empty `confined` enables the sandbox and describes it."""
     for name, why in _REFUSED.items():
         if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(why)
@@ -118,7 +118,7 @@ def _run(
             print_note(replaced)
 
     try:
-        # With --json standard output is the report's.
+        # With --json, stdout is reserved for the report.
         ended = run_command(
             command,
             streams=(None, 2 if as_json else None, None),
@@ -133,7 +133,7 @@ def _run(
     saved = _show(ended.report, settings, folder, as_json=as_json)
     if not (saved and ended.report.conservation_ok):
         return EXIT_OURS
-    # A shell shows a signal in this way.
+    # Follow the shell convention of 128 + signal number.
     return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
 
 
@@ -158,6 +158,6 @@ def _show(report: Report, settings: Settings, folder: RunFolder | None, *, as_js
 
 
 def _say(line: str) -> None:
-    """Writes a line to standard error; a terminal that is gone is no failure."""
+    """Writes a line to stderr, ignoring errors from a closed terminal."""
     with suppress(OSError):
         print_note(f"maxwell: {line}")

@@ -1,4 +1,4 @@
-"""`maxwell completion`: what a shell needs to complete our words."""
+"""`maxwell completion`: prints shell completion scripts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where text goes: data to standard output, the rest to standard error, errors in one form."""
+"""Console output: data on stdout, uniformly formatted diagnostics on stderr."""
 
 from __future__ import annotations
 
@@ -16,16 +16,15 @@ if TYPE_CHECKING:
     from maxwell.errors import MaxwellError
 
 WIDTH_WITHOUT_TERMINAL: Final = 120
-"""Columns for files and pipes, where nobody's window is the limit."""
+"""Output width in columns for files and pipes."""
 _WORD: Final = re.compile(r"\s*(?:`[^`]*`|\S)+")
-"""A word with the blanks before it; a command between backticks is one, to be copied."""
+"""Matches a word and leading spaces. Backticked commands stay whole for copying."""
 
 
 def write_any_text(arguments: Sequence[str]) -> None:
-    """Lets a terminal or a file whose encoding lacks a character have `?` in its place.
+    """Makes stdout and stderr replace unencodable characters instead of raising.
 
-    Args:
-        arguments: of the command line; JSON is UTF-8 whatever the terminal's encoding is.
+    With `--json` in `arguments`, stdout uses UTF-8 regardless of the locale.
     """
     ours = arguments[: arguments.index("--")] if "--" in arguments else arguments
     for stream in (sys.stdout, sys.stderr):
@@ -43,7 +42,6 @@ def stdout_console() -> Console:
 
 
 def stderr_console() -> Console:
-    """Returns the console for everything else."""
     return _console(stderr=True)
 
 
@@ -59,7 +57,7 @@ def _console(*, stderr: bool) -> Console:
 
 
 def print_data(renderable: RenderableType) -> None:
-    """Prints data for people to standard output, without blanks at line ends."""
+    """Renders to stdout, stripping trailing whitespace when it is not a terminal."""
     console = stdout_console()
     if console.is_terminal:
         console.print(renderable)
@@ -71,7 +69,7 @@ def print_data(renderable: RenderableType) -> None:
 
 
 def printable(text: str) -> str:
-    r"""Returns a text without the characters that command a terminal, which guests may choose.
+    r"""Escapes terminal control characters in untrusted text.
 
     >>> printable("a\x1b[2Jb")
     'a\\x1b[2Jb'
@@ -84,7 +82,7 @@ def printable(text: str) -> str:
 
 
 def terminal_width(stream: TextIO) -> int | None:
-    """Returns the columns of the terminal that a stream leads to; None for a file or a pipe."""
+    """Returns COLUMNS if set, else the terminal width, or None for a file or pipe."""
     if os.environ.get("COLUMNS", "").isdecimal():
         return int(os.environ["COLUMNS"])
     try:
@@ -94,7 +92,7 @@ def terminal_width(stream: TextIO) -> int | None:
 
 
 def folded(text: str, width: int | None) -> str:
-    """Breaks a message between words where a terminal would break it anywhere.
+    """Wraps a message at word boundaries.
 
     >>> print(folded("maxwell: `maxwell why loop` says why it died", 30))
     maxwell: `maxwell why loop`
@@ -125,7 +123,7 @@ def print_error(message: str, hint: str | None = None, *, code: str | None = Non
 
 
 def print_maxwell_error(error: MaxwellError) -> None:
-    """Prints an error of ours with its code and hint, then what else was found with it."""
+    """Prints an error and its related errors, each with its code and hint."""
     print_error(error.message, error.hint, code=error.code)
     for other in error.more:
         sys.stderr.write("\n")

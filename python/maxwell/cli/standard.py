@@ -1,8 +1,7 @@
-"""The standard streams of this program as it may find them: closed, full, or set not to block.
+"""Handles closed, full or non-blocking standard streams and limited encodings.
 
-A shell closes them (`>&-`), a disk fills up, another program on the same terminal sets them not to
-block, an old locale lacks a character. To Python each is an exception in whatever prints next, and
-a file that is opened later takes the number of a closed stream.
+Python would otherwise raise on the next write. A closed stream's descriptor would also be reused by
+the next file opened.
 """
 
 from __future__ import annotations
@@ -26,15 +25,13 @@ PLAIN: Final = {
     "µ": "u", "±": "+-", "·": "*", "×": "x", "−": "-", "–": "-", "…": "...", "→": "->",
     "≤": "<=", "≥": ">=", "²": "^2", "°": " deg ", "█": "#",
 }  # fmt: skip
-"""What stands for characters that a locale may lack."""
+"""ASCII fallbacks for characters that the locale cannot encode."""
 
 
 class _Output(io.FileIO):
-    """Standard output or standard error; its descriptor stays open.
+    """Raw stdout or stderr writer that never closes its descriptor.
 
-    Args:
-        descriptor: which of the two.
-        unbuffered: whether a write must take everything.
+    If `unbuffered` is set, partial writes are retried until complete.
     """
 
     def __init__(self, descriptor: int, *, unbuffered: bool) -> None:
@@ -42,11 +39,11 @@ class _Output(io.FileIO):
         self._unbuffered = unbuffered
 
     def write(self, data: Buffer, /) -> int:
-        """Writes once the stream is ready; an error stream that fails has nobody to be told.
+        """Writes once the stream is ready, ignoring stderr errors other than EPIPE.
 
         Raises:
-            BrokenPipeError: nobody reads it any more.
-            MaxwellError: MX1903, standard output cannot be written to.
+            BrokenPipeError: The reader closed the pipe.
+            MaxwellError: MX1903 if writing to stdout fails.
         """
         size = memoryview(data).nbytes
         try:
@@ -68,17 +65,17 @@ class _Output(io.FileIO):
 
 
 def drop_output() -> None:
-    """Lets what is still to be printed go nowhere: Python flushes again when it ends."""
+    """Redirects stdout to /dev/null so that Python's flush at exit cannot fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), STDOUT)
 
 
 def open_streams() -> None:
-    """Makes the three streams of this program usable, whatever state they are in."""
+    """Reopens closed standard streams on /dev/null and wraps stdout and stderr."""
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
         except OSError:
-            # The lowest number that is free, which is this one; the next file would get it.
+            # open() returns the lowest free descriptor, which is the closed one.
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     if sys.stdin is None:
         sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115
@@ -88,7 +85,7 @@ def open_streams() -> None:
 
 
 def _text(descriptor: int, before: TextIO | None) -> io.TextIOWrapper:
-    """Returns a stream like the one that Python made, None for a closed one."""
+    """Returns a text stream with the encoding and buffering of `before`, if any."""
     like = cast("io.TextIOWrapper | None", before if hasattr(before, "write_through") else None)
     unbuffered = like is not None and like.write_through
     raw = _Output(descriptor, unbuffered=unbuffered)
@@ -103,13 +100,13 @@ def _text(descriptor: int, before: TextIO | None) -> io.TextIOWrapper:
 
 
 def _encode_plainly(error: UnicodeError) -> tuple[bytes, int]:
-    """Gives a file's name as it is on the disk, and other text as well as the encoding can."""
+    """Codec error handler that preserves file name bytes and falls back to ASCII."""
     assert isinstance(error, UnicodeEncodeError), f"BUG: {error!r}; please report"
     return b"".join(map(_plain, error.object[error.start : error.end])), error.end
 
 
 def _plain(character: str) -> bytes:
-    """Writes a character that the encoding lacks."""
+    """Returns the fallback bytes for an unencodable character."""
     try:
         return character.encode("ascii", "surrogateescape")
     except UnicodeEncodeError:

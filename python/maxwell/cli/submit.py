@@ -1,4 +1,4 @@
-"""`maxwell submit`: work for a node that stays up."""
+"""`maxwell submit`: submits work to a daemon."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.serve.packing import Content
 
 TOLD_BYTES: Final = 16 << 20
-"""A file of this size takes a second or more on many ways."""
+"""Minimum upload size that gets a progress message; it often takes over a second."""
 
 
 @click.command(cls=TargetVerb)
@@ -227,7 +227,7 @@ def command(
             words = [str(find_python(os.environ)), find_script(target)]
         terms["confine"] = confine or is_script
         terms["env"] = named if terms["confine"] or is_away or carry else environ
-        # A node at an address may have other programs.
+        # A remote node may have different programs installed.
         if there.address.socket:
             from maxwell.command.program import check_program
 
@@ -282,13 +282,13 @@ def _process_options(context: click.Context) -> list[str]:
 
 
 def _tell_sending(content: Content) -> None:
-    """Says what a large file takes its time for."""
+    """Prints a progress message for a large upload."""
     if content.size >= TOLD_BYTES:
         print_note(f"maxwell: sending {content.path}, {content.size >> 20:,} MiB")
 
 
 def _read_inputs(texts: tuple[str, ...]) -> tuple[str | None, dict[str, str]]:
-    """Returns the file of standard input, and those that a guest finds, by their paths there."""
+    """Parses `--input` into the stdin file and a map from guest paths to host files."""
     files: dict[str, str] = {}
     streams: list[str] = []
     for text in texts:

@@ -1,4 +1,4 @@
-"""What a command line hands in: a fleet file, a module, or a command after `--`."""
+"""Classifies a CLI target as a fleet file, a module or a command after `--`."""
 
 from __future__ import annotations
 
@@ -20,14 +20,13 @@ _MODULES: Final = ("pypi:", "samples:", "cache:")
 _WASM_MAGIC: Final = b"\0asm"
 _GIVE: Final = "give a fleet file (.toml), a module (.wasm), or a command after `--`"
 _HINT_WIDTH: Final = 50
-"""Characters of a command that a hint repeats."""
+"""Maximum length of a command quoted in a hint."""
 
 
 class TargetVerb(click.Command):
-    """A verb that remembers how many words came after `--`."""
+    """A click command that records how many arguments follow `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parses the command line."""
         after = len(args) - args.index("--") - 1 if "--" in args else 0
         ctx.meta[_DASHES] = after
         try:
@@ -41,7 +40,7 @@ class TargetVerb(click.Command):
 
 
 class HintedUsage(click.UsageError):
-    """A command line that does not parse, with a remedy of its own."""
+    """A usage error with a custom hint."""
 
     def __init__(self, message: str, hint: str) -> None:
         super().__init__(message)
@@ -49,12 +48,10 @@ class HintedUsage(click.UsageError):
 
 
 def names_command(context: click.Context, target: str, args: Sequence[str]) -> bool:
-    """Tells a command from a module or a fleet file: nothing stands before its `--`.
-
-    What names a module or a fleet file is one, also there.
+    """Returns whether the target follows `--` and is not a module or fleet file.
 
     Raises:
-        HintedUsage: a program stands where a module or a fleet file would.
+        HintedUsage: An executable was given without a preceding `--`.
     """
     if context.meta.get(_DASHES) != 1 + len(args):
         if _is_program(target):
@@ -70,7 +67,7 @@ def names_command(context: click.Context, target: str, args: Sequence[str]) -> b
 
 
 def _misplaced(context: click.Context, words: Sequence[str]) -> HintedUsage:
-    """Says where a command stands."""
+    """Builds the usage error for a command given without `--`."""
     whole = shlex.join(words)
     shown = whole if len(whole) <= _HINT_WIDTH else f"{shlex.quote(words[0])} …"
     return HintedUsage(
@@ -80,7 +77,7 @@ def _misplaced(context: click.Context, words: Sequence[str]) -> HintedUsage:
 
 
 def _is_program(target: str) -> bool:
-    """Tells what a shell would run from a name of a module, a fleet file or a script."""
+    """Returns whether the target is an executable, not a module, fleet or .py file."""
     if target.endswith((".toml", ".wasm", ".py")) or target.startswith(_MODULES):
         return False
     if not Path(target).is_file():
@@ -90,17 +87,17 @@ def _is_program(target: str) -> bool:
             first = file.readline(256)
     except OSError:
         return False
-    # A fleet file may name Maxwell as what runs it.
+    # A fleet file may have a `maxwell` shebang.
     return first.startswith(b"\x7fELF") or (
         first.startswith(b"#!") and b"maxwell" not in first and os.access(target, os.X_OK)
     )
 
 
 def is_fleet(target: str) -> bool:
-    """Tells a fleet file from a module: by its name, else by its first bytes.
+    """Distinguishes a fleet file from a module by name, then by magic bytes.
 
     Raises:
-        ModuleError: MX1101 when a path without a telling name does not exist.
+        ModuleError: MX1101 if the name is ambiguous and the file is unreadable.
     """
     if target.endswith(".toml"):
         return True

@@ -1,4 +1,4 @@
-"""`maxwell top`: the processes of a node, drawn again each second, with keys that act on them."""
+"""`maxwell top`: an interactive process table, refreshed every second."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ _NAMED: Final = {
     "\x1b[20~": "k", "\x1b[21~": "q",
     "\x1b": "escape", "\r": "enter", "\n": "enter", "\x7f": "back", "\x08": "back",
 }  # fmt: skip
-"""What keys send; F1, F4, F9 and F10 are those of htop."""
+"""Maps escape sequences to key names. F1, F4, F9 and F10 match htop."""
 _MOVES: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(1 << 30),
                  "end": 1 << 30}  # fmt: skip
 
 
 def _key_lines() -> list[str]:
-    """Explains each key in a line."""
+    """Returns one help line per key binding."""
     from maxwell.cli.top_view import ORDERS
 
     keys = [
@@ -93,7 +93,7 @@ def command(*, json: bool, node: str | None) -> int:
 
 
 class Top:
-    """The table on a terminal."""
+    """Terminal event loop for `maxwell top`."""
 
     def __init__(self, node: SyncNode) -> None:
         from maxwell.cli.top_view import TopView
@@ -107,19 +107,15 @@ class Top:
         self._failure: MaxwellError | None = None
         self._prompt: tuple[str, Callable[[str], object]] | None = None
         self._is_yes_or_no = False
-        """Whether one key is the whole answer."""
+        """Whether the prompt takes a single keypress."""
         self._typed = ""
         self._said = ""
-        """Shown in place of the keys until the next one."""
+        """Status message that replaces the footer until the next keypress."""
         self._page = ""
-        """Shown in place of the table until the next key."""
+        """Text that replaces the table until the next keypress."""
 
     def run(self) -> None:
-        """Draws until `q` is pressed.
-
-        Raises:
-            MaxwellError: the node has gone.
-        """
+        """Runs until the user quits; raises `MaxwellError` if the node disconnects."""
         Thread(target=self._listen, daemon=True).start()
         with self._terminal():
             while True:
@@ -150,7 +146,7 @@ class Top:
         self._ring()
 
     def _ring(self, *_: object) -> None:
-        with suppress(BlockingIOError):  # It rings already.
+        with suppress(BlockingIOError):  # A wakeup is already pending.
             os.write(self._bell, b"x")
 
     def _draw(self) -> None:
@@ -164,7 +160,7 @@ class Top:
         self._screen.draw(self._view.draw(width=width, height=height, footer=printable(footer)))
 
     def _press(self, text: str) -> bool:
-        """Obeys keys; returns False when one says to quit."""
+        """Handles keyboard input; returns False to quit."""
         for sent in _KEY.findall(text):
             key = _NAMED.get(sent) or str(sent)
             self._said = ""
@@ -179,7 +175,7 @@ class Top:
         return True
 
     def _edit(self, prompt: tuple[str, Callable[[str], object]], key: str) -> None:
-        """Takes a key of an answer."""
+        """Handles a keypress while a prompt is open."""
         if self._is_yes_or_no:
             self._prompt = None
             if key in ("y", "Y"):
@@ -229,13 +225,13 @@ class Top:
         self._is_yes_or_no = one_key
 
     def _tell(self, process: Process) -> None:
-        """Says in the last line what a process has and bids now."""
+        """Shows a process's balance and bid in the status line."""
         from maxwell.observe.processes import bid_text
 
         self._said = bid_text(process)
 
     def _try(self, do: Callable[[], object]) -> None:
-        """Does something; what goes wrong is said in the last line."""
+        """Runs an action and shows any error in the status line."""
         try:
             do()
         except MaxwellError as error:
@@ -252,7 +248,7 @@ class Top:
 
     @contextmanager
     def _terminal(self) -> Generator[None]:
-        """Has the terminal send keys one by one, and show another page than the shell's."""
+        """Temporarily switches the terminal to cbreak mode and the alternate screen."""
         from maxwell.node.stops import stops
 
         before = termios.tcgetattr(0)

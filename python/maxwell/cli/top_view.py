@@ -1,4 +1,4 @@
-"""What `maxwell top` shows: a node's processes, sorted and filtered, and one that is chosen."""
+"""Sorting, filtering, selection and rendering for `maxwell top`."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ if TYPE_CHECKING:
     from maxwell.serve.api import Node, Process, Sample
 
 PRICES_MAX: Final = 240
-"""Seconds that the course of the price covers."""
+"""Length of the price history in seconds."""
 FRAME_ROWS: Final = 5
-"""Rows of the terminal that are not processes."""
+"""Terminal rows reserved for the header and footer."""
 
 
 class Order(NamedTuple):
-    """One way to sort."""
+    """A sort order for the process table."""
 
     key: str
-    """The letter that chooses it, as in htop where that has it."""
+    """Key binding, matching htop where possible."""
     name: str
     field: str
-    """Of a process; one that has none comes last."""
+    """Process attribute to sort by. None sorts as the largest value."""
     falls: bool = True
     """Whether the largest comes first."""
 
@@ -57,13 +57,13 @@ _NEVER: Final = 1 << 62
 
 
 class TopView:
-    """The table and its state; keys change it, and no terminal is needed.
+    """Process table state, independent of the terminal.
 
     Attributes:
-        filter: only processes with this text in their name, their account or what they run.
-        chosen: the name of the process that keys act on; None when none is shown.
-        order: how they are sorted.
-        inverted: whether the order is turned round.
+        filter: Substring to match in a process's name, account or command.
+        chosen: Name of the selected process, or None if the table is empty.
+        order: Current sort order.
+        inverted: Whether the sort order is reversed.
     """
 
     def __init__(self) -> None:
@@ -77,14 +77,14 @@ class TopView:
         self._prices: deque[int] = deque(maxlen=PRICES_MAX)
 
     def take(self, sample: Sample) -> None:
-        """Takes the figures of a second."""
+        """Updates the table from a metrics sample."""
         self._node = sample.node
         self._processes = sample.processes
         self._prices.append(sample.node.price_ppm)
         self.arrange()
 
     def arrange(self) -> None:
-        """Sorts and filters anew; the chosen process stays chosen while it is shown."""
+        """Reapplies the filter and sort order, preserving the selection if visible."""
         order, word = self.order, self.filter.casefold()
         row = self._row()
         self._shown = sorted(
@@ -101,7 +101,7 @@ class TopView:
             self._choose(row)
 
     def sort_by(self, key: str) -> bool:
-        """Sorts by the order of a letter; returns False when it is none."""
+        """Selects the sort order bound to `key`; returns False if there is none."""
         for order in ORDERS:
             if order.key == key:
                 self.order = order
@@ -110,11 +110,11 @@ class TopView:
         return False
 
     def move(self, rows: int) -> None:
-        """Chooses another process."""
+        """Moves the selection by `rows`."""
         self._choose(self._row() + rows)
 
     def draw(self, *, width: int, height: int, footer: str) -> RenderableType:
-        """Draws all of it."""
+        """Renders the header, table and footer."""
         from rich.console import Group
         from rich.text import Text
 
@@ -166,7 +166,7 @@ def _columns(shown: Sequence[Process], everyone: Sequence[Process]) -> list[Colu
 
 
 def _as_view(process: Process) -> ProcessView:
-    """Returns a process as a run's table takes it."""
+    """Converts an API process to the live table's row type."""
     given = {
         name: getattr(process, name)
         for name in ProcessView.__struct_fields__

@@ -1,4 +1,4 @@
-"""`maxwell up`: a node that stays up and takes work."""
+"""`maxwell up`: starts the node daemon."""
 
 from __future__ import annotations
 
@@ -157,13 +157,13 @@ def command(
                 return
             print_note(f"maxwell: node ready: {_terms(server.config)}; its books: {folder.path}")
             if is_journal():
-                return  # what follows has the node's tokens
+                return  # Keep tokens out of the systemd journal.
             if url is not None:
                 print_note(f"maxwell: its page: {url}")
             away = doors.address(own_token(folder.path / TOKEN_FILE))
             if away is not None:
                 print_note("maxwell: on other machines, type this line first:")
-                # Whole, however wide the terminal is: it is there to be copied.
+                # Do not wrap this line: users copy it.
                 sys.stderr.write(f"export MAXWELL_NODE='{away.whole}'\n")
             hint = "" if state is None else f" --node {folder.path}"
             print_note(f"maxwell: `maxwell submit{hint} …` hands it work; Ctrl-C ends it")
@@ -187,20 +187,20 @@ def command(
 
 
 def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
-    """Returns what the node is told of its cluster.
+    """Returns the cluster settings.
 
     Raises:
-        ConfigError: MX1000 when the address or the name is none.
+        ConfigError: MX1000 if the URL or node name is invalid.
     """
     from maxwell.cluster.address import check_join
 
     check_join(url, name)
-    os.environ.pop("MAXWELL_JOIN", None)  # it may have a password, and programs see this
+    os.environ.pop("MAXWELL_JOIN", None)  # Jobs must not inherit the URL's password.
     return {"url": url, "name": name, "state": str(state.absolute())}
 
 
 def _read_file(file: Path | None, given: dict[str, object]) -> FleetConfig:
-    """Returns what the node's file says, with what the command line says instead."""
+    """Loads the node configuration and applies command-line overrides."""
     if file is not None:
         from maxwell.config.parse import load_fleet
 

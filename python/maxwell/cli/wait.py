@@ -1,4 +1,4 @@
-"""`maxwell wait`: until processes of a node have ended."""
+"""`maxwell wait`: waits for processes to exit."""
 
 from __future__ import annotations
 

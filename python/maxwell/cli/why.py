@@ -1,4 +1,4 @@
-"""`maxwell why`: how a process of a run ended, or how one of a node lives."""
+"""`maxwell why`: explains a process's exit or current state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from maxwell.serve.client import SyncProcess
 
 RUNS_NAMED: Final = 8
-"""Runs that a hint names, the newest ones."""
+"""Maximum number of recent runs listed in a hint."""
 
 run_option = click.option(
     "--run",
@@ -30,13 +30,13 @@ run_option = click.option(
     help="The folder of the run, or of a node that has ended.  [default: the newer of a node's "
     "process of this name, and the run in this folder, else the newest in ./runs]",
 )
-"""Names the run that a verb reads."""
+"""Option that selects the run directory to read."""
 
 
 def complete_process(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Offers the processes of the run or the node that the command line names, else of both."""
+    """Completes process names from the selected run or node, or both by default."""
     from maxwell.observe.report import Report
 
     run = context.params.get("run")
@@ -114,12 +114,12 @@ def command(
 def process_of_node(
     name: str, run: Path | None, node: str | None, settings: Settings
 ) -> SyncProcess | None:
-    """Returns the node's process that is meant by a name; None when one of a run is.
+    """Resolves a name to a daemon process, or None if a run should be read instead.
 
-    Without `--run` and `--node` the newer one is meant; whoever has both is told which.
+    Without `--run` or `--node`, selects the newer match and prints the choice.
 
     Raises:
-        NodeError: the node that was named has no such process, or is not there.
+        NodeError: The selected node is unreachable or has no such process.
     """
     if run is not None:
         if node is not None:
@@ -134,7 +134,7 @@ def process_of_node(
     try:
         found = process.info()
     except MaxwellError as error:
-        # Who has neither run nor process is told of the node, if there is one.
+        # With no run to fall back on, report the error of a running node.
         if folder is None and error.code != "MX2001":
             raise
         if folder is not None and error.code == "MX2002" and not _has(folder, name):
@@ -162,7 +162,7 @@ def _newest_run() -> RunFolder | None:
 
 
 def _has(folder: RunFolder, name: str) -> bool:
-    """Tells whether a run has a process of this name; one without a report may have."""
+    """Returns whether a run contains the process; assumes so if it has no report."""
     return not folder.report.is_file() or name in _names(folder)
 
 
@@ -174,10 +174,10 @@ def _names(folder: RunFolder) -> list[str]:
 
 
 def chosen_run(run: Path | None, settings: Settings) -> RunFolder:
-    """Returns the folder of the run to read; says which one it is when none was named.
+    """Returns the run directory, printing its path if it was chosen by default.
 
     Raises:
-        ConfigError: None was named and there is no run here; MX1002 when what was named holds none.
+        ConfigError: No run was found (MX1002 if the path was explicit).
     """
     folder = _run_folder(run)
     if run is not None and not (folder.report.is_file() or folder.events.is_file()):
@@ -189,7 +189,7 @@ def chosen_run(run: Path | None, settings: Settings) -> RunFolder:
 
 
 def _run_folder(run: Path | None) -> RunFolder:
-    """Returns the run's folder, whether it, one of its files or nothing was named."""
+    """Resolves a run directory from its path, one of its files or the default."""
     if run is not None:
         named = RunFolder(run.parent)
         is_report = run.name == named.report.name
@@ -197,13 +197,13 @@ def _run_folder(run: Path | None) -> RunFolder:
     here = RunFolder(Path())
     if here.report.is_file():
         return here
-    # In `runs` itself its folders are the runs.
+    # The working directory may be `runs` itself.
     inside = Path.cwd().name == RUNS_FOLDER.name and not RUNS_FOLDER.is_dir()
     return latest_run_folder(Path() if inside else RUNS_FOLDER)
 
 
 def _no_run(named: Path) -> ConfigError:
-    """Says what is wrong with a folder that was named, and which ones beside it hold runs."""
+    """Builds the error for an invalid run directory, suggesting sibling runs."""
     if not named.exists():
         what = f"no such run folder: {named}"
     elif named.is_dir():
