@@ -1,8 +1,7 @@
-"""Linux commands as processes: metered with all that they start, paid in joules, ended when broke.
+"""Runs Linux commands on an energy budget, metering their whole process trees.
 
-A small process of its own, the keeper (`keeper`), starts the command and watches its whole tree
-through control groups (`groups`) or as the parent of every orphan (`tree`). Maxwell keeps the money
-and the record (`account`), decides when it has to end (`life`), and has its model calls paid from
-the same purse (`calls`). Keeper and Maxwell speak over two pipes (`wire`), and whichever of them is
-killed, the other one ends the tree.
+A supervisor process (`keeper`) starts the command and tracks its descendants with cgroups
+(`groups`) or as a child subreaper (`tree`). Maxwell does the accounting (`account`), enforces
+limits (`life`) and bills model calls (`calls`). The two communicate over pipes (`wire`). If either
+is killed, the process tree is killed too.
 """

@@ -1,7 +1,7 @@
-"""The account of one command: its purse, the run's ledger, and the record that they make.
+"""Accounting for a standalone command: its purse, ledger and run record.
 
-Energy and rent go through the ledger ten times a second, conservation is checked each time, and the
-run leaves the record, events and receipts of any other.
+Energy and rent are settled ten times a second, with a conservation check each time. The run
+produces the same record, events and receipts as a fleet.
 """
 
 from __future__ import annotations
@@ -33,17 +33,11 @@ PID: Final = 1
 
 
 class CommandAccount:
-    """What one command has, owes and has paid; implements `maxwell.command.calls.CallContext`.
-
-    Args:
-        fleet: of `command_fleet`.
-        journal: whom to tell.
-        model: the node's energy model.
-        program: what is run.
+    """Tracks a standalone command's balance and charges. Implements `CallContext`.
 
     Attributes:
-        now_ns: the run's clock, which the caller sets.
-        keeper_ns: CPU time of the keeper.
+        now_ns: the run's clock, set by the caller.
+        keeper_ns: the supervisor's CPU time.
     """
 
     def __init__(
@@ -61,8 +55,7 @@ class CommandAccount:
         self.has_budget = fleet.node.budget_uj is not None
         self.usage_store = UsageStore()
         self.ledger = Ledger()
-        # A power is the command's alone: neither what the machine draws without it is taken off,
-        # nor what Maxwell does.
+        # The command gets the whole power cap; idle power and overhead are not deducted.
         self._mint = open_books(fleet, self.ledger, idle_power_mw=0)
         self._process = fleet.processes[0]
         self.entry = Entry(PID, self._process, program)
@@ -78,7 +71,7 @@ class CommandAccount:
         self._forgiven = 0
 
     def open(self) -> None:
-        """Begins the run's files."""
+        """Opens the journal and writes the start events."""
         name, account = self._process.name, self._process.account
         self.entry.placed = True
         self.entry.cell = 0
@@ -116,30 +109,30 @@ class CommandAccount:
         journal.event("started", 0, process=name)
         journal.flush()
 
-    # What it has.
+    # Balance.
 
     @property
     def left(self) -> int:
-        """What is not spent. Of it, what calls and parts may cost is not there for CPU time."""
+        """Unspent credits, including those reserved for model calls and sub-budgets."""
         return (
             self._slot.purse + self.ledger.statement(PID).balance - self.ledger.lease_balance(PID)
         )
 
     @property
     def is_spent(self) -> bool:
-        """Whether nothing is there for CPU time, and nothing will be.
+        """Whether the purse is empty and no refund is expected.
 
-        A tree that has used up what calls in flight have left of the purse stands still until one
-        of them is settled. A part may never be.
+        While calls are in flight, an empty purse only pauses the command until one settles.
+        Sub-budgets are not waited for, because they may never be settled.
         """
         return not self._slot.purse and not (
             self.entry.calls and self.entry.calls.gateway.in_flight
         )
 
     def owes_rent(self) -> bool:
-        """Returns whether a command that lives on its power cannot earn the rent that is due.
+        """Returns whether a power-capped command's income cannot cover its rent.
 
-        Who was caught without money between two looks earns it again; who cannot, does not.
+        A brief shortfall between samples is forgiven once the balance recovers.
         """
         if self._slot.purse > self._runway():
             self._forgiven = self._slot.rent_unpaid
@@ -147,10 +140,10 @@ class CommandAccount:
         return self._slot.rent_unpaid - self._forgiven > self._runway()
 
     def ceilings_ns(self) -> tuple[int, int]:
-        """Returns the CPU time that the purse can pay for, and where a warning is due."""
+        """Returns the affordable CPU time and the threshold for a shutdown warning."""
         slot, model = self._slot, self._model
         if self._fleet.node.power_mw is not None:
-            # One second of rent stays, so that whoever waits for its income lives.
+            # Reserve one second of rent, so that the command survives until its next income.
             return slot.affordable_ns(model, max(0, slot.purse - self._runway())), 0
         before_warning = max(0, self.left - self.entry.funds_credits // SHUTDOWN_DIVISOR)
         return (
@@ -163,10 +156,10 @@ class CommandAccount:
 
         return RENT_PER_PROCESS + RENT_PER_MIB * -(-self._slot.memory_bytes // (1 << 20))
 
-    # What it pays.
+    # Charges.
 
     def charge(self, cpu_ns: int, memory_bytes: int, keeper_ns: int) -> None:
-        """Pays for what was used since the start, as far as the purse goes."""
+        """Charges for new usage, up to the purse's balance. CPU times are cumulative."""
         self.keeper_ns = max(self.keeper_ns, keeper_ns)
         self._slot.charge(self._model, cpu_ns, memory_bytes, self.now_ns)
         if self.now_ns - self._epoch_ns >= EPOCH_NS:
@@ -174,7 +167,7 @@ class CommandAccount:
             self._end_epoch()
 
     def settle(self, entry: Entry) -> None:
-        """Books what the command has spent so far."""
+        """Posts the command's spending to the ledger."""
         self.ledger.settle(entry.pid, self._slot)
 
     def withdraw(self, entry: Entry, credits: int) -> None:
@@ -190,7 +183,7 @@ class CommandAccount:
         self._slot.fund(admit_credits(self.ledger, entry, credits))
 
     def peers(self, entry: Entry) -> tuple[ModelCalls, ...]:
-        """Returns nothing: the command has its account to itself."""
+        """Returns no peers, because a standalone command does not share its account."""
         del entry
         return ()
 
@@ -242,14 +235,14 @@ class CommandAccount:
             ],
         )
 
-    # Its end.
+    # Shutdown.
 
     def close(self, death: Death, left: int) -> None:
-        """Settles everything.
+        """Settles the account and records the exit.
 
         Args:
-            death: how it ended.
-            left: processes that it had left running.
+            death: the exit status.
+            left: the number of processes that the command left running.
         """
         entry, slot = self.entry, self._slot
         if self.entry.calls is not None:
@@ -285,11 +278,11 @@ class CommandAccount:
         )
 
     def record(self, started_at: str, *, interrupted: bool) -> RunRecord:
-        """Returns the run's record, and closes its files.
+        """Finishes the journal and returns the run record.
 
         Args:
-            started_at: in UTC, ISO 8601.
-            interrupted: whether the user ended it.
+            started_at: the start time in UTC, ISO 8601.
+            interrupted: whether the user interrupted the run.
         """
         reading = self._meter.read()
         process = self.entry.record()

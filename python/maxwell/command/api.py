@@ -1,4 +1,4 @@
-"""`maxwell.run`: a command as `subprocess.run` runs it, on a budget."""
+"""`maxwell.run`: like `subprocess.run`, with an energy budget."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord
 
 Stream: TypeAlias = "int | IO[Any] | None"
-"""As `subprocess` takes it: None, a descriptor, a file, `PIPE`, `DEVNULL` or `STDOUT`."""
+"""A `subprocess` stream: None, a descriptor, a file, `PIPE`, `DEVNULL` or `STDOUT`."""
 
 
 class CompletedCommand(subprocess.CompletedProcess[Any]):
-    """What became of a command: `args`, `returncode`, `stdout` and `stderr` as of `subprocess.run`.
+    """A `subprocess.CompletedProcess` with usage and billing details.
 
     Attributes:
-        bill: what it used and paid, how it ended and why.
-        report: the whole run's.
+        bill: the command's usage, charges and exit reason.
+        report: the full run report.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ def run(
     stdin: Stream = None,
     stdout: Stream = None,
     stderr: Stream = None,
-    input: str | bytes | None = None,  # noqa: A002 - as subprocess calls it
+    input: str | bytes | None = None,  # noqa: A002 - matches subprocess.run
     capture_output: bool = False,
     text: bool | None = None,
     encoding: str | None = None,
@@ -69,47 +69,47 @@ def run(
     check: bool = False,
     _cancelled: threading.Event | None = None,
 ) -> CompletedCommand:
-    """Runs a command with all that it starts, and pays for it from a budget.
+    """Runs a command and charges its whole process tree to a budget.
 
         done = maxwell.run(["python", "agent.py"], budget="50 J", capture_output=True, text=True)
         done.stdout, done.returncode, done.bill.energy_uj
 
     Args:
-        args: the program and its arguments; there is no shell.
-        budget: energy that it may use, such as `"50 J"`. Without `power` it defaults to
-            `energy_max`, else to 10 kJ with `spend_max`, else to 10 J.
-        power: power that it may draw instead, such as `"10 W"`.
-        duration: when it is ended at the latest, such as `"75 s"`.
-        cells: how many cores it may use; all when None.
-        memory_max: memory that all of it may hold together.
-        spend_max: what its model calls may cost, such as `"0.50 USD"`; no limit when None. Their
-            joules are paid from `budget` if one is given.
-        energy_max: limit on everything it pays for, model calls included, also under `power`.
-        confine: whether it sees no more than its working folder and the system, and has no
-            network but model calls: for code that somebody else, or a model, wrote. Of the
-            environment it gets all of `env`, so that `{**os.environ}` hands over every secret of
-            yours, or without `env` PATH, LANG and TERM.
-        name: of the process in the report.
-        out: folder for the run's report, events and receipts.
-        stdin: as of `subprocess.run`, and so are those that follow.
-        stdout: see there.
-        stderr: see there.
-        input: see there.
-        capture_output: see there.
-        text: see there.
-        encoding: see there.
-        errors: see there.
-        cwd: see there.
-        env: see there.
-        check: see there.
+        args: the program and its arguments. No shell is used.
+        budget: the energy budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
+            else to 10 kJ with `spend_max`, else to 10 J.
+        power: a power cap to use instead of a budget, such as `"10 W"`.
+        duration: the time limit, such as `"75 s"`.
+        cells: the number of cores to use; all by default.
+        memory_max: the memory limit for the whole process tree.
+        spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
+            energy is charged to `budget` if one is given.
+        energy_max: the limit on all energy charges, including model calls, also under `power`.
+        confine: whether to sandbox untrusted code. It can then access only its working directory
+            and system files, and has no network except for model calls. It receives all of `env`,
+            so `{**os.environ}` exposes your secrets. Without `env`, it receives PATH, LANG and
+            TERM.
+        name: the process name in the report.
+        out: the directory for the run's report, events and receipts.
+        stdin: as in `subprocess.run`.
+        stdout: as in `subprocess.run`.
+        stderr: as in `subprocess.run`.
+        input: as in `subprocess.run`.
+        capture_output: as in `subprocess.run`.
+        text: as in `subprocess.run`.
+        encoding: as in `subprocess.run`.
+        errors: as in `subprocess.run`.
+        cwd: as in `subprocess.run`.
+        env: as in `subprocess.run`.
+        check: as in `subprocess.run`.
 
     Returns:
-        What became of it. The return code is its own, negative for a signal; 120 when it was broke,
-        124 at the end of `duration`, 137 when it held too much memory.
+        The result. The return code is the command's own (negative for a signal), or 120 if the
+            budget ran out, 124 on timeout, or 137 if the memory limit was exceeded.
 
     Raises:
-        ConfigError: an argument makes no sense, or the command cannot be executed.
-        subprocess.CalledProcessError: with `check`, when the return code is not 0.
+        ConfigError: an argument is invalid, or the command cannot be executed.
+        subprocess.CalledProcessError: `check` is set and the return code is not 0.
     """
     argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
     if not argv:
@@ -167,21 +167,16 @@ def _encoded(data: str | bytes | None, codec: tuple[str, str] | None) -> bytes |
 
 
 def _decoded(data: bytes | None, codec: tuple[str, str] | None) -> str | bytes | None:
-    """Returns what was read as `subprocess` does: with `text`, lines end in a line feed."""
+    """Decodes output as `subprocess` does, with universal newlines in text mode."""
     if data is None or codec is None:
         return data
     return data.decode(*codec).replace("\r\n", "\n").replace("\r", "\n")
 
 
 async def run_async(args: Sequence[str | os.PathLike[str]], **options: Any) -> CompletedCommand:  # noqa: ANN401
-    """Does what `run` does without blocking the event loop; cancelling it ends the command.
-
-    Args:
-        args: the program and its arguments.
-        options: as of `run`.
-    """
+    """Asynchronous version of `run`, with the same options. Cancelling kills the command."""
     cancelled = threading.Event()
-    # A thread of its own: many agents at once do not wait for each other.
+    # Use a dedicated thread, so that concurrent runs do not queue for a shared pool.
     pool = ThreadPoolExecutor(1, thread_name_prefix="maxwell-run")
     call = partial(run, args, _cancelled=cancelled, **options)
     running = asyncio.get_running_loop().run_in_executor(pool, call)

@@ -1,4 +1,4 @@
-"""A command as a fleet of one, so that its run has the records of any other."""
+"""Represents a command as a one-process fleet, so that it produces the same records."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 BUDGET_UJ_DEFAULT: Final = 10_000_000
 """10 J, two seconds of one core: the budget of a command without any limit."""
 FUNDS_UJ_POWER: Final = 2_000_000
-"""What a command opens with under a power cap; then it lives on what the cap mints."""
+"""The opening balance under a power cap, before any income is minted."""
 
 
 def command_fleet(
@@ -53,20 +53,20 @@ def command_fleet(
     confine: bool = False,
     cwd: str | None = None,
 ) -> FleetConfig:
-    """Returns the fleet of one command that owns the whole budget.
+    """Builds a fleet in which one command owns the whole budget.
 
     Args:
         argv: the command.
-        node: keys of `[node]`. Without `budget` and `power` the limits determine the budget.
-        name: of the process; that of the program when None.
-        memory_max: such as `512 MiB`.
-        spend_max: limit on the cost of its model calls.
-        energy_max: limit on everything it pays for.
-        confine: whether it runs in a sandbox.
-        cwd: its working directory; the current one when None.
+        node: `[node]` settings. Without `budget` and `power`, the limits determine the budget.
+        name: the process name; defaults to the program name.
+        memory_max: the memory limit, such as `512 MiB`.
+        spend_max: the cost limit for model calls.
+        energy_max: the limit on all energy charges.
+        confine: whether to use a sandbox.
+        cwd: the working directory; defaults to the current one.
 
     Raises:
-        ConfigError: a value is not usable.
+        ConfigError: a value is invalid.
     """
     cost_limit = None if spend_max is None else parse_cost_microusd(spend_max, what="--spend-max")
     energy_limit = None if energy_max is None else parse_energy_max(energy_max)
@@ -110,9 +110,9 @@ def command_fleet(
 
 
 def command_model(node: NodeConfig) -> EnergyModel:
-    """Returns the node's energy model as far as a command needs it: CPU time and nothing else.
+    """Returns the energy model for a command, which is metered by CPU time only.
 
-    Without an energy counter there is nothing to measure for it, and it comes at once.
+    Calibration is skipped if the machine has no energy counter.
     """
     if node.core_power_mw is None:
         try:
@@ -131,9 +131,9 @@ class _Digest(msgspec.Struct, frozen=True):
 
 
 def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
-    """Returns the program as a process's record names it: by the SHA-256 of its file.
+    """Returns an admission record that identifies an executable by its SHA-256.
 
-    Nothing is compiled, so that admission is free.
+    Admission is free because nothing is compiled.
     """
     path = Path(shutil.which(name, path=environ.get("PATH", os.defpath)) or name)
     try:
@@ -146,7 +146,7 @@ def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
             keep("program", key, known)
         digest = known.digest
     except OSError:
-        digest = f"sha256:{'0' * 64}"  # it may be executed and not read
+        digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.
     info = ModuleInfo(
         module_bytes=0,
         functions=0,

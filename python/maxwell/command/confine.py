@@ -1,7 +1,7 @@
-"""A command that somebody else wrote: what it may see and do, by way of bubblewrap.
+"""Builds the bubblewrap sandbox for an untrusted command.
 
-It sees the system, its working folder and its interpreter, has a network that leads to Maxwell's
-gateway and nowhere else, and namespaces of its own for processes and all else that has a name.
+The command runs in its own namespaces and sees only system files, its working directory and its
+interpreter. Its network reaches only the model gateway.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 VARIABLES: Final = ("PATH", "LANG", "TERM")
-"""What passes of the environment, beside the gateway's variables and what is named."""
+"""Environment variables passed by default, in addition to the gateway's."""
 _INSIDE: Final = Path("/run/maxwell/inside.py")
 _SOCKET: Final = Path("/run/maxwell/gateway")
 
 
 class Door(NamedTuple):
-    """Where the gateway is."""
+    """The model gateway's address."""
 
     port: int
-    """On 127.0.0.1, outside and inside."""
+    """The port on 127.0.0.1, both inside and outside the sandbox."""
     socket: Path
-    """The Unix socket that it listens on too."""
+    """The gateway's Unix socket."""
 
 
 class Confinement(msgspec.Struct, frozen=True, kw_only=True):
-    """What a confined command gets beyond what all of them do.
+    """Per-command sandbox options.
 
     Attributes:
-        env: names of variables that pass.
-        kept: paths in the working folder that stay as they are, such as the run's own folder.
+        env: names of additional environment variables to pass.
+        kept: paths in the working directory to make read-only, such as the run's output.
         env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
     """
 
@@ -62,18 +62,18 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         cwd: str | os.PathLike[str] | None,
         door: Door | None,
     ) -> tuple[tuple[str, ...], dict[str, str]]:
-        """Returns the words that run a command confined, and their environment.
+        """Returns the arguments and environment that run a command in the sandbox.
 
         Args:
             argv: the command.
-            environ: variables, those of the gateway among them.
-            cwd: its working folder; this process's when None.
-            door: the gateway; None when there is none, and then there is no network at all.
+            environ: the environment, including the gateway's variables.
+            cwd: the working directory; defaults to the current one.
+            door: the gateway's address, or None for no network access.
 
         Raises:
-            ConfigError: MX1060 when this folder or program cannot be confined, MX1061 when the
-                system lacks what that takes.
-            ModuleError: MX1105 when there is no such program.
+            ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
+                system lacks sandbox support.
+            ModuleError: MX1105 if the program is not found.
         """
         folder = Path(os.path.realpath(cwd or Path.cwd()))
         gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
@@ -124,7 +124,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         found |= gateway
         folders = found.get("PATH", os.defpath).split(":")
         for program in programs:
-            # A shim led to it, and is not there any more.
+            # Shims are unavailable in the sandbox, so put the real interpreter on PATH.
             if program is None or not program.name.startswith("python"):
                 continue
             if str(program.parent) not in folders:
@@ -133,9 +133,9 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _own_python() -> str:
-    """Returns the interpreter that this one's virtual environment was made with, if it is in one.
+    """Returns the base Python interpreter, outside any virtual environment.
 
-    What starts the command inside needs no packages, and shows none.
+    The sandbox's init process needs no packages, so it should not expose any.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     base = Path(sys.base_exec_prefix, "bin", version)

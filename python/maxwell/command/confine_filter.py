@@ -1,7 +1,7 @@
-"""System calls that confined code is refused: no wall around files and processes stops them.
+"""The seccomp filter for system calls that namespaces do not make safe.
 
-A user's keys in the kernel, as for encrypted folders and Kerberos, belong to whoever runs as that
-user, on either side of a wall. The others open much of the kernel and have served many attacks.
+Kernel keyrings, used for disk encryption and Kerberos, are shared by all of a user's processes,
+even across namespaces. The other blocked calls expose a large, often exploited attack surface.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ _MACHINES: Final = {
     "aarch64": (_AARCH64, _GENERIC),
     "riscv64": (_RISCV64, _GENERIC),
 }
-"""What the kernel calls each machine, and its numbers of the calls."""
+"""The audit architecture ID and system call numbers for each architecture."""
 _X32: Final = 0x4000_0000
-"""From here on x86-64 has the same calls once more."""
-# Instructions of the kernel's filters, and what they return.
+"""The first system call number of the x32 ABI, which duplicates the x86-64 calls."""
+# BPF opcodes, field offsets and seccomp return values.
 _LOAD, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x15, 0x35, 0x06
 _NUMBER_AT, _MACHINE_AT = 0, 4
 _ALLOW: Final = 0x7FFF_0000
@@ -48,17 +48,17 @@ _REFUSE: Final = 0x0005_0000 | errno.ENOSYS
 
 
 def call_filter(machine: str | None = None) -> bytes:
-    """Returns the filter for `bwrap --seccomp`; empty on a machine whose numbers are not known.
+    """Returns the filter for `bwrap --seccomp`; empty on an unsupported architecture.
 
     Args:
-        machine: as `uname -m` says it; this one when None.
+        machine: the architecture as printed by `uname -m`; defaults to the host's.
     """
     known = _MACHINES.get(machine or os.uname().machine)
     if known is None:
         return b""
     name, calls = known
     numbers = sorted(calls.values())
-    # Each jump says how many instructions it skips: to the refusal, which is the last.
+    # Jump offsets are relative and target the final deny instruction.
     lines = [
         (_LOAD, 0, 0, _MACHINE_AT),
         (_IF_EQUAL, 0, len(numbers) + 3, name),

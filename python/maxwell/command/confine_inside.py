@@ -1,14 +1,14 @@
-"""The first process inside a confinement: it starts the command, and leads to the gateway.
+"""The sandbox's init process: starts the command and proxies to the model gateway.
 
     python confine_inside.py PORT SOCKET COMMAND...
 
-Connections to 127.0.0.1:PORT are handed to the Unix SOCKET, the only way out of here; port 0 is
-none. Descriptor 3 leads to `confine_outside`, which says first which signals the command ignores
-from its start, then which ones it gets, and hears how it stops and ends. Descriptors 4 to 6 are the
-command's standard streams: nobody else keeps them open.
+Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET, the only route out; port 0 disables
+this. Descriptor 3 connects to `confine_outside`, which sends the initially ignored signals, then
+signals to deliver, and receives stop and exit events. Descriptors 4 to 6 are the command's standard
+streams, which no other process keeps open.
 
-Nothing here is worth taking: the command runs as the same user, and may do with this process what
-it likes. Each run starts it, so that it imports little, and nothing of Maxwell.
+This process holds no secrets or privileges, since the command runs as the same user and can control
+it. To start quickly, it imports few modules and none from Maxwell.
 """
 
 # ruff: noqa: SIM105 - contextlib takes as long to import as all that is used here
@@ -26,18 +26,18 @@ if TYPE_CHECKING:
     import signal
     from typing import NoReturn
 else:
-    # The public modules would take twice as long as all else together.
+    # Importing the public modules would triple the import time.
     import _signal as signal
 
 CONTROL = 3
 STREAMS = (4, 5, 6)
 CONNECTIONS_MAX = 256
-"""More at a time wait in the kernel's queue."""
+"""Further connections wait in the listen backlog."""
 READ_BYTES = 1 << 16
 
 
 class Flow:
-    """One direction of a connection."""
+    """One direction of a proxied connection."""
 
     def __init__(self, source: socket.socket, target: socket.socket) -> None:
         self.source = source
@@ -46,7 +46,7 @@ class Flow:
         self.over = False
 
     def move(self) -> None:
-        """Moves what can be moved without waiting."""
+        """Forwards available data without blocking."""
         try:
             if not self.data:
                 self.data = self.source.recv(READ_BYTES)
@@ -58,12 +58,12 @@ class Flow:
             pass
 
     def waits_for(self) -> tuple[socket.socket, int]:
-        """Returns the socket that has to be ready before anything moves."""
+        """Returns the socket and poll event needed to make progress."""
         return (self.target, select.POLLOUT) if self.data else (self.source, select.POLLIN)
 
 
 class Door:
-    """Takes connections on a port and hands them to a Unix socket."""
+    """Proxies a loopback TCP port to a Unix socket."""
 
     def __init__(self, port: int, path: str) -> None:
         self._path = path
@@ -74,7 +74,7 @@ class Door:
         self._flows: list[tuple[Flow, Flow]] = []
 
     def wanted(self) -> dict[int, int]:
-        """Returns what to wait for: events by descriptor."""
+        """Returns the poll event mask for each descriptor."""
         found: dict[int, int] = {}
         if len(self._flows) < CONNECTIONS_MAX:
             found[self._listener.fileno()] = select.POLLIN
@@ -86,7 +86,7 @@ class Door:
         return found
 
     def serve(self, ready: set[int]) -> None:
-        """Moves what can be moved."""
+        """Accepts connections and forwards data on ready descriptors."""
         if self._listener.fileno() in ready:
             self._take()
         for pair in list(self._flows):
@@ -97,7 +97,7 @@ class Door:
                 if not all(flow.over for flow in pair):
                     continue
             except OSError:
-                pass  # one end is gone, and the other learns it
+                pass  # One end disconnected; close both.
             self._flows.remove(pair)
             pair[0].source.close()
             pair[0].target.close()
@@ -106,7 +106,7 @@ class Door:
         try:
             inner = socket.socket(fileno=int(self._listener._accept()[0]))  # type: ignore
         except OSError:
-            return  # it has left again
+            return  # The client has already disconnected.
         outer = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             outer.connect(self._path)
@@ -120,12 +120,7 @@ class Door:
 
 
 class Command:
-    """The command, and what is said about it.
-
-    Args:
-        argv: its words.
-        control: leads outside.
-    """
+    """Runs the sandboxed command and reports its state over the control socket."""
 
     def __init__(self, argv: list[str], control: socket.socket) -> None:
         self._control = control
@@ -143,7 +138,7 @@ class Command:
         self._say(b"f", int(code)) if code else self._say(b"b")
 
     def _begin(self, argv: list[str], failed: int) -> NoReturn:
-        """Turns this process into the command, in a process group of its own."""
+        """Execs the command in a new process group."""
         try:
             os.setpgid(0, 0)
             for descriptor, stream in enumerate(STREAMS):
@@ -153,15 +148,15 @@ class Command:
                 try:
                     signal.signal(number, signal.SIG_IGN if is_ignored else signal.SIG_DFL)
                 except (OSError, ValueError):
-                    pass  # some cannot be changed
+                    pass  # Some signals cannot be changed.
             signal.pthread_sigmask(signal.SIG_SETMASK, [])
             environ = first_environment()
             try:
-                os.execve(argv[0], argv, environ)  # noqa: S606 - it is what it is for
+                os.execve(argv[0], argv, environ)  # noqa: S606 - runs the user's command
             except OSError as error:
                 if error.errno != errno.ENOEXEC:
                     raise
-                # A script without its first line, which a shell would read itself.
+                # Run a script without a shebang as a shell would.
                 os.execve("/bin/sh", ["sh", *argv], environ)  # noqa: S606
         except OSError as error:
             os.write(failed, str(error.errno).encode())
@@ -169,7 +164,7 @@ class Command:
             os._exit(127)
 
     def obey(self) -> None:
-        """Hands a signal on; ends when there is nobody who sends them."""
+        """Forwards a signal to the command, or exits if the control socket closed early."""
         order = self._control.recv(2)
         if not order and not self.has_ended:
             os._exit(1)
@@ -182,10 +177,10 @@ class Command:
         try:
             (os.killpg if to_group or number == signal.SIGCONT else os.kill)(self._pid, number)
         except OSError:
-            pass  # it has ended
+            pass  # The command has exited.
 
     def look(self) -> None:
-        """Takes note of processes that ended or stopped; ends when there are none."""
+        """Reaps children and reports the command's state; exits when no children remain."""
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
@@ -196,7 +191,7 @@ class Command:
             if pid != self._pid:
                 continue
             if os.WIFSTOPPED(status):
-                # SIGSTOP alone is how a tree that is ahead of its income is held.
+                # An unrequested SIGSTOP is throttling, not job control.
                 if os.WSTOPSIG(status) != signal.SIGSTOP or self._is_asked_to_stop:
                     self._say(b"s")
                 continue
@@ -210,18 +205,18 @@ class Command:
         try:
             self._control.send(word + bytes([number]))
         except OSError:
-            pass  # nobody listens any more
+            pass  # The signal proxy has exited.
 
 
 def first_environment() -> dict[bytes, bytes]:
-    """Returns the variables that came from outside, without what was added on the way."""
+    """Returns the original environment, without additions by bubblewrap or Python."""
     with open("/proc/self/environ", "rb") as file:
         pairs = (pair.partition(b"=") for pair in file.read().split(b"\0") if pair)
         return {name: value for name, _, value in pairs if name != b"PWD"}
 
 
 def main() -> None:
-    """Runs the command to the end of all that it starts."""
+    """Runs the command until all of its descendants have exited."""
     port, path, *argv = sys.argv[1:]
     for descriptor in (CONTROL, *STREAMS):
         os.set_inheritable(descriptor, False)

@@ -1,4 +1,4 @@
-"""Whether this system lets a user make walls, tried with the walls themselves; what it lacks."""
+"""Probes for sandbox support by running bubblewrap, and diagnoses failures."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ _WALLS: Final = (
     "--unshare-user", "--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts",
     "--unshare-cgroup-try", "--cap-drop", "ALL", "--new-session", "--as-pid-1",
 )  # fmt: skip
-"""What a confined command has for itself."""
+"""The bubblewrap options that isolate a command."""
 _NO_MORE: Final = "--disable-userns"
-"""Namespaces of its own would open much of the kernel to it."""
+"""Nested user namespaces would expose more of the kernel."""
 _EMPTY: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
 _SETTINGS: Final = {
     "kernel/unprivileged_userns_clone": ("0", "`sudo sysctl kernel.unprivileged_userns_clone=1`"),
@@ -26,17 +26,17 @@ _SETTINGS: Final = {
         "AppArmor's profile `bwrap-userns-restrict` allows it to bubblewrap alone",
     ),
 }
-"""Settings below /proc/sys, what they are when namespaces are refused, and what to do."""
+"""Maps each sysctl to the value that blocks namespaces and a suggested fix."""
 
 
 class Attempt:
-    """Tries to make the walls while something else is done.
+    """Tests sandbox creation in the background.
 
     Attributes:
-        bubblewrap: its path and the options that make the walls.
+        bubblewrap: the executable's path and isolation options.
 
     Raises:
-        ConfigError: MX1061 when bubblewrap is not installed.
+        ConfigError: MX1061 if bubblewrap is not installed.
     """
 
     def __init__(self) -> None:
@@ -58,14 +58,14 @@ class Attempt:
             pass
 
     def check(self) -> None:
-        """Waits for the outcome.
+        """Waits for the probe to finish.
 
         Raises:
-            ConfigError: MX1061 when this system refuses; it names what is lacking.
+            ConfigError: MX1061 with the cause, if the sandbox cannot be created.
         """
         said = self._complaint()
         if _NO_MORE in said:
-            # Before bubblewrap 0.8; what is inside may then have namespaces of its own.
+            # Before 0.8, bubblewrap cannot disable nested user namespaces.
             self.bubblewrap = self.bubblewrap[:-1]
             self._tried = self._try()
             said = self._complaint()
@@ -94,7 +94,7 @@ class Attempt:
 
 
 def _lacking(said: str) -> tuple[str, str]:
-    """Returns what keeps this user from namespaces, and what to do about it."""
+    """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():
         return "this kernel has no user namespaces", "another kernel, or `--wasm` for Python"
     for name, (refused, hint) in _SETTINGS.items():

@@ -1,14 +1,13 @@
-"""The process that stands for a confined command outside: it stops, ends and is signalled like it.
+"""A host-side proxy that forwards signals to a sandboxed command and mirrors its exit.
 
-Behind the walls the command has a session of its own, so that it can neither signal this user's
-other processes nor type into the terminal. What the terminal sends comes here, and is handed in.
-
-The keeper's child becomes this process where it would become the command: it costs no start.
+The command has its own session, so it cannot signal the user's other processes or inject terminal
+input. The proxy receives terminal signals for it and stops when it stops. The supervisor's child
+runs the proxy directly, which avoids starting another interpreter.
 """
 
 from __future__ import annotations
 
-import _socket as socket  # the public module imports much that is not used here
+import _socket as socket  # The public module is slow to import.
 import errno
 import fcntl
 import os
@@ -41,16 +40,16 @@ FILTER: Final = 7
 FIRST_FILE: Final = 8
 """The first of the descriptors that bubblewrap reads replaced files from."""
 FILES_VARIABLE: Final = "maxwell:files"
-"""Carries the contents of those files, as comma-separated hex. It is removed before `execve`."""
+"""Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
 
 
 def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoReturn:
-    """Runs bubblewrap, and ends as the command inside does.
+    """Runs bubblewrap and exits with the sandboxed command's status.
 
     Args:
         words: bubblewrap's path and arguments, which run `confine_inside`.
         environ: the command's environment.
-        failed: takes the system's number of the error when the command cannot be executed.
+        failed: a descriptor that receives the errno if the command cannot be executed.
     """
     signal.set_wakeup_fd(-1)
     ignored = [number for number in _HANDED_IN if signal.getsignal(number) == signal.SIG_IGN]
@@ -76,11 +75,11 @@ def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoRe
             if os.waitpid(walls, os.WNOHANG)[0]:
                 _listen(ours, failed)
                 if has_begun:
-                    _end_by(signal.SIGKILL)  # as whoever was to tell how it ended
+                    _end_by(signal.SIGKILL)  # Init was killed before it reported a status.
                 os.write(2, b"maxwell: " + os.read(told, _COMPLAINT_BYTES))
                 _fail(errno.EPERM, failed)
         elif sent.si_signo != signal.SIGIO:
-            # What the kernel sends is for all that run in front.
+            # Signals from the kernel target the whole foreground process group.
             with suppress(OSError):
                 ours.send(bytes([sent.si_code > 0, sent.si_signo]))
 
@@ -92,9 +91,9 @@ def _become_walls(
     complaints: int,
     heard: Iterable[int],
 ) -> NoReturn:
-    """Turns into bubblewrap, which hands the way in and the command's streams on, and keeps none.
+    """Execs bubblewrap with the control socket and standard streams as descriptors 3 to 6.
 
-    They are its descriptors 3 to 6.
+    Bubblewrap passes them on without keeping them open.
     """
     try:
         for number in _HANDED_IN:
@@ -111,7 +110,7 @@ def _become_walls(
         for descriptor, source in enumerate(high):
             os.dup2(source, descriptor)
         _close_all_but(*range(len(high)))
-        os.execve(words[0], list(words), environ)  # noqa: S606 - it is what it is for
+        os.execve(words[0], list(words), environ)  # noqa: S606 - runs bubblewrap
     finally:
         os._exit(126)
 
@@ -133,14 +132,15 @@ def _close_all_but(*kept: int) -> None:
 
 
 def _listen(ours: socket.socket, failed: int) -> bool:
-    """Does what the command has done: stops or ends. Returns whether it has begun."""
+    """Mirrors the command's stop and exit events; returns whether a start was reported."""
     has_begun = False
     with suppress(OSError):
         while len(word := ours.recv(2)) == 2:
             kind, number = word[:1], word[1]
             if kind == b"b":
                 has_begun = True
-                # Whoever reads its output sees the end of it, and the keeper goes on.
+                # Unblock the supervisor, and let readers see EOF when the command closes its
+                # output.
                 _close_all_but(ours.fileno())
             elif kind == b"s":
                 os.kill(os.getpid(), signal.SIGSTOP)
@@ -159,7 +159,7 @@ def _fail(number: int, failed: int) -> NoReturn:
 
 
 def _end_by(number: int) -> NoReturn:
-    """Ends by a signal, without a core file of this process."""
+    """Terminates this process with a signal, without dumping core."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError, ValueError):
         signal.signal(number, signal.SIG_DFL)

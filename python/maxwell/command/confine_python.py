@@ -1,6 +1,6 @@
-"""A program with the interpreter that it runs on, and the folders that hold that and its packages.
+"""Finds the interpreter and package directories that a sandboxed program needs.
 
-Nothing is started to find out: the names of files say it, as they do to the interpreter itself.
+Discovery inspects the file layout, as the interpreter does, and executes nothing.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 _HOPS_MAX: Final = 40
-"""Symbolic links on the way to a file, as many as the kernel follows."""
+"""The kernel's limit on symlinks in one path lookup."""
 _SCRIPTS_MAX: Final = 4
-"""Scripts that are the interpreters of scripts, as many as the kernel takes."""
+"""The kernel's limit on nested shebang interpreters."""
 _FIRST_LINE_BYTES: Final = 256
 _PARTS: Final = ("bin", "lib", "lib64", "include", "pyvenv.cfg")
-"""What is an interpreter's; it may be installed into a folder that holds other things too."""
+"""The parts of an installation prefix to expose; it may also hold unrelated files."""
 
 
 class Program(NamedTuple):
-    """A program that can be executed where nothing but the system and these paths are.
+    """An executable and the paths that it needs in a sandbox.
 
     Attributes:
-        path: the file; a shim of pyenv is replaced by what it stands for.
-        needs: files and folders, by the names that it knows them by.
+        path: the executable, with pyenv shims resolved.
+        needs: required files and directories, with symlinks unresolved.
     """
 
     path: Path
@@ -39,12 +39,9 @@ class Program(NamedTuple):
 
 
 def find_program(name: str, environ: Mapping[str, str], cwd: Path) -> Program | None:
-    """Returns a program and what it needs of its interpreter; None when there is none.
+    """Resolves a program and its interpreter's paths; returns None if it is not found.
 
-    Args:
-        name: as in a command: with a slash it is a path, else it is looked for in PATH.
-        environ: the variables that decide about it.
-        cwd: the folder that a relative path starts from.
+    A name containing a slash is relative to `cwd`. Other names are looked up in PATH.
     """
     path = _which(name, environ, cwd)
     if path is None:
@@ -59,7 +56,7 @@ def find_program(name: str, environ: Mapping[str, str], cwd: Path) -> Program | 
 
 
 def trace(path: Path) -> tuple[Path, dict[Path, str]]:
-    """Returns where a path leads, and the symbolic links on the way with what they say."""
+    """Resolves a path; also returns each traversed symlink and its target."""
     links: dict[Path, str] = {}
     at = Path("/")
     ahead = list(reversed(path.parts[1:]))
@@ -78,7 +75,7 @@ def trace(path: Path) -> tuple[Path, dict[Path, str]]:
 
 
 def _which(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
-    """Returns the file that a name stands for; the program itself where a shim stands for it."""
+    """Finds an executable by name, resolving pyenv shims."""
     if "/" in name:
         return cwd / name if (cwd / name).exists() else None
     folders = [str(cwd / folder) for folder in environ.get("PATH", os.defpath).split(":")]
@@ -92,7 +89,7 @@ def _which(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
 
 
 def _behind_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
-    """Returns what a shim of pyenv would run in this folder."""
+    """Returns the executable that a pyenv shim would run in `cwd`."""
     root = shim.parent.parent
     chosen = [version for version in environ.get("PYENV_VERSION", "").split(":") if version]
     for folder in (cwd, *cwd.parents):
@@ -111,7 +108,7 @@ def _behind_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | No
 
 
 def _versions(folder: Path, version: str) -> list[Path]:
-    """Returns the versions that one name stands for, the latest first: `3.11` is several."""
+    """Returns installed versions matching a prefix such as `3.11`, newest first."""
     if (folder / version).exists():
         return [folder / version]
     known = [path for path in folder.iterdir() if path.name.startswith(f"{version}.")]
@@ -126,7 +123,7 @@ def _words(path: Path) -> list[str]:
 
 
 def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
-    """Returns the interpreter that the first line of a script names."""
+    """Returns the interpreter named in a script's shebang line."""
     try:
         with path.open("rb") as file:
             line = file.read(_FIRST_LINE_BYTES).partition(b"\n")[0]
@@ -140,7 +137,7 @@ def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | No
 
 
 def _homes(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
-    """Yields what belongs to an interpreter: for it, and for each link that leads to it."""
+    """Yields the installation paths of an interpreter and of each symlink leading to it."""
     real, links = trace(path)
     for file in (path, *links, real):
         prefix = file.parent.parent
@@ -162,7 +159,7 @@ def _homes(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
 
 
 def _base(settings: Path) -> Path:
-    """Returns the folder of the interpreter that a virtual environment was made with."""
+    """Returns the directory of a virtual environment's base interpreter."""
     with suppress(OSError, UnicodeError):
         for line in settings.read_text(encoding="utf-8").splitlines():
             key, _, value = line.partition("=")
@@ -172,7 +169,7 @@ def _base(settings: Path) -> Path:
 
 
 def own_home() -> Path:
-    """Returns the home folder as the system knows it, whatever HOME says."""
+    """Returns the home directory from the password database, ignoring HOME."""
     try:
         return Path(pwd.getpwuid(os.getuid()).pw_dir)
     except KeyError:

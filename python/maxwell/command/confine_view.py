@@ -1,7 +1,7 @@
-"""What confined code sees of this machine's files, as words for bubblewrap.
+"""Builds the sandbox's file system layout as bubblewrap arguments.
 
-The root is empty but for what is named here: the system as every user may read it, the working
-folder, and the interpreters that are needed. The nearest rule to a file wins.
+The root contains only world-readable system files, the working directory and required interpreters.
+The most specific rule for a path wins.
 """
 
 from __future__ import annotations
@@ -23,37 +23,37 @@ _SYSTEM: Final = (
     "/usr", "/bin", "/etc", "/gnu", "/home/linuxbrew/.linuxbrew", "/lib", "/lib32", "/lib64",
     "/libx32", "/nix", "/opt", "/run/current-system", "/sbin", "/sys/devices/system/cpu",
 )  # fmt: skip
-"""Programs, their libraries and their settings. All else that a machine holds is somebody's."""
+"""System programs, libraries and configuration. Other paths may hold private data."""
 _PLACES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
-"""Homes of users that nobody logs in as."""
+"""Placeholder home directories of system accounts, which must not be hidden."""
 _OWN: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
-"""No working folder is in these, but for two places that users write to."""
+"""The working directory may not be inside these, except under `_FREE`."""
 _FREE: Final = ("/dev/shm", "/run/media")  # noqa: S108 - it is not written to
 _SHARED: Final = ("/home", "/media", "/mnt", "/srv", "/tmp", "/var", "/var/tmp", *_FREE)  # noqa: S108
-"""None is one of these, or above them."""
+"""The working directory may not be one of these or an ancestor of one."""
 _SECRETS_IN: Final = ("/etc", "/opt", "/usr/local")
-"""Where files are looked for that not everybody may read: packages keep none elsewhere."""
+"""Scanned for files that are not world-readable; packages install none elsewhere."""
 _ENTRIES_MAX: Final = 50_000
-"""So many are looked at, a tenth of a second. Folders beyond that are not shown to root's code."""
+"""The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
 _SCRATCH: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 - confined code gets its own
 SCRATCH_BYTES: Final = 1 << 30
-"""They are in memory, which nobody pays rent for, and hold so much each."""
+"""The size limit of each scratch tmpfs, whose memory is not charged rent."""
 _SOCKETS: Final = Path("/proc/net/unix")
-"""All that have a name, whoever listens on them."""
+"""Lists the Unix sockets of all users."""
 
 
 class View:
-    """Collects rules, and puts them into the order in which they hold.
+    """Collects and orders the sandbox's mount rules.
 
     Args:
-        cwd: the working folder, which may be written.
-        environ: the caller's variables.
+        cwd: the writable working directory.
+        environ: the caller's environment.
 
     Attributes:
         files: the contents given to `replace`, in the order of their descriptors.
 
     Raises:
-        ConfigError: MX1060 when the folder holds what has to stay hidden.
+        ConfigError: MX1060 if the directory would expose home or system files.
     """
 
     def __init__(self, cwd: Path, environ: Mapping[str, str]) -> None:
@@ -73,18 +73,18 @@ class View:
             if self.sees(secret) and secret not in _PLACES:
                 self._hide(secret)
         self._rules[cwd] = ("--bind", str(cwd), str(cwd))
-        # What it writes is looked at before it is run; git would run hooks and settings unasked.
+        # Users can review other output before running it, but git runs hooks automatically.
         self.protect(cwd / ".git")
 
     def show(self, path: Path) -> None:
-        """Shows a file or a folder for reading, with the links that lead to it."""
+        """Mounts a path read-only, along with the symlinks leading to it."""
         real = self.follow(path)
         if real.exists() and not (self.sees(real) and not self._may_write(real)):
             self._pin(real)
             self._rules[real] = ("--ro-bind", str(real), str(real))
 
     def follow(self, path: Path) -> Path:
-        """Shows the links on a path, and returns where it leads."""
+        """Recreates a path's symlinks in the sandbox and returns the resolved path."""
         real, links = trace(path)
         for link, target in links.items():
             if not self.sees(link):
@@ -92,13 +92,13 @@ class View:
         return real
 
     def protect(self, path: Path) -> None:
-        """Makes a part of the working folder read-only, if it is one."""
+        """Makes a path read-only if it is inside the working directory."""
         real = Path(os.path.realpath(path))
         if self.cwd in real.parents and real.exists():
             self.show(real)
 
     def mount(self, source: Path, target: Path) -> None:
-        """Shows a file under another name."""
+        """Mounts a file read-only at a different path."""
         self._rules[target] = ("--ro-bind", str(source), str(target))
 
     def replace(self, path: Path, content: bytes) -> None:
@@ -109,12 +109,12 @@ class View:
         self.files.append(content)
 
     def sees(self, path: Path) -> bool:
-        """Returns whether a path without symbolic links is there."""
+        """Returns whether a resolved path is visible in the sandbox."""
         rule = self._rule(path)
         return rule is not None and rule[0] in {"--bind", "--ro-bind"} and rule[1] == rule[2]
 
     def words(self) -> list[str]:
-        """Returns the arguments: folders before what is in them."""
+        """Returns the bubblewrap arguments, with parent mounts first."""
         for socket in _sockets():
             if self.sees(socket):
                 self._hide(socket)
@@ -138,14 +138,14 @@ class View:
         return rule is not None and rule[0] == "--bind"
 
     def _pin(self, path: Path) -> None:
-        """Keeps the folders between the working folder and a path from being moved away."""
+        """Bind-mounts a path's parents below the working directory to prevent renames."""
         for folder in path.parents:
             if folder in self._rules or self.cwd not in folder.parents:
                 return
             self._rules[folder] = ("--bind", str(folder), str(folder))
 
     def _close_in(self, scratch: Path) -> None:
-        """Closes the way to what is shown of a scratch folder: nothing written there would last."""
+        """Makes parents of mounts in a tmpfs read-only, since writes there would be lost."""
         for path in list(self._rules):
             if scratch in path.parents:
                 top = scratch / path.relative_to(scratch).parts[0]
@@ -153,7 +153,7 @@ class View:
                     self._hide(top)
 
     def _hide(self, path: Path) -> None:
-        if path.is_dir():  # an empty one takes its place
+        if path.is_dir():  # Cover it with an empty directory.
             self._rules[path] = ("--tmpfs", str(path))
             self._closed.append(path)
         else:
@@ -161,11 +161,7 @@ class View:
 
 
 def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
-    """Refuses a working folder that holds what others may not have.
-
-    Args:
-        cwd: its real path.
-        environ: the caller's variables.
+    """Rejects a resolved working directory that would expose home or system files.
 
     Raises:
         ConfigError: MX1060.
@@ -188,20 +184,20 @@ def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
 
 
 def _homes(environ: Mapping[str, str]) -> set[Path]:
-    """Returns the home folder by all its names; a service may have it among the system's."""
+    """Returns the passwd and HOME directories; a service's may be under a system path."""
     return {Path(os.path.realpath(home)) for home in (own_home(), environ.get("HOME") or "/")}
 
 
 def _secrets() -> Iterator[Path]:
-    """Yields what not everybody may read, and this user may."""
+    """Yields system paths that this user can read but that are not world-readable."""
     seen = 0
     waiting: list[str] = list(_SECRETS_IN)
-    for folder in waiting:  # it grows
+    for folder in waiting:  # Grows as subdirectories are found.
         if seen > _ENTRIES_MAX:
             if os.getuid() == 0:
                 yield Path(folder)
             continue
-        # A folder that is gone has none.
+        # Skip directories that have disappeared.
         with suppress(OSError), os.scandir(folder) as entries:
             for entry in entries:
                 seen += 1
@@ -218,7 +214,7 @@ def _secrets() -> Iterator[Path]:
 
 
 def _sockets() -> Iterable[Path]:
-    """Returns the sockets of this machine that have a name: each would lead out."""
+    """Returns the host's Unix socket paths, each of which could bypass the sandbox."""
     found: set[Path] = set()
     with suppress(OSError):
         for line in _SOCKETS.read_bytes().splitlines()[1:]:

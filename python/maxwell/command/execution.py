@@ -1,4 +1,4 @@
-"""How a child of the keeper turns into the command, with everything as Maxwell was given it."""
+"""Sets up signals and limits in the supervisor's child, then execs the command."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ def become_command(
     mask: Collection[int],
     pipes: tuple[int, int, int],
 ) -> NoReturn:
-    """Turns this process into the command.
+    """Prepares this process and execs the command.
 
     Args:
-        order: what `keeping.begin` sent.
-        tree: what counts it.
-        mask: signals that the keeper was started with blocked.
-        pipes: says whether the tree could be entered; hears when to begin; says why it cannot.
+        order: the launch settings sent by `Keeping.begin`.
+        tree: the cgroup or process tree that meters the command.
+        mask: signals that were blocked when the supervisor started.
+        pipes: descriptors to report joining the cgroup, await the start and report an errno.
     """
     entered, go, failed = pipes
     code = errno.EIO
     try:
-        # What reaches it from here on is the command's: it waits until that is there.
+        # Keep incoming signals pending until the command starts.
         signal.pthread_sigmask(signal.SIG_BLOCK, MEANT_FOR_OTHERS)
         # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
         reset = signal.valid_signals() if order["is_held"] else _NEVER_INHERITED
@@ -81,10 +81,10 @@ def become_command(
 
 
 def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
-    """Replaces this process by a command, which is looked for as a shell does.
+    """Execs a command, searching PATH as a shell does.
 
     Raises:
-        OSError: it is not there (ENOENT) or cannot be executed.
+        OSError: the program is missing (ENOENT) or cannot be executed.
     """
     name = argv[0]
     folders = [""] if "/" in name else environ.get("PATH", os.defpath).split(":")
@@ -92,26 +92,26 @@ def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
     for folder in folders:
         path = os.path.join(folder, name)
         try:
-            os.execve(path, argv, environ)  # noqa: S606 - it is what it is for
+            os.execve(path, argv, environ)  # noqa: S606 - runs the user's command
         except (FileNotFoundError, NotADirectoryError):
             continue
         except OSError as error:
             if error.errno == errno.ENOEXEC:
-                # A script without its first line, which a shell would read itself.
+                # Run a script without a shebang as a shell would.
                 os.execve("/bin/sh", ["sh", path, *argv[1:]], environ)  # noqa: S606
             refused = error
     raise refused
 
 
 def prctl(option: int, value: int) -> None:
-    """Sets a property of this process."""
+    """Calls `prctl(2)` with one argument."""
     ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
 def _limit(memory_max: int | None, processes_max: int, tree: Group | Tree) -> None:
-    """Bounds what looks at the tree would notice too late."""
+    """Sets resource limits to catch growth that polling would detect too late."""
     if memory_max is not None:
-        # Room for what is reserved and never used; what is resident is looked at.
+        # Allow for untouched allocations; resident memory is polled separately.
         _lower_limit(resource.RLIMIT_DATA, 4 * memory_max + (1 << 30))
     if not tree.limits_processes and os.getuid() != 0:
         _lower_limit(resource.RLIMIT_NPROC, _own_tasks() + processes_max)

@@ -1,9 +1,8 @@
-"""Control groups: the kernel's own account of a command and all that it ever started.
+"""Meters and controls a command's process tree with cgroups.
 
-A group is made below the one that Maxwell runs in, on version 2 or, where only that is there, on
-version 1; where that belongs to root, below one that the user's systemd makes (`scope`). No other
-group is written to. CPU time of processes that have ended stays in the group's account, however
-they ended and whoever their parent was. The command may make groups of its own below: they count.
+Each command gets a child of Maxwell's cgroup, on v2 or else v1. If root owns that cgroup, a systemd
+user scope is used (`scope`). No other cgroup is modified. CPU accounting includes exited processes
+and any nested cgroups that the command creates.
 """
 
 from __future__ import annotations
@@ -21,23 +20,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 METERS: Final = ("cgroup-v2", "cgroup-v1", "process-group")
-"""What can count a command's CPU time, the best first; `MAXWELL_METER` names one."""
+"""CPU accounting backends in order of preference; `MAXWELL_METER` selects one."""
 PREFIX: Final = "maxwell-"
 STALE_S: Final = 60.0
-"""An empty group of ours that is older was left behind by a killed run."""
+"""An empty Maxwell cgroup older than this was leaked by a killed run."""
 REMOVE_S_MAX: Final = 2.0
-"""The kernel buries killed processes before their group can go."""
+"""Timeout for removing a cgroup, which is busy until its killed processes exit."""
 _US: Final = 1_000
 _LINKS_ALONE: Final = 2
 
 
 class Hierarchy:
-    """Where this process stands in one hierarchy of control groups.
-
-    Args:
-        folder: its own group.
-        version: 1 or 2.
-    """
+    """This process's cgroup directory in one hierarchy, and its version (1 or 2)."""
 
     def __init__(self, folder: str, version: int) -> None:
         self.folder = folder
@@ -45,11 +39,9 @@ class Hierarchy:
 
 
 def own_groups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[str, Hierarchy]:
-    """Returns this process's groups: by controller for version 1, and as an empty name version 2.
+    """Returns this process's cgroups by v1 controller, with v2 under the empty string.
 
-    Args:
-        mountinfo: text of `/proc/self/mountinfo`, for tests.
-        cgroup: text of `/proc/self/cgroup`, for tests.
+    Tests can pass the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
     """
     try:
         mounts = mountinfo or os.fsdecode(read_whole("/proc/self/mountinfo"))
@@ -71,7 +63,7 @@ def own_groups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[
         names = [""] if kind == "cgroup2" else tail.split(" ")[-1].split(",")
         for name in names:
             path = paths.get(name)
-            # A container may see its own group as the root, or stand outside what is mounted.
+            # A container's cgroup may be the mount root, or lie outside the mounted subtree.
             if path is None or ".." in path.split("/") or not _is_below(path, root):
                 continue
             below = path.removeprefix(root.rstrip("/")).strip("/")
@@ -91,13 +83,13 @@ def _unescape(text: str) -> str:
 
 
 class Group:
-    """The groups of one command.
+    """The cgroups of one command.
 
     Args:
         version: 1 or 2.
-        account: the group that counts its CPU time.
-        freezer: the one that can stop it, if any.
-        limits: the one that bounds its number of processes, if any.
+        account: the CPU accounting cgroup.
+        freezer: the freezer cgroup, if any.
+        limits: the cgroup that limits the process count, if any.
     """
 
     def __init__(self, version: int, account: str, freezer: str | None, limits: str | None) -> None:
@@ -110,26 +102,26 @@ class Group:
 
     @property
     def _folders(self) -> list[str]:
-        """Each once; the account last, so that little of a start counts."""
+        """The distinct cgroup paths, with accounting last to minimize billed setup time."""
         folders = [self._limits, self._freezer, self._account]
         return list(dict.fromkeys(folder for folder in folders if folder is not None))
 
     def enter(self) -> None:
-        """Moves this process into the group.
+        """Moves this process into the cgroups.
 
         Raises:
-            OSError: the kernel does not let it.
+            OSError: the kernel rejects the move.
         """
         for folder in self._folders:
             write_whole(f"{folder}/cgroup.procs", "0")
 
     @property
     def address(self) -> tuple[int, str, str | None, str | None]:
-        """What another process makes the same one from."""
+        """The constructor arguments that recreate this object in another process."""
         return self._version, self._account, self._freezer, self._limits
 
     def pids(self) -> list[int]:
-        """Returns the processes that live, those in groups that the command made included."""
+        """Returns the PIDs in this cgroup and its nested cgroups."""
         pids: list[int] = []
         for folder in _below(self._account):
             with suppress(OSError):
@@ -137,10 +129,10 @@ class Group:
         return pids
 
     def cpu_ns(self) -> int:
-        """Returns the CPU time of all that were ever in it.
+        """Returns the cgroup's total CPU time, including exited processes.
 
         Raises:
-            OSError: somebody has removed the group.
+            OSError: the cgroup has been removed.
         """
         if self._version == 1:
             return int(read_whole(f"{self._account}/cpuacct.usage"))
@@ -148,10 +140,10 @@ class Group:
         return int(text.partition(b"usage_usec ")[2].split()[0]) * _US
 
     def reaped(self, cpu_ns: int) -> None:
-        """Does nothing: the kernel has counted it."""
+        """Does nothing, because the cgroup already counts reaped children."""
 
     def freeze(self, frozen: bool) -> None:
-        """Stops all of it, or lets it go on, where the kernel can."""
+        """Freezes or thaws the cgroup, if a freezer is available."""
         if self._freezer is None:
             return
         if self._version == 2:
@@ -160,34 +152,34 @@ class Group:
             write_whole(f"{self._freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
 
     def kill(self) -> tuple[int, int]:
-        """Kills who is there; returns how many that were, and how many this user may not kill."""
+        """Kills all members; returns the counts of killed and permission-denied processes."""
         try:
             write_whole(f"{self._account}/cgroup.kill", "1")
         except OSError:
-            pass  # before Linux 5.14, and in version 1
+            pass  # `cgroup.kill` needs cgroup v2 and Linux 5.14.
         else:
             return sum(map(is_alive, self.pids())), 0
         with suppress(OSError):
-            self.freeze(True)  # nobody is born meanwhile
+            self.freeze(True)  # Prevent forks during the kill.
         killed = kill_each(self.pids())
         with suppress(OSError):
             self.freeze(False)
         return killed
 
     def remove(self) -> None:
-        """Removes the groups, whose processes have ended, and what the command made below."""
+        """Removes the empty cgroups, including nested ones."""
         deadline = time.monotonic() + REMOVE_S_MAX
         for top in self._folders:
             for folder in reversed(list(_below(top))):
                 while not _removed(folder) and time.monotonic() < deadline:
-                    time.sleep(0.002)  # a later run removes what stays
+                    time.sleep(0.002)  # A later run removes any that remain.
 
 
 def _below(folder: str) -> Iterator[str]:
     """Yields a group and all groups below it, parents first."""
     yield folder
     with suppress(OSError):
-        # A folder has a link from itself, one from above, and one from each folder in it.
+        # A directory without subdirectories has exactly two links.
         if os.stat(folder).st_nlink == _LINKS_ALONE:
             return
         for entry in os.scandir(folder):
@@ -206,11 +198,11 @@ def _removed(folder: str) -> bool:
 
 
 def make_group(processes_max: int, meter: str = "") -> Group | None:
-    """Makes a group for a command; None where this user may not.
+    """Creates cgroups for a command; returns None if they are unavailable.
 
     Args:
-        processes_max: how many processes may live in it, where the kernel can bound that.
-        meter: one of `METERS` to use no other; empty for the first that there is.
+        processes_max: the process limit, applied if the pids controller is available.
+        meter: one of `METERS`, or empty for the first available.
     """
     if meter == METERS[2]:
         return None
@@ -239,7 +231,7 @@ def make_group(processes_max: int, meter: str = "") -> Group | None:
 
 
 def _make(place: Hierarchy | None, name: str) -> str | None:
-    """Makes one group; None where that is not permitted."""
+    """Creates one cgroup; returns None if that is not permitted."""
     if place is None:
         return None
     _remove_stale(place.folder)
@@ -252,7 +244,7 @@ def _make(place: Hierarchy | None, name: str) -> str | None:
 
 
 def _remove_stale(parent: str) -> None:
-    """Removes empty groups of runs that were killed together with their keeper."""
+    """Removes empty cgroups leaked by runs that were killed along with their supervisor."""
     with suppress(OSError):
         for entry in os.scandir(parent):
             if entry.name.startswith(PREFIX) and entry.name[len(PREFIX) :][:1].isdigit():

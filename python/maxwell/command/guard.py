@@ -1,11 +1,10 @@
-"""The keeper's guard: ends the tree when the keeper is killed, as when memory runs out.
+"""A watchdog that kills the command's process tree if the supervisor dies.
 
-It is the process that Maxwell starts, and the keeper is its child. It does nothing but wait, with
-no file of the command's open. Orphans of a keeper that is gone become its own children, so that it
-finds all of them, also without control groups.
+Maxwell starts the watchdog, which forks the supervisor and waits with none of the command's files
+open. As a subreaper it inherits the supervisor's orphans, so it finds them even without cgroups.
 
-It waits in the command's process group, and so can say whether a signal that Maxwell got was for
-the whole group: then the command has it already.
+The watchdog joins the command's process group. This lets it detect whether a signal that Maxwell
+received was sent to the whole group, in which case the command already has it.
 """
 
 from __future__ import annotations
@@ -39,12 +38,12 @@ MEANT_FOR_OTHERS: Final = (
     signal.SIGUSR2,
     signal.SIGWINCH,
 )
-"""What reaches a keeper or its guard by mistake."""
+"""Signals intended for the command, which the supervisor and watchdog must survive."""
 _NS: Final = 1_000_000_000
 
 
 class Witness:
-    """Tells the keeper whether a signal was sent to the command's whole process group."""
+    """Lets the supervisor check whether a signal reached the whole process group."""
 
     def __init__(self) -> None:
         self._asked, self._ask = os.pipe()
@@ -52,45 +51,45 @@ class Witness:
 
     @property
     def files(self) -> set[int]:
-        """The descriptors of both ends."""
+        """The descriptors of the request and response pipes."""
         return {self._asked, self._ask, self._answered, self._answer}
 
     def fileno(self) -> int:
-        """Returns where answers come from, for `select`."""
+        """Returns the response pipe's descriptor, for `select`."""
         return self._answered
 
     def ask(self, number: int) -> None:
-        """Asks the guard whether it was sent a signal too since it was last asked."""
+        """Asks whether the watchdog has received a signal since the last query."""
         os.write(self._ask, bytes([number]))
 
     def read(self) -> tuple[int, bool]:
-        """Waits for an answer: of which signal, and whether it was."""
+        """Waits for a response: the signal number and whether the watchdog received it."""
         number, seen = os.read(self._answered, 2)
         return number, bool(seen)
 
     def answer_until_ready(self, ended: int) -> None:
-        """Answers until a descriptor is ready."""
+        """Serves signal queries until the descriptor `ended` is readable."""
         poller = select.poll()
         for descriptor in (self._asked, ended):
             poller.register(descriptor, select.POLLIN)
         while all(descriptor != ended for descriptor, _ in poller.poll()):
             number = os.read(self._asked, 1)[0]
             sent = signal.sigtimedwait({number}, 0)
-            # What the terminal has sent stays here, since nobody asks for it.
+            # Ignore terminal signals, which stay pending because they are never queried.
             os.write(self._answer, bytes([number, sent is not None and sent.si_code <= 0]))
 
 
 def guard(
     keeper: int, group: Group | None, reports: int, *, witness: Witness, beside: int
 ) -> NoReturn:
-    """Waits for the end of the keeper, and ends its tree unless it has done so.
+    """Waits for the supervisor, and kills the process tree if it exits abnormally.
 
     Args:
-        keeper: a child of this process, the only one.
-        group: the command's, if it has one.
-        reports: where the keeper's reports go; the last one comes from here.
-        witness: what the keeper asks.
-        beside: the command's process group.
+        keeper: the PID of the supervisor, this process's only child.
+        group: the command's cgroup, if any.
+        reports: the report pipe, for a final usage report.
+        witness: the channel for signal queries.
+        beside: the command's process group ID.
     """
     ended = open_pid(keeper)
     let_go_of_files({reports, *witness.files, *([] if ended < 0 else [ended])})
@@ -100,7 +99,7 @@ def guard(
         with suppress(OSError):
             os.setpgid(0, beside)
         witness.answer_until_ready(ended)
-    # It stays until it is read, with the times that it used.
+    # Leave the supervisor unreaped so that its CPU time can be read.
     end = os.waitid(os.P_PID, keeper, os.WEXITED | os.WNOWAIT)
     if end is not None and (end.si_code, end.si_status) == (os.CLD_EXITED, 0):
         os._exit(0)
@@ -125,12 +124,12 @@ def guard(
 
 
 def cpu_ns_of(usage: resource.struct_rusage) -> int:
-    """Returns the CPU time of a child that was waited for, with that of its own children."""
+    """Returns the CPU time of a reaped child, including its children."""
     return int((usage.ru_utime + usage.ru_stime) * _NS)
 
 
 def open_pid(pid: int) -> int:
-    """Returns a descriptor that is ready when a process has ended; -1 on an old kernel."""
+    """Opens a pidfd, which is readable on exit; returns -1 on an old kernel."""
     try:
         return os.pidfd_open(pid)
     except OSError:
@@ -138,7 +137,7 @@ def open_pid(pid: int) -> int:
 
 
 def let_go_of_files(kept: set[int]) -> None:
-    """Closes the command's files here, so that whoever reads its output sees the end of it."""
+    """Closes all files except `kept`, so that readers of the command's output see EOF."""
     nothing = os.open(os.devnull, os.O_RDWR)
     for descriptor in range(3):
         os.dup2(nothing, descriptor)

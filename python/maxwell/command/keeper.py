@@ -1,14 +1,12 @@
-"""The keeper: a small process that starts a command, watches its tree, and ends it.
+"""The supervisor process, which starts, monitors and terminates a command's tree.
 
-It is started by `maxwell.command.keeping` with two pipes and the command's own standard streams,
-environment and folder, and imports nothing but the standard library. It is in a process group of
-its own, so that the terminal's signals do not reach it: the command itself is in Maxwell's group,
-as if a shell had started it there.
+`maxwell.command.keeping` starts it with two pipes and the command's streams, environment and
+working directory. It needs no third-party packages. It has its own process group to avoid terminal
+signals, while a foreground command joins Maxwell's group, as under a shell.
 
-Whatever becomes of Maxwell, nothing of the tree outlives it: when the pipe closes, or its process
-is gone, the keeper kills the tree. So it does when its guard (`guard`) is gone, and the guard when
-the keeper is. Whatever becomes of Maxwell's attention, no more CPU time is used than it allowed:
-the tree is frozen at the ceiling.
+The tree never outlives Maxwell: the supervisor kills it when the pipe closes, or when Maxwell or
+the watchdog (`guard`) exits. The watchdog kills it if the supervisor dies. The tree is frozen at
+its CPU time ceiling even if Maxwell is unresponsive.
 """
 
 from __future__ import annotations
@@ -46,38 +44,36 @@ if TYPE_CHECKING:
     from maxwell.command.wire import Message
 
 LOOK_NS: Final = 100_000_000
-"""Time between two looks at the tree, far from what it may use."""
+"""The polling interval when the tree is far from its CPU time ceiling."""
 LOOK_NS_MAX: Final = 1_000_000_000
-"""The same for a tree of so many processes that looks would take more than their share."""
+"""The longest polling interval, for very large or idle trees."""
 LOOK_SHARE: Final = 100
-"""Looking takes at most one part in so many of the time; close to the ceiling, one in four."""
+"""Polling uses at most 1/N of the time, or 1/4 near the CPU time ceiling."""
 LOOK_NS_MIN: Final = 1_000_000
-"""Shortest one, close to the ceiling: what may be used beyond it, on each core."""
+"""The shortest polling interval, which bounds the overshoot per core."""
 LOOK_NS_QUIET: Final = 16_000_000
-"""The same while the tree sleeps."""
+"""The shortest polling interval while the tree is idle."""
 MEMORY_SHARE: Final = 200
-"""Measuring memory takes at most one part in so many of the time."""
+"""Memory sampling uses at most 1/N of the time."""
 FOLLOW_NS: Final = 100_000_000
-"""What the command leaves running when it ends has so long to follow by itself; then comes SIGTERM,
-"""
+"""Delay between the command's exit and SIGTERM to its remaining descendants."""
 LEFT_NS: Final = 5_000_000_000
-"""and after that SIGKILL."""
+"""Delay between SIGTERM and SIGKILL for remaining descendants."""
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 class Keeper:
-    """Keeps one command.
+    """Supervises one command.
 
     Args:
-        order: what `keeping.begin` sent: `argv`, `environ`, the process group to join, cores and
-            limits.
-        group: the command's; None without control groups.
-        orders: where orders come from.
-        reports: where reports go.
-        others: descriptors that are ready when Maxwell's process or the guard's has ended.
-        witness: the guard, which is asked whether the command has a signal already.
-        mask: signals that were blocked when Maxwell started this.
-        spent_ns: CPU time that its start took.
+        order: the launch settings sent by `Keeping.begin`.
+        group: the command's cgroup, if any.
+        orders: the pipe for requests from Maxwell.
+        reports: the pipe for reports to Maxwell.
+        others: pidfds of Maxwell and the watchdog.
+        witness: checks whether the command has already received a signal.
+        mask: signals that were blocked at startup.
+        spent_ns: CPU time used by the supervisor's startup.
     """
 
     def __init__(
@@ -131,7 +127,7 @@ class Keeper:
         self._cores = len(os.sched_getaffinity(0))
 
     def run(self) -> None:
-        """Runs the command from its start to the end of all that it started."""
+        """Runs the command until it and all of its descendants have exited."""
         self._wake, self._heard = _catch_signals()
         if not self._start():
             self._tree.remove()
@@ -154,7 +150,7 @@ class Keeper:
                 with suppress(BlockingIOError):
                     os.read(self._wake, 4_096)
             if self._orders.closed or not ready.isdisjoint(self._others):
-                self._is_alone = True  # nobody is there to pay, or to end the tree after this one
+                self._is_alone = True  # Maxwell or the watchdog has exited.
                 self._kill()
             self._reap()
             if time.monotonic_ns() >= self._next_ns or self._kill_at_ns:
@@ -170,7 +166,7 @@ class Keeper:
             self._tell("gone", int(status), self._cpu_ns, self._left, self._own_ns())
 
     def _start(self) -> bool:
-        """Starts the command when Maxwell says so; returns whether there is one."""
+        """Starts the command on Maxwell's first request; returns whether it started."""
         entered, go, failed = os.pipe(), os.pipe(), os.pipe()
         pid = os.fork()
         if pid == 0:
@@ -200,12 +196,12 @@ class Keeper:
             self._tell("failed", int(code))
             return False
         if cast("list[str]", self._order["argv"])[0] == CONFINED:
-            # Who stands for it, bubblewrap, and the first process inside: none is the command's.
+            # The signal proxy, bubblewrap and sandbox init are not part of the command.
             self._walls = frozenset(islice(descendants(), 3))
         self._tell("started")
         return True
 
-    # While it runs.
+    # Monitoring.
 
     def _obey(self, order: Message) -> None:
         match order:
@@ -230,12 +226,12 @@ class Keeper:
                 raise AssertionError(f"BUG: order {order!r}; please report")
 
     def _everybody(self) -> list[int]:
-        """Returns who lives, also those that have left the command's group."""
+        """Returns the command's live PIDs, including those that left its cgroup."""
         pids = dict.fromkeys([*self._tree.pids(), *descendants()])
         return [pid for pid in pids if pid not in self._walls and is_alive(pid)]
 
     def _ask_all(self) -> None:
-        """Asks all to end, once: many programs take a second SIGTERM for impatience."""
+        """Sends SIGTERM to the tree once; many programs treat a second one as a forced exit."""
         if not self._is_ending:
             self._is_ending = True
             self._signal(signal.SIGTERM, self._everybody())
@@ -246,7 +242,7 @@ class Keeper:
                 os.kill(pid, number)
 
     def _reap(self) -> None:
-        """Takes note of children that ended or stopped; orphans of the tree are among them."""
+        """Reaps exited children, including adopted orphans, and reports command stops."""
         while True:
             try:
                 pid, status, usage = os.wait4(-1, os.WNOHANG | os.WUNTRACED)
@@ -264,14 +260,14 @@ class Keeper:
                 self._end_the_rest()
 
     def _end_the_rest(self) -> None:
-        """The command has ended: what it leaves running follows it."""
+        """Reports the command's exit and schedules termination of its descendants."""
         self._tell("ended", self._status)
         self._ask_at_ns = time.monotonic_ns() + FOLLOW_NS
         self._kill_at_ns = self._ask_at_ns + LEFT_NS
 
     def _ask_the_rest(self) -> None:
         left = self._everybody()
-        if not self._is_ending:  # or it was asked with all others
+        if not self._is_ending:  # Otherwise the whole tree was already being terminated.
             self._left = len(left)
         self._signal(signal.SIGTERM, left)
         self._signal(signal.SIGCONT, left)
@@ -282,7 +278,7 @@ class Keeper:
         return self._status is not None and not self._tree.pids() and not any(descendants())
 
     def _look(self) -> None:
-        """Looks at the tree, and says what there is."""
+        """Samples the tree's usage, enforces limits and reports to Maxwell."""
         now_ns, spent_ns = time.monotonic_ns(), time.process_time_ns()
         if self._kill_at_ns and now_ns > self._kill_at_ns:
             self._kill()
@@ -290,7 +286,7 @@ class Keeper:
             self._ask_at_ns = 0
             self._ask_the_rest()
         before_ns = self._cpu_ns
-        # The ceiling comes first, and in a crowd little else: who does much there waits for long.
+        # Check the ceiling first. Under heavy load, extra work delays our next time slice.
         self._cpu_ns = max(before_ns, self._tree.cpu_ns())
         if self._cpu_ns >= self._ceiling_ns and not self._frozen:
             self._freeze(True)
@@ -299,20 +295,20 @@ class Keeper:
             self._count_and_weigh(now_ns, is_crowd=is_crowd)
             is_noticed = 0 < self._notice_ns <= self._cpu_ns
             if is_noticed and self._notice_ns < self._ceiling_ns and not self._is_ending:
-                # What is left is for its end, and not for waiting until Maxwell says so.
+                # Signal now; waiting for Maxwell would use up the shutdown budget.
                 self._answered, self._told_ns = True, 0
                 self._ask_all()
         marks = (self._notice_ns, self._ceiling_ns)
         has_passed = any(before_ns < mark <= self._cpu_ns for mark in marks)
-        # One report waits for its answer, so that a Maxwell that is stopped is not flooded.
+        # Allow one unacknowledged report, so that a stopped Maxwell is not flooded.
         if self._answered and (has_passed or now_ns - self._told_ns >= LOOK_NS):
             self._answered = False
             self._told_ns = now_ns
             self._tell_used()
         is_quiet = before_ns == self._cpu_ns
         self._quiet_ns = min(LOOK_NS_QUIET, 2 * self._quiet_ns) if is_quiet else LOOK_NS_MIN
-        # Its cell counts what a held tree uses, and the kernel its processes: who sleeps on is left
-        # alone, unless only looks keep it to its memory.
+        # Back off for an idle tree if a cell meters its CPU, the kernel limits its process count,
+        # and it has no memory limit to enforce.
         may_rest = self._is_held and self._memory_max is None and self._tree.limits_processes
         is_resting = is_quiet and may_rest
         self._rest_ns = min(LOOK_NS_MAX, 2 * self._rest_ns) if is_resting else LOOK_NS
@@ -320,7 +316,7 @@ class Keeper:
         self._next_ns = time.monotonic_ns() + self._pause_ns()
 
     def _pause_ns(self) -> int:
-        """Returns how long nobody need look at the tree."""
+        """Returns the delay until the next sample."""
         if self._kill_at_ns:
             return LOOK_NS_MIN * 5
         usual_ns = min(LOOK_NS_MAX, max(self._rest_ns, LOOK_SHARE * self._took_ns))
@@ -331,7 +327,7 @@ class Keeper:
         return min(usual_ns, max(self._quiet_ns, 4 * self._took_ns, rest_ns // self._cores))
 
     def _count_and_weigh(self, now_ns: int, *, is_crowd: bool) -> None:
-        """Counts the processes and measures their memory, and sees to the limits of both."""
+        """Samples the process count and memory use, and enforces both limits."""
         pids = self._tree.pids()
         self._processes = len(pids)
         if len(pids) > self._processes_max and not self._tree.limits_processes:
@@ -340,7 +336,7 @@ class Keeper:
             return
         limit = self._memory_max
         is_near = limit is not None and sum(map(resident_bytes, pids)) > limit
-        # Who has a process's memory locked and waits for its turn keeps us waiting with it.
+        # Under load, reading memory can block on a descheduled process's mmap lock.
         is_held = is_crowd and not self._frozen and not self._is_held
         if not is_near and (is_held or now_ns < self._memory_due_ns):
             return
@@ -362,7 +358,7 @@ class Keeper:
         self._frozen = frozen
 
     def _kill(self) -> None:
-        """Kills all of it."""
+        """Kills the whole process tree."""
         self._is_ending = True
         self._survivors = kill_all(self._tree, Tree(), reap=self._reap)
         self._frozen = False
@@ -379,23 +375,23 @@ class Keeper:
 
 
 def _catch_signals() -> tuple[int, int]:
-    """Hears of children's ends, and outlives what is meant for the command; returns a pipe."""
+    """Handles SIGCHLD and signals intended for the command; returns the wakeup pipe."""
     wake, heard = os.pipe()
     os.set_blocking(wake, False)
     os.set_blocking(heard, False)
     signal.set_wakeup_fd(heard, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     for number in MEANT_FOR_OTHERS:
-        # What was ignored stays so for the command; a handler ends where the command begins.
+        # Ignored signals must stay ignored for the command; exec resets handlers.
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda number, frame: None)
     return wake, heard
 
 
 def main() -> NoReturn:
-    """Takes the order, and becomes the guard of a keeper that runs it.
+    """Reads the launch settings, forks the supervisor and becomes its watchdog.
 
-    The descriptors are the last two arguments.
+    The last two arguments are the request and report descriptors.
     """
     orders, reports = Inbox(int(sys.argv[-2])), int(sys.argv[-1])
     for descriptor in (orders.fileno(), reports):

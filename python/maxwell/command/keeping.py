@@ -1,4 +1,4 @@
-"""Maxwell's end of the two pipes to a command's keeper."""
+"""Starts a command's supervisor process and communicates with it over pipes."""
 
 from __future__ import annotations
 
@@ -28,28 +28,28 @@ _BOOT: Final = (
     "import sys; sys.path.insert(0, sys.argv[1]); from maxwell.command.keeper import main; main()"
 )
 _FILES_MAX: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-"""What commands may open: a node that runs many raises that for itself, later."""
+"""The open-file limit for commands, captured before the daemon raises its own."""
 Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
 """Standard input, output and error, as `subprocess.Popen` takes them."""
 PROCESSES_MAX: Final = 4_096
-"""Processes of one command at a time: a loop of forks ends here."""
+"""Maximum concurrent processes per command, to contain fork bombs."""
 
 
 class Keeping:
-    """A command under a keeper, whose process starts at once.
+    """A handle to a command's supervisor, which starts on construction.
 
     Args:
-        environ: the command's environment; this process's when None.
-        cwd: its folder; this process's when None.
-        streams: its standard streams, as `subprocess.Popen` takes them.
-        inherits: whether it gets this process's other inheritable files too.
+        environ: the command's environment; inherited by default.
+        cwd: the working directory; inherited by default.
+        streams: the standard streams, as for `subprocess.Popen`.
+        inherits: whether to pass all other inheritable descriptors.
 
     Attributes:
-        words: what the keeper was started with.
-        process: the keeper.
+        words: the supervisor's command line.
+        process: the watchdog, which is the supervisor's parent.
 
     Raises:
-        OSError: the keeper cannot be started, or `cwd` is no folder.
+        OSError: the supervisor cannot be started, or `cwd` is not a directory.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Keeping:
             self._group: Group | None = None
             root = str(Path(__file__).resolve().parents[2])
             self.words = [sys.executable, "-I", "-S", "-c", _BOOT, root, str(orders), str(told)]
-            self.process = subprocess.Popen(  # noqa: S603 - ourselves
+            self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
                 self.words,
                 stdin=streams[0],
                 stdout=streams[1],
@@ -102,22 +102,22 @@ class Keeping:
         cell_core: int | None = None,
         is_held: bool = False,
     ) -> None:
-        """Prepares the command; it waits for the first `allow`.
+        """Prepares the command, which starts on the first call to `allow`.
 
         Args:
             argv: the command.
-            environ: its environment; None is the one that the keeper was started with.
-            cores: how many cores it may use; None is all that this process may.
-            memory_max: bytes that its tree may hold.
-            processes_max: processes that may live in it.
-            meter: one of `groups.METERS` to use no other.
-            cell_core: the core of the cell that it is a guest of.
-            is_held: whether a cell decides when it runs, and no keeper.
+            environ: the environment; defaults to the supervisor's.
+            cores: the number of cores to use; all available by default.
+            memory_max: the tree's memory limit in bytes.
+            processes_max: the tree's process limit.
+            meter: one of `groups.METERS`, or empty for the first available.
+            cell_core: the core of the cell that hosts the command.
+            is_held: whether a cell schedules the command instead of the supervisor.
         """
         order = {
             "argv": list(argv),
             "environ": None if environ is None else dict(environ),
-            # The terminal's signals are for who has it to himself.
+            # Only a standalone command receives terminal signals.
             "group": 0 if is_held else os.getpgrp(),
             "cores": _choose_cores(cores) if cell_core is None else [cell_core],
             "is_held": is_held,
@@ -129,16 +129,16 @@ class Keeping:
         self._send(order)
 
     def fileno(self) -> int:
-        """Returns the descriptor that reports come from, for `select`."""
+        """Returns the report pipe's descriptor, for `select`."""
         return self._inbox.fileno()
 
     @property
     def closed(self) -> bool:
-        """Whether the keeper is gone."""
+        """Whether the supervisor has closed the report pipe."""
         return self._inbox.closed
 
     def read(self) -> list[Message]:
-        """Waits for reports."""
+        """Blocks until the supervisor sends reports, and returns them."""
         reports: list[Message] = []
         for report in self._inbox.read():
             match report:
@@ -146,13 +146,13 @@ class Keeping:
                     others = cast("tuple[str | None, str | None]", (freezer, limits))
                     self._group = Group(version, account, *others)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
-                    # A guard whose keeper was killed may have seen less than that.
+                    # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)
                     reports.append(report)
                 case _:
                     reports.append(report)
         if self.closed and self._group is not None and self._may_have_been_killed():
-            # Somebody has killed the guard, and maybe the keeper with it.
+            # The watchdog was killed, possibly along with the supervisor.
             kill_all(self._group)
             self._group.remove()
             self._group = None
@@ -163,22 +163,22 @@ class Keeping:
         return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
 
     def tree_terms(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
-        """Returns how a cell holds the tree and reads its CPU time; None where none can.
+        """Returns a cell's settings for freezing and metering the tree; None if unsupported.
 
         Args:
-            main: the command's process.
-            core_pj_per_ns: energy of a busy core.
+            main: the command's PID.
+            core_pj_per_ns: the power draw of a busy core.
         """
         hold = _signals(main) if self._group is None else _freezer(self._group)
         return None if hold is None else {"hold": hold, "core_pj_per_ns": core_pj_per_ns}
 
     def allow(self, ceiling_ns: int, notice_ns: int) -> None:
-        """Lets the tree use CPU time up to a ceiling since its start, where it is frozen.
+        """Sets the tree's cumulative CPU time limits.
 
         Args:
-            ceiling_ns: of CPU time.
-            notice_ns: where the keeper asks the tree to end, and reports at once; 0 or the ceiling
-                is nowhere.
+            ceiling_ns: the CPU time at which the tree is frozen.
+            notice_ns: the CPU time at which the supervisor sends SIGTERM and reports immediately.
+                Disabled if 0 or equal to the ceiling.
         """
         self._send("allow", ceiling_ns, notice_ns)
 
@@ -191,13 +191,13 @@ class Keeping:
         self._send("kill")
 
     def close(self, patience_s: float | None = None) -> bool:
-        """Lets go of the keeper, which ends whatever still runs, and waits for it.
+        """Closes the request pipe, which kills the tree, and waits for the supervisor.
 
         Args:
-            patience_s: how long; None is until it has ended.
+            patience_s: the timeout, or None to wait indefinitely.
 
         Returns:
-            Whether it has; otherwise this is to be called again.
+            Whether the supervisor has exited. If not, call this again.
         """
         if self._is_gone:
             return True
@@ -218,15 +218,15 @@ class Keeping:
         return True
 
     def _send(self, *message: object) -> None:
-        with suppress(BrokenPipeError):  # its last report says what became of it
+        with suppress(BrokenPipeError):  # The supervisor's last report explains its exit.
             send(self._orders, *message)
 
 
 def chosen_meter() -> str:
-    """Returns what `MAXWELL_METER` names.
+    """Returns the CPU accounting backend selected by `MAXWELL_METER`.
 
     Raises:
-        ConfigError: MX1001 when there is no such meter.
+        ConfigError: MX1001 if the value is unknown.
     """
     meter = os.environ.get("MAXWELL_METER", "")
     if meter and meter not in METERS:
@@ -239,7 +239,7 @@ def chosen_meter() -> str:
 
 
 def _freezer(group: Group) -> dict[str, object] | None:
-    """Returns how a control group is frozen and read."""
+    """Returns the files and values used to freeze and meter a cgroup."""
     version, account, freezer, _ = group.address
     if freezer is None:
         return None
@@ -256,14 +256,14 @@ def _freezer(group: Group) -> dict[str, object] | None:
 
 
 def _signals(main: int) -> dict[str, object] | None:
-    """Returns how the descendants of a keeper are stopped one by one, if the kernel names them."""
+    """Returns settings for pausing a tree with signals, if `/proc` lists children."""
     if not HAS_CHILDREN:
         return None
     return {"by": "signals", "main": main, "tick_ns": TICK_NS}
 
 
 def _choose_cores(count: int | None) -> list[int]:
-    """Returns so many cores, beginning anywhere, so that several runs do not share the first."""
+    """Chooses cores from a PID-based offset, so that concurrent runs spread out."""
     cores = sorted(os.sched_getaffinity(0))
     if count is None or count >= len(cores):
         return []

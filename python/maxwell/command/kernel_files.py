@@ -1,4 +1,4 @@
-"""Files of `/proc` and of control groups, which are read and written whole."""
+"""Low-overhead reads and writes of `/proc` and cgroup files."""
 
 from __future__ import annotations
 
@@ -9,11 +9,7 @@ _PART_BYTES: Final = 4_096
 
 
 def read_whole(path: str) -> bytes:
-    """Reads a file of the kernel's; what Python's own files do besides costs more than that.
-
-    Raises:
-        OSError: it is not there.
-    """
+    """Reads a kernel file with raw system calls, avoiding the cost of a file object."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         text = part = os.read(descriptor, _PART_BYTES)
@@ -26,11 +22,7 @@ def read_whole(path: str) -> bytes:
 
 
 def write_whole(path: str, text: str) -> None:
-    """Writes to a file of the kernel's.
-
-    Raises:
-        OSError: it is not there, or the kernel refuses.
-    """
+    """Writes to an existing kernel file in one system call."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
         os.write(descriptor, text.encode())

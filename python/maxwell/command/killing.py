@@ -1,4 +1,4 @@
-"""The end of a whole tree, whoever brings it about: its keeper, the keeper's guard, or Maxwell."""
+"""Kills a process tree. Shared by the supervisor, the watchdog and Maxwell."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ if TYPE_CHECKING:
 
 PAUSE_S_MIN: Final = 0.0005
 PAUSE_S_MAX: Final = 0.02
-"""Between two looks at who still lives: a process with much memory takes a while to die."""
+"""Maximum delay between checks for survivors. Large processes take a while to exit."""
 
 
 def kill_all(*trees: Group | Tree, reap: Callable[[], None] | None = None) -> int:
-    """Kills all of a command's processes, and returns when they are dead.
+    """Kills all of a command's processes and waits for them to exit.
 
     Args:
-        trees: the command's group; the descendants of this process, which may have left the group.
-        reap: waits for children of this process that have ended.
+        trees: the command's cgroup, and this process's descendants, which may have left it.
+        reap: reaps this process's exited children.
 
     Returns:
-        How many live on, because they belong to another user.
+        The number of processes that survived because another user owns them.
     """
     pause_s = PAUSE_S_MIN
     while True:

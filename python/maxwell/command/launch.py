@@ -1,4 +1,4 @@
-"""A command from its words to its report: what the command line and `maxwell.run` share."""
+"""Runs a standalone command and builds its report, for the CLI and `maxwell.run`."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ if TYPE_CHECKING:
     from maxwell.observe.report import Report
 
 OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, "lost": 125}
-"""Return codes of ends that Maxwell brought about."""
+"""Return codes for commands that Maxwell terminated."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
-    """What is to be run, and on which terms.
+    """A command and its limits.
 
     Attributes:
-        argv: the command.
-        node: keys of `[node]`: `budget` or `power`, `duration`, `cells`.
-        name: of the process; that of the program when None.
-        memory_max: such as `512 MiB`.
-        spend_max: dollars that its model calls may cost, such as `0.50 USD`.
-        energy_max: limit on everything it pays for, such as `100 kJ`.
-        confinement: what it may see and reach; all that its user may when None.
-        environ: its environment; this process's when None.
-        cwd: its folder; this process's when None.
-        out: the run's folder, which exists; None keeps no files.
+        argv: the program and its arguments.
+        node: `[node]` settings: `budget` or `power`, `duration`, `cells`.
+        name: the process name; defaults to the program name.
+        memory_max: the memory limit, such as `512 MiB`.
+        spend_max: the cost limit for model calls, such as `0.50 USD`.
+        energy_max: the limit on all energy charges, such as `100 kJ`.
+        confinement: sandbox options, or None for no sandbox.
+        environ: the environment; inherited by default.
+        cwd: the working directory; inherited by default.
+        out: an existing output directory, or None to write no files.
     """
 
     argv: tuple[str, ...]
@@ -57,14 +57,13 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ended(NamedTuple):
-    """What came of a command."""
+    """The result of running a command."""
 
     report: Report
     returncode: int
-    """Its exit code, or the negative number of the signal that ended it; what the end stands for
-    when Maxwell brought it about."""
+    """The exit code, a negated signal number, or a code from `OUTCOME_EXITS`."""
     output: tuple[bytes | None, bytes | None]
-    """What came through pipes."""
+    """Captured stdout and stderr."""
 
 
 def run_command(
@@ -77,27 +76,26 @@ def run_command(
     cancelled: threading.Event | None = None,
     on_start: Callable[[], None] | None = None,
 ) -> Ended:
-    """Runs a command to its end.
+    """Runs a command to completion.
 
     Args:
-        command: what.
-        streams: its standard streams, as `subprocess.Popen` takes them.
-        written: what its standard input gets, when that is a pipe.
-        on_ready: called with the process right before it starts.
-        in_foreground: whether this process is there for the command alone, as on the command line:
-            signals and stops are passed on, and all inheritable files are.
-        cancelled: ends the command when it is set.
-        on_start: called before anything is written to the run's folder.
+        command: the command and its limits.
+        streams: the standard streams, as for `subprocess.Popen`.
+        written: data for stdin, if it is a pipe.
+        on_ready: called with the process just before it starts.
+        in_foreground: whether to forward signals, job control and inheritable descriptors.
+        cancelled: kills the command when set.
+        on_start: called before anything is written to the output directory.
 
     Raises:
-        ConfigError: a value is not usable; nothing has run.
-        GuestError: MX1208 when it cannot be executed.
-        ModuleError: MX1105 when there is no such program.
+        ConfigError: a value is invalid; nothing has run.
+        GuestError: MX1208 if the program cannot be executed.
+        ModuleError: MX1105 if the program is not found.
     """
     environ = os.environ if command.environ is None else command.environ
     check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
-        # The keeper's start takes as long as the imports here.
+        # Start the supervisor first, so that its startup overlaps with the setup below.
         keeping = Keeping(
             environ=command.environ, cwd=command.cwd, streams=streams, inherits=in_foreground
         )
@@ -196,13 +194,13 @@ class _Pipes:
         self._output = keeping.process.communicate(written)
 
     def close(self) -> tuple[bytes | None, bytes | None]:
-        """Returns all that came."""
+        """Waits for EOF and returns the captured stdout and stderr."""
         self._thread.join()
         return self._output
 
 
 def _await_ready(keeping: Keeping) -> tuple[int, str]:
-    """Waits until the command could begin; returns its pid and what counts its CPU time."""
+    """Waits until the command is ready; returns its PID and CPU accounting backend."""
     while not keeping.closed:
         for report in keeping.read():
             match report:

@@ -1,7 +1,7 @@
-"""The run of one command: what it uses is charged, and it ends when it is broke.
+"""The event loop for a standalone command.
 
-The keeper reports; this loop has it paid (`account`), says how much CPU time is left, and decides
-when the command has to end and why.
+The loop charges the usage that the supervisor reports, updates the CPU time ceiling, and terminates
+the command when it reaches a limit.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ if TYPE_CHECKING:
 
 
 class CommandLife:
-    """Pays for one command from its start to its end.
+    """Bills one command and enforces its limits until it exits.
 
     Args:
-        fleet: of `command_fleet`.
-        keeping: its keeper, which has said that it is ready.
-        account: pays for it; its model gateway, if it has one, is open.
-        on_stop: called when the command was stopped, as by Ctrl-Z; returns when it may go on.
-        cancelled: ends it when it is set, within a tenth of a second.
+        fleet: the result of `command_fleet`.
+        keeping: a supervisor that has reported ready.
+        account: the command's account, with its model gateway (if any) open.
+        on_stop: called when the command is suspended, as by Ctrl-Z; returns on resume.
+        cancelled: kills the command within 0.1 s when set.
 
     Attributes:
-        status: the command's exit code, or the negative number of the signal that ended it.
-        left: processes that it had left running and that were ended.
-        failed: the system's number of the error when it could not be executed.
+        status: the exit code or negated signal number.
+        left: the number of leftover processes that were terminated.
+        failed: the errno, if the command could not be executed.
     """
 
     def __init__(
@@ -71,10 +71,10 @@ class CommandLife:
         self.failed: int | None = None
 
     def run(self) -> RunRecord:
-        """Lets the command go, pays for it to its end, and returns the run's record.
+        """Starts the command, bills it until it exits, and returns the run record.
 
         Raises:
-            InternalError: an invariant failed; the tree is ended when the keeping is closed.
+            InternalError: an invariant failed. Closing the supervisor handle kills the tree.
         """
         started_at = datetime.now(UTC).isoformat(timespec="seconds")
         self._start_ns = time.monotonic_ns()
@@ -100,22 +100,22 @@ class CommandLife:
         interrupted = self._ending is None and self.status == -signal.SIGINT
         return self._account.record(started_at, interrupted=interrupted)
 
-    # While it runs.
+    # Event handling.
 
     def _now_ns(self) -> int:
-        """Returns the run's clock, and lets the account know."""
+        """Updates the account's clock and returns the elapsed time."""
         self._account.now_ns = time.monotonic_ns() - self._start_ns
         return self._account.now_ns
 
     def _patience_ms(self) -> int | None:
-        """Returns how long to wait for a report before the clock has a say."""
+        """Returns the poll timeout until the next deadline, if there is one."""
         now_ns = self._account.now_ns
         marks = (self._kill_at_ns, self._node.duration_ns)
         times = [t for t in marks if t is not None and t > now_ns]
         return -(-(min(times) - now_ns) // 1_000_000) if times else None
 
     def _take(self, report: Message) -> bool:
-        """Takes a report; returns whether it is the last."""
+        """Handles a supervisor report; returns whether it is the last."""
         match report:
             case ("used", int(cpu_ns), int(memory_bytes), int(), int(keeper_ns)):
                 self._charge(cpu_ns, memory_bytes, keeper_ns)
@@ -152,7 +152,7 @@ class CommandLife:
         return False
 
     def _charge(self, cpu_ns: int, memory_bytes: int, keeper_ns: int) -> None:
-        """Has what was used paid, and ends a command that cannot pay."""
+        """Charges usage and terminates the command if it cannot pay."""
         self._now_ns()
         account = self._account
         account.charge(cpu_ns, memory_bytes, keeper_ns)
@@ -174,11 +174,11 @@ class CommandLife:
             self._keeping.kill()
 
     def _allow(self) -> None:
-        """Tells the keeper how much CPU time the purse can pay for."""
+        """Sends the affordable CPU time ceiling to the supervisor."""
         self._keeping.allow(*self._account.ceilings_ns())
 
     def _serve_calls(self, calls: ModelCalls) -> None:
-        """Lets calls reserve and settle."""
+        """Processes the gateway's reservations and settlements."""
         self._now_ns()
         calls.gateway.poll()
         if self.status is None:
@@ -199,20 +199,20 @@ class CommandLife:
             self._keeping.kill()
 
     def _ask_to_end(self, outcome: Outcome, reason: str) -> None:
-        """Asks the whole tree to end, and sees to it later; once."""
+        """Sends SIGTERM to the tree and schedules SIGKILL. Later calls do nothing."""
         if self._ending is None and self.status is None:
             self._end(outcome, reason)
             self._kill_at_ns = self._account.now_ns + GRACE_NS
             self._keeping.signal(signal.SIGTERM, everybody=True)
-            # Whoever is stopped hears it when it goes on.
+            # Stopped processes must resume to handle SIGTERM.
             self._keeping.signal(signal.SIGCONT, everybody=True)
 
     def _end(self, outcome: Outcome, reason: str) -> None:
-        """Notes why it ends; the last word on a bankrupt is that all is spent."""
+        """Records the exit reason. The first outcome wins, but its reason can be updated."""
         if self.status is None and (self._ending is None or self._ending[0] == outcome):
             self._ending = (outcome, reason)
 
-    # Its end.
+    # Exit status.
 
     def _death(self) -> Death:
         if self._ending is not None:

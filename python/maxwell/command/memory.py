@@ -1,4 +1,4 @@
-"""Resident memory of several processes, pages that they share counted once."""
+"""Measures resident memory across processes, counting shared pages once."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 from maxwell.command.kernel_files import read_whole
 
 CROWD: Final = 8
-"""So many processes for each core that want to work make waiting long."""
+"""Runnable processes per core above which the host counts as overloaded."""
 _PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 
 
 def resident_bytes(pid: int) -> int:
-    """Returns a process's resident memory, shared pages in full; cheap."""
+    """Returns a process's RSS, which is cheap to read but counts shared pages in full."""
     try:
         return int(read_whole(f"/proc/{pid}/statm").split()[1]) * _PAGE_BYTES
     except (OSError, IndexError):
@@ -22,10 +22,10 @@ def resident_bytes(pid: int) -> int:
 
 
 def proportional_bytes(pid: int) -> int:
-    """Returns a process's part of the memory that it holds or shares.
+    """Returns a process's proportional set size (PSS).
 
-    The kernel walks its page tables for it, a few milliseconds a GiB; where it may not be asked
-    (another user's process), shared pages count in full.
+    The kernel walks the page tables, which takes a few milliseconds per GiB. Falls back to RSS if
+    access is denied, as for another user's process.
     """
     with suppress(OSError, IndexError):
         text = read_whole(f"/proc/{pid}/smaps_rollup")
@@ -34,7 +34,7 @@ def proportional_bytes(pid: int) -> int:
 
 
 def is_crowded(cores: int) -> bool:
-    """Whether so many processes of this machine want to work that one may wait for long."""
+    """Returns whether the run queue is long enough to cause scheduling delays."""
     try:
         running = int(read_whole("/proc/loadavg").split()[3].partition(b"/")[0])
     except (OSError, IndexError, ValueError):

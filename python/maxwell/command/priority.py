@@ -1,6 +1,6 @@
-"""The keeper's turn comes at once, also among thousands of processes that want to work.
+"""Raises the supervisor's priority so that it stays responsive under load.
 
-Otherwise a loop of forks keeps it waiting for minutes, in which nobody counts what is used.
+Otherwise a fork bomb could starve it for minutes, leaving usage unchecked.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final
 from maxwell.command.kernel_files import read_whole, write_whole
 
 SLICE_NS: Final = 100_000
-"""The shortest that Linux grants: whoever wants little is served first (from Linux 6.12 on)."""
+"""The shortest time slice. Since Linux 6.12, shorter slices are scheduled sooner."""
 SPARED: Final = -900
-"""Of `oom_score_adj`, whose least is -1,000: never."""
+"""The supervisor's `oom_score_adj`; -1,000 would disable OOM kills entirely."""
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}
 
 
@@ -35,22 +35,22 @@ class _Attributes(ctypes.Structure):
 
 
 def go_last() -> None:
-    """Asks the kernel to end others first when memory runs out, as root may."""
+    """Makes this process a last choice for the OOM killer, if permitted."""
     path = "/proc/self/oom_score_adj"
     with suppress(OSError):
         write_whole(path, str(min(SPARED, int(read_whole(path)))))
 
 
 def come_first() -> bool:
-    """Lets this process work as soon as it wants to, as far as its user may say so.
+    """Requests real-time scheduling, falling back to a short time slice.
 
     Returns:
-        Whether it comes before all others, however much it does; else only while that is little.
+        Whether real-time scheduling is active. The fallback helps only while CPU use is low.
     """
     with suppress(OSError):
-        os.setsid()  # desktops share the processor between sessions
+        os.setsid()  # Autogroup scheduling divides CPU time between sessions.
     if os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
-        return True  # as its user has it
+        return True  # Keep the user's real-time policy.
     try:
         policy = os.SCHED_RR | os.SCHED_RESET_ON_FORK
         os.sched_setscheduler(0, policy, os.sched_param(os.sched_get_priority_min(os.SCHED_RR)))

@@ -1,4 +1,4 @@
-"""Whether a command's program is there and can be executed, and what to say when not."""
+"""Checks that a program exists and is executable, and explains failures."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 NAMES_MAX: Final = 20_000
-"""Programs among which a misspelt one is looked for."""
+"""The limit on program names searched for a spelling suggestion."""
 
 
 def check_program(name: str, environ: Mapping[str, str], cwd: str | None) -> None:
-    """Finds out early what the system would say later; only its word counts.
+    """Fails early if a program is missing or not executable. A later exec can still fail.
 
     Raises:
-        MaxwellError: as `cannot_start` returns it.
+        MaxwellError: see `cannot_start`.
     """
     if "/" in name:
         path = Path(cwd or "", name)
@@ -34,7 +34,7 @@ def check_program(name: str, environ: Mapping[str, str], cwd: str | None) -> Non
 
 
 def cannot_start(name: str, code: int, environ: Mapping[str, str]) -> MaxwellError:
-    """Says why a program cannot be executed, with the exit code of a shell."""
+    """Converts an exec errno to an error with a shell-compatible exit code."""
     if code == errno.ENOENT:
         if "/" in name:
             missing = not Path(name).exists()

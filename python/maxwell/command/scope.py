@@ -1,8 +1,7 @@
-"""A group of one's own from the user's systemd.
+"""Obtains a delegated cgroup from the user's systemd instance.
 
-The group of a session on a console or by SSH belongs to root. What systemd runs for the user may
-have groups below: it is asked for a scope, a unit around a process that is there already, with the
-group delegated to it. That is what container tools do without root.
+Root owns the cgroup of a console or SSH session. Like rootless container tools, Maxwell asks
+systemd to move the process into a transient scope in which it can create cgroups.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.command.groups import Hierarchy
 
 ANSWER_S_MAX: Final = 2
-"""Without an answer for so long the command is watched in another way."""
+"""Timeout for systemd, after which another metering backend is used."""
 _MANAGER: Final = (
     "org.freedesktop.systemd1",
     "/org/freedesktop/systemd1",
@@ -28,13 +27,13 @@ _MANAGER: Final = (
 
 
 def join_scope(place: Hierarchy | None) -> bool:
-    """Moves this process into a scope of the user's systemd, where its own group is not the user's.
+    """Moves this process into a systemd user scope if its cgroup is not writable.
 
     Args:
-        place: this process's group of version 2.
+        place: this process's v2 cgroup.
 
     Returns:
-        Whether it has moved.
+        Whether the process moved.
     """
     if place is None or os.geteuid() == 0 or os.access(place.folder, os.W_OK):
         return False
@@ -51,7 +50,10 @@ def join_scope(place: Hierarchy | None) -> bool:
 
 
 def _succeeds(words: tuple[str, ...], environ: Mapping[str, str]) -> bool:
-    """Runs a program without input and output; `subprocess` would take longer to load."""
+    """Runs a program silently and returns whether it succeeded.
+
+    Avoids `subprocess`, which is slow to import.
+    """
     nothing = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_RDWR, 0) for fd in range(3)]
     try:
         pid = os.posix_spawnp(words[0], words, environ, file_actions=nothing)
@@ -64,7 +66,7 @@ def _succeeds(words: tuple[str, ...], environ: Mapping[str, str]) -> bool:
 
 
 def _has_moved(name: str) -> bool:
-    """Waits until systemd has done what it has agreed to."""
+    """Waits for this process to appear in the scope; returns False on timeout."""
     deadline = time.monotonic() + ANSWER_S_MAX
     while time.monotonic() < deadline:
         if f"/{name}\n".encode() in read_whole("/proc/self/cgroup"):

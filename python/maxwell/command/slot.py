@@ -1,7 +1,7 @@
-"""What a command has and has spent: the figures that a cell's slot holds for a guest.
+"""A standalone command's balance and usage counters, mirroring a cell's slot.
 
-Energy is CPU time times the power of a busy core, cumulative, so that nothing is rounded twice; it
-is paid before the rent, as in a cell. What the purse lacks is booked as uncollected or unpaid.
+Energy is cumulative CPU time multiplied by core power, so rounding errors do not add up. It is
+charged before rent, as in a cell. Shortfalls are recorded as uncollected or unpaid.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 RUNNING: Final = 3
 PRICE_PPM: Final = 1_000_000
-"""A command alone in its run has nobody to bid against: it pays cost price."""
+"""A standalone command has no competing bidders, so it pays the base price."""
 _NS: Final = 1_000_000_000
 _MIB: Final = 1 << 20
 
 
 class CommandSlot(msgspec.Struct, kw_only=True):
-    """A purse and its meters; see `maxwell._native.Slot` for the fields that are not said here."""
+    """A purse and its usage counters. See `maxwell._native.Slot` for the fields."""
 
     pid: int
     funded: int = 0
@@ -42,7 +42,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     bid_ppm: int = PRICE_PPM
     price_ppm: int = PRICE_PPM
     state: int = RUNNING
-    # What only a guest of a cell has.
+    # Fields for compatibility with a cell's slot.
     returned: int = 0
     escrow: int = 0
     bond: int = 0
@@ -66,12 +66,12 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.purse += credits
 
     def charge(self, model: EnergyModel, cpu_ns: int, memory_bytes: int, now_ns: int) -> None:
-        """Pays for what was used since the last call.
+        """Charges for usage since the last call.
 
         Args:
-            model: the node's.
-            cpu_ns: CPU time of the whole tree since its start.
-            memory_bytes: resident now; it counts from the last call on.
+            model: the node's energy model.
+            cpu_ns: the tree's cumulative CPU time.
+            memory_bytes: current resident memory, applied to the whole interval.
             now_ns: the run's clock.
         """
         self.cpu_ns = max(self.cpu_ns, cpu_ns)
@@ -96,5 +96,5 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.purse -= paid
 
     def affordable_ns(self, model: EnergyModel, credits: int) -> int:
-        """Returns the CPU time since the start at which so many more credits are spent."""
+        """Returns the cumulative CPU time at which `credits` more will have been spent."""
         return self.cpu_ns + credits * 1_000_000 // max(1, model.core_power_mw)

@@ -1,4 +1,4 @@
-"""What it means that a command ended with a status."""
+"""Maps a command's exit status to an outcome."""
 
 from __future__ import annotations
 
@@ -14,11 +14,7 @@ _FAULTS: Final = frozenset(
 
 
 def ending_of(status: int) -> tuple[Outcome, str, int | None]:
-    """Returns outcome, reason and exit code.
-
-    Args:
-        status: the exit code, or the negative number of the signal that ended it.
-    """
+    """Converts an exit code or negated signal number to (outcome, reason, exit code)."""
     if status >= 0:
         return "finished", "it ended by itself", status
     try:

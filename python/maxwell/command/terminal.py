@@ -1,8 +1,8 @@
-"""A command in the foreground: its terminal, its signals, and its stops, as under a shell.
+"""Terminal handling, signal forwarding and job control for a foreground command.
 
-The command is in Maxwell's process group, so that what the terminal sends reaches it by itself.
-Maxwell takes no notice of these signals, and hands on what somebody sent to it alone. When the
-command stops, Maxwell stops too: the shell shows the job as stopped, and `fg` continues both.
+The command shares Maxwell's process group and receives terminal signals directly. Maxwell forwards
+only signals sent to it alone. When the command stops, Maxwell stops too, so the shell shows a
+stopped job and `fg` resumes both.
 """
 
 from __future__ import annotations
@@ -31,16 +31,11 @@ _SIGNALS: Final = (
     signal.SIGWINCH,
 )
 _LEAVE_SCREEN: Final = "\x1b[?1047l\x1b[?25h\x1b[?1000l\x1b[?1002l\x1b[?1006l\x1b[?2004l\x1b[0m"
-"""Back to the normal screen, with a cursor, without reports of the mouse or of pasting."""
+"""Leaves the alternate screen, shows the cursor, and disables mouse and paste reporting."""
 
 
 class Foreground:
-    """Stands between the terminal and a command while it runs.
-
-    Args:
-        keeping: the command's keeper.
-        pid: the command.
-    """
+    """Forwards signals to a running command and restores the terminal afterwards."""
 
     def __init__(self, keeping: Keeping, pid: int) -> None:
         self._keeping = keeping
@@ -52,7 +47,7 @@ class Foreground:
         self._mask: set[signal.Signals | int] = set()
 
     def __enter__(self) -> Self:
-        """Begins to hand signals on."""
+        """Saves the terminal settings and starts forwarding signals."""
         if self._terminal is not None:
             with suppress(termios.error, OSError):
                 self._settings = termios.tcgetattr(self._terminal)
@@ -64,11 +59,10 @@ class Foreground:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Puts the terminal back, if the command was killed before it could."""
+        """Restores the terminal, in case the command was killed before it could."""
         if self._terminal is not None and self._settings is not None:
             self._restore(self._terminal, self._settings)
-        # What the terminal sent to both has ended the command and is not for what comes after it,
-        # even if nobody has had the time to hear it.
+        # Discard pending terminal signals, which were intended for the command.
         late: list[int] = []
         while self._heard and (sent := signal.sigtimedwait(self._heard, 0)):
             if sent.si_code <= 0:
@@ -78,17 +72,17 @@ class Foreground:
             signal.raise_signal(number)
 
     def stop(self) -> None:
-        """Stops with the command; returns when the shell lets both go on."""
+        """Suspends Maxwell along with the command; returns when resumed."""
         if _is_stopped(self._pid):
             os.kill(os.getpid(), signal.SIGSTOP)
-            # A shell lets the whole group go on; somebody else may have meant Maxwell alone.
+            # A shell resumes the whole group, but another sender may resume only Maxwell.
             if _is_stopped(self._pid):
                 self._keeping.signal(signal.SIGCONT)
 
     def _hand_on(self) -> None:
         while True:
             sent = signal.sigwaitinfo(self._heard)
-            # What the kernel sent, it sent to the whole group.
+            # Signals from the kernel have already reached the whole group.
             if sent.si_code <= 0:
                 self._keeping.signal(sent.si_signo)
 
@@ -96,7 +90,7 @@ class Foreground:
         ours = os.getpgrp()
         with suppress(termios.error, OSError):
             if self._owner == ours and os.tcgetpgrp(terminal) != ours:
-                os.tcsetpgrp(terminal, ours)  # a shell inside had taken it
+                os.tcsetpgrp(terminal, ours)  # A nested shell took the foreground.
             if os.tcgetpgrp(terminal) != ours or termios.tcgetattr(terminal) == settings:
                 return
             termios.tcsetattr(terminal, termios.TCSADRAIN, settings)  # type: ignore[arg-type]

@@ -1,9 +1,8 @@
-"""A command's processes without control groups: the descendants of this process, through `/proc`.
+"""Tracks a command's process tree through `/proc` when cgroups are unavailable.
 
-The keeper is the parent of every orphan (child subreaper), so that nobody leaves its tree, and the
-kernel hands it the CPU time of whoever has ended: what a child used reaches its parent when that
-waits for it, and the keeper at last. Only a child whose parent refuses to hear of its end (SIGCHLD
-ignored) is counted by what was seen of it.
+The supervisor is a child subreaper, so orphans stay in its tree. An exited process's CPU time
+passes to the parent that reaps it, and eventually to the supervisor. If a parent ignores SIGCHLD,
+its children are counted only up to their last sample.
 """
 
 from __future__ import annotations
@@ -40,25 +39,21 @@ class Tree:
         self._seen: list[int] | None = None
 
     def enter(self) -> None:
-        """Does nothing: whoever is born here is in the tree."""
+        """Does nothing, because descendants join the tree automatically."""
 
     def reaped(self, cpu_ns: int) -> None:
-        """Takes the CPU time of a child that was waited for, its own children included."""
+        """Adds the CPU time of a reaped child, including its children."""
         self._reaped_ns += cpu_ns
 
     def pids(self) -> list[int]:
-        """Returns the processes that live, parents before their children.
-
-        Right after `cpu_ns` these are the ones that it has seen.
-        """
+        """Returns the tree's PIDs, parents first, reusing a preceding `cpu_ns` scan."""
         seen, self._seen = self._seen, None
         return list(descendants()) if seen is None else seen
 
     def cpu_ns(self) -> int:
-        """Returns the CPU time of all that ever lived in it.
+        """Returns the tree's total CPU time, including exited processes.
 
-        Parents are read before their children, so that a child that ends in between is missed once
-        and never counted twice.
+        Parents are read first, so a child that exits mid-scan is missed once, never counted twice.
         """
         living_ns = 0
         unheard: dict[int, int] = {}
@@ -85,7 +80,7 @@ class Tree:
         return self._counted_ns
 
     def freeze(self, frozen: bool) -> None:
-        """Stops all of it, or lets go on what it stopped."""
+        """Stops all descendants, or resumes those that this method stopped."""
         if not frozen:
             for pid in self._stopped:
                 with suppress(OSError):
@@ -102,25 +97,25 @@ class Tree:
             if pid in known:
                 continue
             new.add(pid)
-            if stat_fields(pid)[:1] != [b"T"]:  # who was stopped before stays so afterwards
+            if stat_fields(pid)[:1] != [b"T"]:  # Already stopped processes must stay stopped.
                 with suppress(OSError):
                     os.kill(pid, signal.SIGSTOP)
                     self._stopped.add(pid)
         return new
 
     def kill(self) -> tuple[int, int]:
-        """Kills who is there; returns how many that were, and how many this user may not kill."""
+        """Kills descendants; returns the counts of killed and permission-denied processes."""
         return kill_each(descendants())
 
     def remove(self) -> None:
-        """Does nothing."""
+        """Does nothing, because there is no cgroup to remove."""
 
 
 def descendants() -> Iterator[int]:
     """Yields the descendants of this process, parents first.
 
-    A process's children are read after it was handed out: who is stopped or killed then has no more
-    of them that would be missed.
+    Children are listed after their parent is yielded, so a caller that stops or kills each process
+    cannot miss a fork.
     """
     children = _children if HAS_CHILDREN else _family()
     seen: set[int] = set()
@@ -135,7 +130,7 @@ def descendants() -> Iterator[int]:
 
 
 def kill_each(pids: Iterable[int]) -> tuple[int, int]:
-    """Kills processes; returns how many lived, and how many this user may not kill."""
+    """Sends SIGKILL; returns the counts of killed and permission-denied processes."""
     killed = refused = 0
     for pid in pids:
         if is_alive(pid):
@@ -163,11 +158,11 @@ def _children(pid: int) -> list[int]:
 
 
 HAS_CHILDREN: Final = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
-"""Whether this kernel was built with that file."""
+"""Whether the kernel provides `/proc/PID/task/TID/children`."""
 
 
 def _family() -> Callable[[int], list[int]]:
-    """Returns what `_children` does, from one look at all processes."""
+    """Returns a replacement for `_children`, built from one scan of `/proc`."""
     family: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdigit():
@@ -187,12 +182,12 @@ def stat_fields(pid: int) -> list[bytes]:
 
 
 def is_alive(pid: int) -> bool:
-    """Whether it is more than an entry that waits to be read."""
+    """Returns whether a process exists and is not a zombie."""
     return stat_fields(pid)[:1] not in ([], [b"Z"], [b"X"])
 
 
 def own_cpu_ns(pid: int, fields: list[bytes]) -> int:
-    """Returns the CPU time of a process without its children; `fields` are of `stat_fields`."""
+    """Returns a process's CPU time, excluding children. `fields` is from `stat_fields`."""
     try:
         return time.clock_gettime_ns((~pid << 3) | _CPUCLOCK_SCHED)
     except OSError:
@@ -200,7 +195,7 @@ def own_cpu_ns(pid: int, fields: list[bytes]) -> int:
 
 
 def _listens(pid: int) -> bool:
-    """Whether a process hears of its children's ends."""
+    """Returns False if a process ignores SIGCHLD."""
     try:
         ignored = int(read_whole(f"/proc/{pid}/status").partition(b"SigIgn:")[2].split()[0], 16)
     except (OSError, IndexError, ValueError):

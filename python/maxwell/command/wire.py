@@ -1,7 +1,7 @@
-"""Messages between Maxwell and the keeper of a command: tuples of plain values over a pipe.
+"""The pipe protocol between Maxwell and a supervisor: length-prefixed tuples.
 
-Both ends are the same Python program, so that `marshal` does, which costs no import; nobody else
-holds the pipes.
+`marshal` costs no import time and is safe here, because both ends run the same interpreter and the
+pipes are private.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, cast
 Message = tuple[object, ...]
 
 CONFINED: Final = "maxwell:confined"
-"""The first word of a command that `confine_outside` stands for."""
+"""A marker in `argv[0]` that runs the command through the sandbox's signal proxy."""
 _HEAD: Final = 4
 _READ_BYTES: Final = 1 << 16
 
@@ -22,7 +22,7 @@ def send(descriptor: int, *message: object) -> None:
     """Writes one message.
 
     Raises:
-        OSError: nobody reads any more.
+        OSError: the reader has closed the pipe.
     """
     data = marshal.dumps(message)  # type: ignore[arg-type]
     rest = memoryview(len(data).to_bytes(_HEAD, "little") + data)
@@ -31,10 +31,10 @@ def send(descriptor: int, *message: object) -> None:
 
 
 class Inbox:
-    """Takes messages from a pipe.
+    """Reads messages from a pipe.
 
     Attributes:
-        closed: whether the other end is gone.
+        closed: whether the writer has closed the pipe.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -47,7 +47,7 @@ class Inbox:
         return self._descriptor
 
     def read(self) -> list[Message]:
-        """Waits until something comes, and returns the messages that are whole."""
+        """Blocks until data arrives and returns all complete messages."""
         data = os.read(self._descriptor, _READ_BYTES)
         self.closed = not data
         self._buffer += data
@@ -61,7 +61,7 @@ class Inbox:
         return messages
 
     def one(self) -> Message | None:
-        """Waits for one message where no second can follow it; None when the other end is gone."""
+        """Reads one message, or None at EOF. Use only when no second message can be pending."""
         while not self.closed:
             for message in self.read():
                 return message
