@@ -1,7 +1,4 @@
-"""Fleet files: typed, checked, and refused with a hint when they are not what they seem to be.
-
-Names are loaded when they are first used.
-"""
+"""Parses and validates fleet files. Exported names are imported lazily."""
 
 from __future__ import annotations
 

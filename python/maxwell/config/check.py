@@ -1,4 +1,4 @@
-"""What must hold across the tables of a fleet, however it was made."""
+"""Cross-table validation for fleets, whether parsed from a file or built in code."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ BID_CAP_FACTOR: Final = 256
 """The market clamps bids to this many times the reserve."""
 INCOME_SHARES_PPM_MAX: Final = 1_000_000
 Use: TypeAlias = Literal["run", "node", "submission"]
-"""What a fleet is for: a run; a node of its own, without processes; or a node that is there, which
-knows itself what processes may name of it."""
+"""How a fleet is used: as a standalone run, as a daemon's configuration (no processes), or as a
+submission to a daemon, which validates references to its own resources.
+"""
 
 
 def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fleet") -> None:
-    """Checks names, references, sums and limits across the tables of a fleet.
+    """Validates names, references, totals and limits across the tables of a fleet.
 
     Args:
-        fleet: the fleet.
-        cpus: processors that cells may be pinned to; not checked when None.
-        where: for messages, such as the file's name.
+        cpus: number of CPUs available to cells; None skips this check.
+        where: prefix for error messages, such as the file name.
 
     Raises:
-        ConfigError: MX1006 to MX1011 and MX1014; the first mistake, with the others.
+        ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
     """
     check = FleetCheck(fleet, Mistakes(), where=where)
     check.references()
@@ -42,15 +42,12 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
 
 
 class FleetCheck:
-    """Checks a fleet in two steps, of which the first holds for one that is read in part.
+    """Validates a fleet in two steps. `references` also accepts a partly parsed fleet.
 
     Args:
-        fleet: the fleet.
-        mistakes: keeps what is wrong.
-        where: for messages, such as the file's name.
-        tables: where its records come from, by kind and name.
-        unread: names of tables that could not be read.
-        use: what it is for.
+        where: prefix for error messages, such as the file name.
+        tables: source table of each record, by kind and name.
+        unread: names of tables that failed to parse.
     """
 
     def __init__(
@@ -71,7 +68,7 @@ class FleetCheck:
         self._use = use
 
     def references(self) -> None:
-        """Checks that names are unique, and that what is named exists."""
+        """Checks that names are unique and that all references resolve."""
         self._names()
         fleet = self._fleet
         accounts = {account.name for account in fleet.accounts}
@@ -105,13 +102,13 @@ class FleetCheck:
                     self._add("process", name, key, text, "MX1007")
 
     def rules(self, cpus: int | None) -> None:
-        """Checks what the figures of a fleet must obey; for one that was read without mistakes.
+        """Checks limits and totals. The fleet must have parsed without errors.
 
         Args:
-            cpus: processors that cells may be pinned to; not checked when None.
+            cpus: number of CPUs available to cells; None skips this check.
 
         Raises:
-            ConfigError: there are mistakes, these or earlier ones.
+            ConfigError: this step or an earlier one recorded an error.
         """
         self._deterministic()
         self._cells(cpus)
@@ -132,7 +129,7 @@ class FleetCheck:
     def _add(
         self, kind: str, name: str, key: str, text: str, code: str, hint: str | None = None
     ) -> None:
-        """Keeps a mistake of a table, with its line where that is known."""
+        """Records an error for a table, with its line number if known."""
         table = self._tables.get((kind, name))
         place = self._where if table is None else table.place(key)
         label = f"{kind} {name!r}" if name else f"[{kind}]"
@@ -148,7 +145,7 @@ class FleetCheck:
         known: Collection[str],
     ) -> None:
         for word in named:
-            # A name that is missing or wrong has been refused where it stands.
+            # A table that failed to parse has already been reported.
             if word not in known and word not in self._unread:
                 hint = choices_hint(word, known)
                 self._add(kind, name, key, f"no {noun} {word!r}", "MX1008", hint)
@@ -232,8 +229,7 @@ class FleetCheck:
                 "MX1006",
                 f"from 1 to {CELLS_MAX}",
             )
-        # Two cells on one core would time each other's slices: the joules would be wrong. Virtual
-        # time does not care.
+        # Cells sharing a core would be charged for each other's slices. Virtual time is unaffected.
         elif cpus is not None and cells > cpus and not self._fleet.node.deterministic:
             self._add(
                 "node",
@@ -298,7 +294,7 @@ class FleetCheck:
 
 
 def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
-    """Returns what a fleet says that has no effect or is not real, in words for its operator."""
+    """Returns warnings about settings that are ignored, reduced or simulated."""
     warnings: list[str] = []
     if fleet.heat is not None and fleet.heat.simulated:
         warnings.append(

@@ -1,17 +1,15 @@
-"""The files of the host that a guest sees: its folders, and what it reads as standard input.
+"""Parses a guest's directory mounts and standard input.
 
-Folders are written in two ways.
-
-A table from guest path to host path::
+`dirs` is either a table from guest path to host path::
 
     dirs = { "/work" = "data", "/in" = "inputs:ro", "/t" = { host = "tools", read_only = true } }
 
-or a list in the order host, guest, options::
+or a list of `host:guest:options` strings::
 
     dirs = ["data:/work", "tools:/tools:ro"]
 
-A host path is relative to the fleet file, below the cache folder (`cache:fleet/out`), or a folder
-of an installed package (`pypi:package/share`). It must exist.
+A host path must exist. It is relative to the fleet file, the cache directory (`cache:fleet/out`) or
+an installed package (`pypi:package/share`).
 """
 
 from __future__ import annotations
@@ -32,10 +30,10 @@ if TYPE_CHECKING:
 
 
 def read_dirs(table: Table, base_dir: Path) -> tuple[DirConfig, ...]:
-    """Returns the folders of a process, sorted by guest path.
+    """Returns a process's directory mounts, sorted by guest path.
 
     Raises:
-        ConfigError: MX1004 for a value of another shape, MX1015 for a path that does not fit.
+        ConfigError: MX1004 for a wrong type, MX1015 for an invalid path.
     """
     if not table.has("dirs"):
         return ()
@@ -55,10 +53,10 @@ def read_dirs(table: Table, base_dir: Path) -> tuple[DirConfig, ...]:
 
 
 def read_stdin(table: Table, base_dir: Path) -> Path | bytes | None:
-    """Returns the file of a process's standard input, or the bytes that a program gives.
+    """Returns a process's standard input: a file path, or bytes passed through the API.
 
     Raises:
-        ConfigError: MX1004 for a value of another shape, MX1015 for a file that cannot be read.
+        ConfigError: MX1004 for a wrong type, MX1015 for an unreadable file.
     """
     if not table.has("stdin"):
         return None
@@ -67,7 +65,7 @@ def read_stdin(table: Table, base_dir: Path) -> Path | bytes | None:
         return value
     name = table.text("stdin", default="")
     if not isinstance(value, str):
-        return None  # the table has noted it
+        return None  # the type error is already recorded
     try:
         path = resolve_file(name, base_dir)
         with path.open("rb"):
@@ -124,7 +122,7 @@ def _from_text(table: Table, text: str, base_dir: Path) -> DirConfig:
 
 
 def _split_mode(text: str) -> tuple[str, bool]:
-    """Takes `:ro` or `:rw` off the end; returns the rest and whether it is read-only."""
+    """Strips a `:ro` or `:rw` suffix; returns the rest and the read-only flag."""
     head, colon, mode = text.rpartition(":")
     return (head, mode == "ro") if colon and mode in ("ro", "rw") else (text, False)
 

@@ -1,4 +1,4 @@
-"""Who opens with what: the defaults of funds, which depend on the other tables."""
+"""Computes the default opening funds of accounts and processes."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ def read_account(table: Table) -> AccountDraft:
 
 
 class Funded(NamedTuple):
-    """Accounts, with those that processes bring along, and processes; all have their funds."""
+    """Accounts, including implicit per-process ones, and processes with funds resolved."""
 
     accounts: tuple[AccountConfig, ...]
     processes: tuple[ProcessConfig, ...]
     by_default: frozenset[str]
-    """Processes whose funds nobody asked for."""
+    """Names of the processes that received the default funds."""
 
 
 def settle_funds(
@@ -54,12 +54,10 @@ def settle_funds(
     *,
     share_uj_max: int | None = None,
 ) -> Funded:
-    """Settles who opens with what.
+    """Resolves the opening funds of every account and process.
 
     Args:
-        accounts: those of the file.
-        drafts: its processes.
-        share_uj_max: the most of its account's funds that a process gets without asking.
+        share_uj_max: cap on the account share given to a process that does not set `funds`.
     """
     given = {account.name: account for account in accounts}
     shares = _open_shares(given, drafts, share_uj_max)
@@ -79,7 +77,7 @@ def settle_funds(
             by_default.append(draft.config.name)
         config = draft.config
         if share is not None:
-            # Its share is all that the account has for it, unless the account has an income.
+            # Only an account with income can refill a process beyond its share.
             budget_uj = config.default_budget_uj if account and account.income_share_ppm else None
             config = msgspec.structs.replace(config, funds_uj=share, default_budget_uj=budget_uj)
         processes.append(config)
@@ -106,10 +104,10 @@ def settle_funds(
 def _open_shares(
     accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], most_uj: int | None
 ) -> dict[str, int]:
-    """Returns by account what each process gets that asks for nothing.
+    """Returns, by account, the funds for each process that does not set `funds`.
 
-    That is an equal share of what the others leave, rounded down: the rest stays in the account.
-    One with an income can pay `most_uj` later.
+    Each gets an equal share of the unclaimed funds, rounded down; the remainder stays in the
+    account. An account with income allots the full `most_uj`, since it can pay later.
     """
     claimed: Counter[str] = Counter()
     open_counts: Counter[str] = Counter()
@@ -168,14 +166,14 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
 
 
 def fit_budget(fleet: FleetConfig, lowered: Collection[str]) -> FleetConfig:
-    """Lowers funds that nobody asked for to what the budget leaves, in equal shares rounded down.
+    """Reduces default funds to equal shares of the remaining budget, rounded down.
 
-    Funds that a process or its account says stay as they are, and so does a fleet whose budget
-    leaves nothing: checking it says why it is refused.
+    Explicit funds are unchanged. If no budget remains, the fleet is returned unchanged so that
+    validation reports the error.
 
     Args:
-        fleet: with its escrows.
-        lowered: processes whose funds nobody asked for.
+        fleet: a fleet whose escrows are already resolved.
+        lowered: names of the processes that received the default funds.
     """
     budget_uj, needed_uj = fleet.node.budget_uj, fleet.opening_uj + fleet.escrows_uj
     if budget_uj is None or budget_uj >= needed_uj:

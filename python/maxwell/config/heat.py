@@ -1,4 +1,4 @@
-"""`[heat]`: which sensor the node's thermal price and power cap follow."""
+"""Parses `[heat]`, which selects the sensor for thermal pricing and power capping."""
 
 from __future__ import annotations
 
@@ -51,5 +51,5 @@ def sensor_path(text: str, base_dir: Path) -> str:
 
 
 def peak_default(trip_c: int) -> int:
-    """Returns where a simulated part settles at full power: above trip, so that control acts."""
+    """Returns the default simulated peak: above the trip point, to trigger throttling."""
     return min(trip_c + PEAK_ABOVE_TRIP_C, PEAK_C_MOST)

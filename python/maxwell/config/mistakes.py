@@ -1,4 +1,4 @@
-"""All mistakes of a file in one go: each is kept with its place, and reading goes on."""
+"""Collects configuration errors so that they can be reported together."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 MISTAKES_MAX: Final = 20
-"""More than a screen of them help nobody, and each looks for near misses among all names."""
+"""Limits output to about one screen, and bounds the cost of spelling suggestions."""
 
 
 class Mistakes:
-    """What is wrong with one file.
+    """Collects the errors of one configuration file.
 
     Args:
-        file: its name, with which messages begin.
+        file: the file name that prefixes each message.
     """
 
     def __init__(self, file: str = "") -> None:
@@ -27,14 +27,14 @@ class Mistakes:
         self._found: list[ConfigError] = []
 
     def __bool__(self) -> bool:
-        """Whether there are any."""
+        """Returns whether any error was recorded."""
         return bool(self._found)
 
     def add(self, error: ConfigError) -> None:
-        """Keeps a mistake; the same one is kept once.
+        """Records an error, ignoring duplicates.
 
         Raises:
-            ConfigError: there are `MISTAKES_MAX`; see `check`.
+            ConfigError: the count reached `MISTAKES_MAX`; see `check`.
         """
         if all(error.message != known.message for known in self._found):
             self._found.append(error)
@@ -43,17 +43,17 @@ class Mistakes:
 
     @contextmanager
     def kept(self) -> Generator[None]:
-        """Keeps the mistake that ends the block."""
+        """Catches and records a `ConfigError` raised in the block."""
         try:
             yield
         except ConfigError as error:
             self.add(error)
 
     def check(self) -> None:
-        """Does nothing for a file that is right.
+        """Raises if any error was recorded.
 
         Raises:
-            ConfigError: the mistake of the first line, with the others as its `more`.
+            ConfigError: the error on the earliest line, with the others in `more`.
         """
         if self._found:
             first, *others = sorted(self._found, key=self._line_of)

@@ -1,6 +1,6 @@
-"""The table `[node]` alone, and a process's name: all that a command needs of a fleet file.
+"""Parses `[node]` and derives process names.
 
-Apart from the other tables, so that a command starts without what reads them.
+This module is separate so that a standalone command starts without importing the other parsers.
 """
 
 from __future__ import annotations
@@ -53,13 +53,11 @@ def parse_node(
     overridden: Collection[str] = (),
     cpus: int | None = None,
 ) -> NodeConfig:
-    """Checks the table `[node]` alone; what depends on the other tables is left to `check_fleet`.
+    """Parses `[node]` on its own. `check_fleet` performs the cross-table checks.
 
     Args:
-        data: the table.
-        source: for messages.
-        overridden: keys whose values came from the command line, for messages.
-        cpus: processors that cells may be pinned to; this process's own when None.
+        overridden: keys set on the command line, for error messages.
+        cpus: number of CPUs available to cells; defaults to this process's CPU affinity.
 
     Raises:
         ConfigError: MX1001 to MX1009.
@@ -82,17 +80,13 @@ def parse_node(
 
 
 def read_node(table: Table, cpus: int) -> NodeConfig:
-    """Reads the table `[node]`.
-
-    Args:
-        table: with `NODE_KEYS`.
-        cpus: processors that cells may be pinned to.
-    """
+    """Parses `[node]` for a machine with `cpus` available CPUs."""
     table.exclusive("power", "budget", hint="a run has a power cap or an energy budget; keep one")
     deterministic = table.boolean("deterministic", default=False)
     timed, slice_ns = _metering(table, deterministic=deterministic)
     cells = table.integer("cells", default=1 if deterministic else cpus, least=1, most=CELLS_MAX)
-    # A fleet runs on smaller machines too; `check_fleet` refuses what the command line asks for.
+    # Clamp the file's value so that a fleet runs on smaller machines. `check_fleet` rejects an
+    # excessive command-line value.
     missing = 0 if deterministic or "cells" in table.overridden else max(0, cells - cpus)
     return NodeConfig(
         cells=cells - missing,
@@ -134,12 +128,12 @@ CAN_TIME: Final = os.uname().machine == "x86_64"
 
 
 def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
-    """Returns whether guests are timed, and how long a slice of theirs is."""
+    """Returns whether metering is timed, and the slice length in nanoseconds if set."""
     counted_only = [key for key in ("quantum_fuel", "slice_quanta") if table.has(key)]
     usual = "counted" if deterministic or counted_only or not CAN_TIME else "timed"
     timed = table.choice("metering", ("counted", "timed"), default=usual) == "timed"
     if deterministic and "deterministic" in table.overridden:
-        return False, None  # The command line wants the same file in virtual time.
+        return False, None  # The command line overrides the file's metering mode.
     if timed and deterministic:
         table.refuse(
             "metering",

@@ -1,4 +1,4 @@
-"""The file of a node that stays up: a fleet file without processes, which come later."""
+"""Validates a daemon's configuration file: a fleet file without processes."""
 
 from __future__ import annotations
 
@@ -15,27 +15,21 @@ _HINTS: Final = {
     "process": "`maxwell submit FLEET.toml` hands processes to the node when it is up",
     "account": "`maxwell account new` opens one when the node is up, and it stays",
 }
-"""What such a file does not have, and what to do instead."""
+"""Tables that a daemon's configuration may not contain, with a hint for each."""
 _RUNS: Final = {
     "duration": "a node stays up until it is stopped",
     "deterministic": "a node lives on the real clock",
     "quality_bits_per_joule": "a node forgets who has ended, and what that was worth",
 }
-"""Keys of `[node]` that are for runs."""
+"""`[node]` keys that apply only to standalone runs, with the reason."""
 
 
 def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig]) -> None:
-    """Refuses what makes no sense for a node that stays up.
-
-    Args:
-        top: the whole file.
-        tables: its tables, read.
-        rewards: its rewards.
-    """
+    """Records an error for each setting that a daemon does not support."""
     for reward in rewards:
         table = tables.by_name.get(("reward", reward.name))
         if table is None:
-            continue  # it has no name, which was refused
+            continue  # the missing name is already reported
         if not reward.pays_credits:
             table.refuse(
                 "pays",

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from maxwell.config.check import Use
 
 DIGITS_MAX: Final = 64
-"""Of a number in a reward's options, whose integers are counts and bounds."""
+"""Digit limit for converting a reward option to an integer count or bound."""
 
 _TOP = ("node", "heat", "account", "sponsor", "reward", "request", "model", "process")
 _ACCOUNT = ("name", "funds", "income_share")
@@ -79,20 +79,16 @@ def load_fleet(
     node_overrides: Mapping[str, object] | None = None,
     use: Use = "run",
 ) -> FleetConfig:
-    """Reads, checks and expands a fleet file.
+    """Loads and validates a fleet file, expanding `count` into separate processes.
 
     Args:
         path: a TOML file of at most 4 MiB.
-        node_overrides: values for keys of `[node]` that take the place of the file's, such as
-            `{"power": "12 W"}` from the command line. Overriding `power` drops the file's `budget`
-            and the other way round.
-        use: what it is for.
-
-    Returns:
-        The fleet; each process has `count` 1.
+        node_overrides: values that override `[node]` keys, such as `{"power": "12 W"}`. Overriding
+            `power` drops the file's `budget`, and vice versa.
+        use: whether the fleet is a run, a daemon's configuration or a submission.
 
     Raises:
-        ConfigError: MX1001 to MX1015, with the file, the line where known, table, key and a hint.
+        ConfigError: MX1001 to MX1015, with the file, line if known, table, key and a hint.
     """
     file = Path(path)
     data, text = read_fleet(file)
@@ -130,17 +126,17 @@ def parse_fleet(
     funds_uj_max: int | None = None,
     use: Use = "run",
 ) -> FleetConfig:
-    """Checks and expands a fleet given as plain data.
+    """Validates and expands a fleet given as plain data.
 
     Args:
-        data: the tables of a fleet file, see docs/reference.
-        base_dir: folder that relative paths start from.
-        source: for messages; the word `fleet` when None.
-        node_overrides: as for `load_fleet`.
-        cpus: processors that cells may be pinned to; this process's own when None.
-        funds_uj_max: what a process opens with that asks for nothing; None is 20 J, or an equal
-            share of an account whose funds are given.
-        use: what it is for.
+        data: the tables of a fleet file; see docs/reference.
+        base_dir: base directory for relative paths.
+        source: origin shown in error messages; defaults to `fleet`.
+        node_overrides: see `load_fleet`.
+        cpus: number of CPUs available to cells; defaults to this process's CPU affinity.
+        funds_uj_max: opening funds of a process that does not set `funds`. None means 20 J, or an
+            equal share of its account's explicit funds.
+        use: see `load_fleet`.
 
     Raises:
         ConfigError: MX1001 to MX1015.
@@ -194,13 +190,13 @@ def parse_fleet(
         fleet = fund_default_budgets(fleet)
     fleet = fit_budget(settle_prices(fleet, {}), funded.by_default)
     if use == "node":
-        # What it has no budget for, comes in with time.
+        # Drop the derived budget: a daemon without a budget mints credits over time.
         fleet = msgspec.structs.replace(fleet, node=node)
     check = FleetCheck(
         fleet, mistakes, where=where.name, tables=tables.by_name, unread=tables.unread, use=use
     )
     check.references()
-    # Sums of a file with mistakes would be those of stand-ins.
+    # After a parse error, totals would be computed from placeholder values.
     mistakes.check()
     check.rules(processors)
     return fleet
@@ -233,7 +229,7 @@ def _reward(table: Table) -> RewardConfig:
 
 
 def _whole(value: object) -> object:
-    """Returns a number such as 1e6 as the integer that it is; others stay exact decimals."""
+    """Converts an integral decimal such as 1e6 to `int`; leaves other values unchanged."""
     if not isinstance(value, Decimal) or not value.is_finite() or value.adjusted() > DIGITS_MAX:
         return value
     return int(value) if value == value.to_integral_value() else value

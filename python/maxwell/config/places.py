@@ -1,7 +1,7 @@
-"""Where the keys of a TOML text stand, for messages: one pass over it, made when it is needed.
+"""Finds the line numbers of TOML tables and keys for error messages.
 
-The parser of the standard library keeps no positions. This one reads a text that is TOML already,
-and only as far as finding its tables and keys asks for.
+`tomllib` does not record positions. This single-pass scanner assumes valid TOML and parses only
+enough to locate tables and keys.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import re
 from typing import Final
 
 KEY_PARTS_MAX: Final = 8
-"""`a.b.c` has three; the parser's memory grows with their square. A fleet file needs four."""
+"""Limit on the parts of a dotted key, since `tomllib`'s memory use is quadratic in their number. A
+fleet file needs four.
+"""
 
 _BASIC: Final = r'"(?:[^"\\\n]|\\.)*+"'
 _LITERAL: Final = r"'[^'\n]*+'"
@@ -26,16 +28,18 @@ _STATEMENT: Final = re.compile(
     rf"[ \t]*+(?:(\[\[?+)[ \t]*+({_KEY})|({_KEY})[ \t]*+=|(?:#[^\n]*+)?)"
 )
 _REST: Final = re.compile(rf"(?:[^\"'#\[\]{{}}\n]++|{_TEXT}|#[^\n]*+)*+")
-"""What of a value comes before a bracket or the end of its line."""
+"""Matches a value up to the next bracket or newline."""
 _UNCLOSED: Final = r"""(?:\"{3}|'{3})[\s\S]*+|["'][^\n]*+"""
 _WORDS: Final = re.compile(
     rf"((?:{_PART}[ \t]*+\.[ \t]*+){{{KEY_PARTS_MAX}}}+)"
     rf"|{_TEXT}|({_UNCLOSED})|#[^\n]*+|[A-Za-z0-9_-]++"
 )
-"""Deep keys, texts, texts without an end, comments and words of a text that need not be TOML."""
+"""Matches overly deep keys, strings, unterminated strings, comments and bare words, even in invalid
+TOML.
+"""
 
 Place = tuple[str, int, str]
-"""A table, its place among those of its name, and a key in it, empty for the table itself."""
+"""Table name, index in its array of tables, and key (empty for the table itself)."""
 
 
 def deep_key_line(text: str) -> int | None:
@@ -46,7 +50,7 @@ def deep_key_line(text: str) -> int | None:
 
 
 def open_text_line(text: str) -> int | None:
-    """Returns the line where the first text begins that has no closing quote; None without one."""
+    """Returns the line where the first unterminated string starts, or None."""
     return _line_of(text, 2)
 
 
@@ -86,7 +90,7 @@ def find_places(text: str) -> dict[Place, int]:
 
 
 def _end_of_value(text: str, at: int) -> int:
-    """Returns where the next line begins that is in no text, list or table of this one."""
+    """Returns the offset of the first line after a possibly multi-line value."""
     depth = 0
     while True:
         rest = _REST.match(text, at)

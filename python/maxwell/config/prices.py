@@ -1,8 +1,8 @@
-"""What a reward pays: a quantity, or a multiple of what a result costs on this machine.
+"""Parses reward prices: a fixed amount, or a multiple of a result's measured cost.
 
-`pays = "2x"` is twice the joules that a result takes its worker alone. A trial finds them
-(`maxwell.node.trial`); until then the reward pays nothing yet, a sponsor that sets aside what its
-rewards expect has no escrow yet, and a budget that covers what the file hands out is open.
+`pays = "2x"` means twice the energy that a worker running alone uses per result. A trial run
+measures this (`maxwell.node.trial`). Until then the price, and any escrow or budget derived from
+it, is unresolved.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _RATIO: Final = re.compile(r"\s*([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*[x×]\s*", re.IG
 
 
 class Pay(TypedDict):
-    """The fields of a `RewardConfig` that say what it pays."""
+    """The pricing fields of a `RewardConfig`."""
 
     pays_credits: int
     pays_over_cost_ppm: int | None
@@ -38,11 +38,11 @@ class Pay(TypedDict):
 
 
 def read_pay(table: Table) -> Pay:
-    """Reads what a reward pays.
+    """Parses a reward's pricing keys.
 
     Raises:
-        ConfigError: MX1003 without `pays`, MX1005 and MX1006 for one that is no energy and no
-            multiple, MX1009 for a trial that nothing asks for.
+        ConfigError: MX1003 if `pays` is missing, MX1005 or MX1006 if it is invalid, MX1009 if
+            `trial` is combined with a fixed price.
     """
     table.required("pays", example='"5 mJ", or "2x" for twice what a result costs here')
     trial = table.name("trial") if table.has("trial") else ""
@@ -74,14 +74,13 @@ def read_pay(table: Table) -> Pay:
 
 
 def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
-    """Fills in what follows from the costs of results: pays, escrows and the budget.
+    """Derives reward prices, escrows and the budget from measured costs.
+
+    Once every reward is priced, the returned fleet has a budget or a power cap.
 
     Args:
-        fleet: checked or not.
-        costs: µJ of one result by the name of its reward; rewards that are missing stay open.
-
-    Returns:
-        The fleet; one whose rewards all say what they pay has a budget or a power cap.
+        fleet: a fleet, which need not be validated.
+        costs: µJ per result, by reward name. Missing rewards stay unpriced.
     """
     rewards = tuple(_settled(reward, costs.get(reward.name)) for reward in fleet.rewards)
     expected: Counter[str] = Counter()

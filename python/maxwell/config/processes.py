@@ -1,4 +1,4 @@
-"""`[[process]]`: reading one table, and the copies that it stands for."""
+"""Parses `[[process]]` tables and expands `count` into copies."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ RESTARTS: Final = ("never", "lost", "always")
 
 
 class ProcessDraft(NamedTuple):
-    """A process whose account and funds may still be open."""
+    """A process whose account and funds may still be unresolved."""
 
     config: ProcessConfig
     table: Table
@@ -138,7 +138,7 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
 
 
 def _check_module(table: Table) -> None:
-    """Refuses what makes no sense beside a module."""
+    """Requires `module` and rejects keys that apply only to commands."""
     table.required("module", example='"x.wasm"')
     for key in ("confine", "folder", "env_only", "spend_max"):
         if table.has(key):
@@ -152,7 +152,7 @@ def _check_module(table: Table) -> None:
 
 
 def _check_command(table: Table) -> None:
-    """Refuses what makes no sense beside a command."""
+    """Rejects an empty command and keys that apply only to modules."""
     for key in ("module", "args", "dirs", "requests", "models"):
         if table.has(key):
             table.refuse(
@@ -210,7 +210,7 @@ def _read_memory_max(table: Table, *, confine: bool) -> int:
 
 def _read_folder(table: Table, base_dir: Path) -> Path | None:
     if not table.has("folder"):
-        # Said, not left open: a node takes in fleets of many folders.
+        # Set explicitly, because a daemon accepts fleets from many directories.
         return base_dir if table.has("command") else None
     folder = base_dir / Path(table.text("folder", default="")).expanduser()
     if not folder.is_dir():

@@ -18,28 +18,28 @@ if TYPE_CHECKING:
 PROOF_RESOLVER: Final = "proof"
 TIERS: Final = ("T0", "T1", "T3", "T4")
 BATCH_MAX: Final = 1_024
-"""Inputs of one order, and of one call of a guest."""
+"""Maximum number of inputs per order and per guest call."""
 ROUNDS_MAX: Final = 1 << 20
 _KNOWN: Final = ("model", "inputs", "array", "tier", "batch", "rounds", "expires")
 _EXPIRES_NS: Final = 30_000_000_000
 
 
 class ProofOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What a sponsor orders."""
+    """Options of a reward that pays for verified inferences."""
 
     model: str
     """Name of a `[[model]]`."""
     inputs: str
     """A `.npy` or `.npz` file, relative to the fleet file: the sponsor's inputs, batch first."""
     array: str = ""
-    """Which array of an `.npz` file."""
+    """Name of the array to read from an `.npz` file."""
     tier: str = "T0"
     batch: int = 1
-    """Inputs of one order."""
+    """Number of inputs per order."""
     rounds: int = 1
     """How often each input is ordered, each time with another nonce; once at tier T1."""
     expires_ns: int = _EXPIRES_NS
-    """An order that is not delivered in this time is handed to somebody else."""
+    """Timeout after which an undelivered order is reassigned."""
 
 
 def is_proof(resolver: str) -> bool:
@@ -48,15 +48,11 @@ def is_proof(resolver: str) -> bool:
 
 
 def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
-    """Checks the options of a reward that pays for inferences.
-
-    Args:
-        options: the reward's own keys.
-        what: the reward's name for messages.
+    """Parses the options of a `proof` reward. `what` prefixes error messages.
 
     Raises:
-        ConfigError: MX1001 for an unknown option, MX1012 for one that does not fit, MX1005 and
-            MX1006 for a duration.
+        ConfigError: MX1001 for an unknown option, MX1012 for an invalid value, MX1005 or MX1006 for
+            an invalid duration.
     """
     if "hide_input" in options:
         raise ConfigError(
@@ -83,7 +79,7 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
             raise _bad(what, "expires", expires, 'at least "1 s": an answer takes an epoch')
     rounds = _integer(options, "rounds", 1, ROUNDS_MAX, what)
     if rounds > 1 and tier == "T1":
-        # Sums depend on no nonce: those of the first round would be paid in every other.
+        # T1 sums do not depend on the nonce, so later rounds could replay the first.
         raise _bad(what, "rounds", rounds, "1 at tier T1, which cannot tell a replay; or T0 or T3")
     return ProofOptions(
         model=_text(options, "model", 'the name of a [[model]], such as model = "digits"', what),

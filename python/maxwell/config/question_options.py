@@ -27,7 +27,7 @@ _PREDICATE: Final = ("test", "from", "to", "deadline")
 
 
 class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """A text that is fed symbol by symbol."""
+    """Options of a `stream` reward, which reveals a text symbol by symbol."""
 
     file: str
     """A path relative to the fleet file, or `cache:path`."""
@@ -36,12 +36,12 @@ class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
     chunk: int = 1
     """Symbols that one `observe` reveals."""
     limit: int | None = None
-    """Only the first symbols of the file."""
+    """Maximum number of symbols to read from the file."""
     deadline_ns: int | None = None
 
 
 class PredicateOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """A property of numbers that the host checks."""
+    """Options of a `predicate` reward, for which the host tests a property of numbers."""
 
     test: str
     least: int
@@ -53,21 +53,16 @@ QuestionOptions: TypeAlias = StreamOptions | PredicateOptions
 
 
 def is_question(resolver: str) -> bool:
-    """Returns whether a reward pays for beliefs by the bit rather than for results."""
+    """Returns whether a resolver pays per bit for predictions rather than per result."""
     return resolver in QUESTION_RESOLVERS
 
 
 def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -> QuestionOptions:
-    """Checks the options of a question.
-
-    Args:
-        resolver: `stream` or `predicate`.
-        options: the reward's own keys.
-        what: the reward's name for messages.
+    """Parses `stream` or `predicate` options. `what` prefixes error messages.
 
     Raises:
-        ConfigError: MX1001 for an unknown option, MX1012 for one that does not fit, MX1005 and
-            MX1006 for a duration.
+        ConfigError: MX1001 for an unknown option, MX1012 for an invalid value, MX1005 or MX1006 for
+            an invalid duration.
     """
     known = _STREAM if resolver == "stream" else _PREDICATE
     for key in options:

@@ -12,10 +12,10 @@ from typing import Final, Literal
 import msgspec
 
 FUNDS_UJ_DEFAULT: Final = 20_000_000
-"""20 J: what the simulated economies of the example fleet survived on."""
+"""20 J, which was enough to sustain the example fleet in simulations."""
 MEMORY_MAX_BYTES_DEFAULT: Final = 512 << 20
 COMMAND_MEMORY_MAX_BYTES: Final = 1 << 62
-"""Nobody's limit: a command pays rent, and nothing else stops it unless its user says so."""
+"""Effectively unlimited: by default only rent constrains a command's memory."""
 CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
 """The default memory limit of a confined command."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
@@ -28,19 +28,19 @@ RESERVE_PPM_DEFAULT: Final = 1_000_000
 QUANTUM_FUEL_DEFAULT: Final = 800_000
 SLICE_QUANTA_DEFAULT: Final = 10
 HORIZON_DIVISOR: Final = 4
-"""The default horizon is the fleet's mean opening purse over this."""
+"""The default horizon is the fleet's mean opening purse divided by this value."""
 
 
 Metering = Literal["counted", "timed"]
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What the node itself is told: its size, its cap and its rules."""
+    """The `[node]` table: cell count, energy limit and scheduler settings."""
 
     cells: int = 1
     """Worker processes, each pinned to one core."""
     cells_missing: int = 0
-    """Further ones that the fleet asks for, and for which this machine has no core."""
+    """Number of requested cells that were dropped for lack of CPU cores."""
     power_mw: int | None = None
     """Power cap; excludes `budget_uj`."""
     budget_uj: int | None = None
@@ -60,29 +60,29 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     quantum_fuel: int = QUANTUM_FUEL_DEFAULT
     slice_quanta: int = SLICE_QUANTA_DEFAULT
     quality_bits_per_joule: int | None = None
-    """Bits per joule of quality one; None leaves every quality at one."""
+    """Bits per joule that correspond to a quality of 1; None fixes all qualities at 1."""
     metering: Metering = "counted"
-    """Whether guests count what they do, or a timer interrupts them."""
+    """Whether guests are metered by counting fuel or by timer interrupts."""
     slice_ns: int | None = None
-    """Time of a slice of timed guests; None: by how many there are."""
+    """Slice length for timed guests; None derives it from the number of guests."""
 
 
 SIMULATED: Final = "simulated"
-"""No sensor at all: a model of a part that the node's own metered power heats."""
+"""Sensor name that selects a thermal model driven by the node's metered power."""
 
 
 class HeatConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Which temperature the node's prices and power cap follow; degrees Celsius."""
+    """The `[heat]` table: thermal pricing and power capping, in degrees Celsius."""
 
     sensor: str
-    """`auto`, a file, a folder as under `/sys/class`, or `simulated`."""
+    """`auto`, `simulated`, a file, or a directory laid out like those in `/sys/class`."""
     trip_c: int = 90
-    """The guard keeps below this."""
+    """Temperature limit that the thermal guard enforces."""
     reference_c: int = 45
-    """Where relative heat is zero."""
+    """Temperature at which relative heat is zero."""
     inlet_c: int = 25
     peak_c: int = 100
-    """Where a simulated part would settle at the node's full power."""
+    """Simulated steady-state temperature at full power."""
 
     @property
     def simulated(self) -> bool:
@@ -91,7 +91,7 @@ class HeatConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Who pays."""
+    """An account that funds processes."""
 
     name: str
     funds_uj: int
@@ -101,16 +101,16 @@ class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SponsorConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Who pays for results."""
+    """A sponsor that pays rewards from an escrow."""
 
     name: str
     escrow_uj: int
     covers_results: bool = False
-    """Whether its escrow is what its rewards pay for the results they expect."""
+    """Whether the escrow is derived from the rewards' prices and expected result counts."""
 
 
 class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What a sponsor pays for."""
+    """A reward that a sponsor offers for results."""
 
     sponsor: str
     name: str
@@ -122,26 +122,26 @@ class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, object] = {}
     """The resolver's own keys, checked by `maxwell.market.resolvers`."""
     pays_over_cost_ppm: int | None = None
-    """What it pays in parts of what a result costs its worker alone on this machine."""
+    """Price in ppm of a result's cost, measured with the worker running alone here."""
     cost_credits: int | None = None
-    """That cost, once it is known."""
+    """Measured cost per result; None before the trial."""
     trial: str = ""
-    """The process whose work is tried; the first that works for the reward when empty."""
+    """Process to measure in the trial; empty selects the first that lists this reward."""
     results: int | None = None
-    """How many are expected: what a sponsor without an escrow of its own sets aside."""
+    """Expected number of results, used to size the sponsor's default escrow."""
 
 
 class RequestConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Which outbound requests the operator makes for processes, and at which price."""
+    """A rule that allows and prices outbound HTTP requests from processes."""
 
     name: str
     url: str
-    """Requests go to this place, and to this path or below it."""
+    """Allowed origin and path prefix."""
     methods: tuple[str, ...] = ("GET", "POST")
     price_credits: int = 0
-    """Credits of each request that left."""
+    """Price per request sent."""
     price_per_kib_credits: int = 0
-    """Credits of each KiB begun, both ways together."""
+    """Price per KiB of request and response combined, rounded up."""
     timeout_ns: int = 30_000_000_000
     request_bytes_max: int = 64 << 10
     answer_bytes_max: int = 256 << 10
@@ -156,21 +156,21 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     onnx: str = ""
-    """A file, relative to the fleet file."""
+    """Path of the ONNX file, relative to the fleet file."""
     digest: str = ""
-    """Without a file: a model of the local store; with one: what it must be."""
+    """Expected model digest. Without `onnx`, selects a model from the local store."""
     calibration: str = ""
     """A `.npy` file of real inputs, for scales that the ONNX file leaves open."""
     batch_max: int = 64
-    """Inputs of one call."""
+    """Maximum number of inputs per call."""
     hiding: bool = False
     """Whether its proofs hide its weights."""
     security: int = 100
-    """Bits of its proofs."""
+    """Security level of the model's proofs, in bits."""
 
 
 class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A folder of the host that a guest sees."""
+    """A host directory mounted into a guest."""
 
     guest: str
     """Absolute path inside the guest."""
@@ -184,15 +184,15 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     account: str
     module: str = ""
-    """What a cell runs,"""
+    """WebAssembly module to run; mutually exclusive with `command`."""
     command: tuple[str, ...] = ()
-    """or a Linux command, with its arguments."""
+    """Linux command to run, with its arguments."""
     confine: bool = False
-    """Whether the command sees its folder and the system alone."""
+    """Whether the command is sandboxed to its working directory and system directories."""
     folder: Path | None = None
-    """Where the command works; None is the fleet file's."""
+    """The command's working directory; None means the fleet file's directory."""
     env_only: bool = False
-    """Whether the command has the variables of `env` and none of the node's."""
+    """Whether the command gets only `env`, without inheriting the node's environment."""
     spend_max_microusd: int | None = None
     """Lifetime limit on the cost of the command's model calls."""
     energy_max_uj: int | None = None
@@ -208,9 +208,9 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     env: tuple[tuple[str, str], ...] = ()
     dirs: tuple[DirConfig, ...] = ()
     stdin: Path | None = None
-    """The file that it reads as its standard input; None is nothing."""
+    """File to use as standard input; None means empty input."""
     stdin_data: bytes | None = None
-    """What it reads instead, where a program gave it."""
+    """Standard input passed as bytes through the API, instead of `stdin`."""
     funds_uj: int = FUNDS_UJ_DEFAULT
     """Opening purse, leased from the account."""
     urgency_millis: int = URGENCY_MILLIS_DEFAULT
@@ -218,21 +218,23 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     bid_ppm: int | None = None
     """An explicit bid instead of the proxy's."""
     horizon_uj: int | None = None
-    """Own consumption that the purse is spread over; None is `FleetConfig.horizon_default_uj`."""
+    """Energy use over which bidding spreads the purse; defaults to
+    `FleetConfig.horizon_default_uj`.
+    """
     rewards: tuple[str, ...] = ()
     requests: tuple[str, ...] = ()
     """Names of the request rules it may use."""
     models: tuple[str, ...] = ()
-    """Names of the models it may have run, besides those of its rewards."""
+    """Names of the models that the process may call, besides those of its rewards."""
     memory_max_bytes: int = MEMORY_MAX_BYTES_DEFAULT
     count: int = 1
     start_after_ns: int = 0
     deadline_ns: int | None = None
-    """After its start; the process then ends with `deadline`."""
+    """Time limit from process start, after which it exits with reason `deadline`."""
     top_up: bool = False
     """Whether its account refills its purse; see `maxwell.node.top_up`."""
     restart: Literal["never", "lost", "always"] = "never"
-    """When a node that stays up starts it again."""
+    """Restart policy, applied only by a daemon."""
 
     @property
     def has_lifetime_limit(self) -> bool:
@@ -241,7 +243,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A whole fleet."""
+    """The complete configuration of a fleet."""
 
     node: NodeConfig
     accounts: tuple[AccountConfig, ...]
@@ -252,7 +254,7 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
     heat: HeatConfig | None = None
     processes: tuple[ProcessConfig, ...]
     base_dir: Path
-    """Folder that relative paths start from: the fleet file's."""
+    """Base directory for relative paths: the directory of the fleet file."""
 
     @property
     def opening_uj(self) -> int:
@@ -266,7 +268,7 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_priced(self) -> bool:
-        """Whether every reward says what it pays, so that the fleet can run."""
+        """Whether every reward has a resolved price, which the fleet needs in order to run."""
         return all(reward.pays_credits for reward in self.rewards)
 
     @property

@@ -1,4 +1,4 @@
-"""`[[request]]`: which outbound requests the operator makes for guests."""
+"""Parses `[[request]]` rules, which allow outbound HTTP requests from guests."""
 
 from __future__ import annotations
 

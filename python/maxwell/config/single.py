@@ -1,4 +1,4 @@
-"""The fleet of one: what `maxwell run x.wasm --budget 5J -- args` means."""
+"""Builds the single-process fleet for `maxwell run x.wasm --budget 5J -- args`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ if TYPE_CHECKING:
     from maxwell.config.records import FleetConfig
 
 OPENING_FUNDS: Final = "2 J"
-"""Under a power cap: admission of the largest known module (1.1 J), bond and runway, and little
-more, so that what the guest burns is what the cap mints."""
+"""Opening funds under a power cap. They cover little more than admission of the largest known
+module (1.1 J), the bond and the runway, so that the cap governs the guest's consumption.
+"""
 
 
 def single_module(
@@ -51,7 +52,7 @@ def single_module(
     """
     source = Source("command line")
     node_table: dict[str, object] = {"cells": 1, **(node or {})}
-    # First: a mistake in the budget would be one in the funds too.
+    # Validate the node first, or an invalid budget would also be reported as invalid funds.
     parse_node(node_table, source=source, overridden=(node or {}).keys() - {"cells"})
     process_table: dict[str, object] = {
         "name": name or process_name(module),

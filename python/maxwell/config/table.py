@@ -1,7 +1,7 @@
-"""Reading one TOML table: typed keys, each read at most once, and unknown ones refused.
+"""Typed access to one TOML table, rejecting unknown keys.
 
-Every error names the file, the line where it can be found, the table and the key. With `Mistakes`
-a table keeps what is wrong and gives a stand-in for the value, so that reading goes on.
+Every error names the file, the line if known, the table and the key. Given `Mistakes`, a table
+records errors and returns placeholder values so that parsing can continue.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ if TYPE_CHECKING:
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_FILES = frozenset({"module", "dirs", "stdin"})
-"""Keys that name files of this machine, which may be any bytes; guests get texts in UTF-8."""
+"""Keys that hold host paths, which may be arbitrary bytes. Other strings must be UTF-8."""
 TEXT_LENGTH_MAX = 65_536
 LIST_LENGTH_MAX = 4_096
 
 
 class Source:
-    """Where a fleet's text came from, to name lines in errors.
+    """The origin of a fleet, used to add line numbers to errors.
 
     Args:
-        name: the file's name, or a word for data that came from a program.
-        text: the file's text, or None; valid TOML.
+        name: the file name, or a label for data passed through the API.
+        text: the file's contents, which must be valid TOML, or None.
     """
 
     def __init__(self, name: str, text: str | None = None) -> None:
@@ -55,16 +55,15 @@ class Source:
 
     @cached_property
     def _places(self) -> dict[Place, int]:
-        """Found for the first message: a file that is right is not read twice."""
+        """Line numbers, computed on the first error so that valid files are scanned once."""
         return {} if self._text is None else find_places(self._text)
 
     def locate(self, table: str, index: int | None, key: str | None) -> str:
-        """Returns `file:line` of a key, else of its table, or the file when neither is known.
+        """Returns `file:line` of a key, falling back to its table and then to the file name.
 
         Args:
-            table: its name; empty for the file, whose keys are tables.
-            index: its place among `[[table]]`; None for `[table]`.
-            key: in the table.
+            table: the table name; empty for the root table.
+            index: position in a `[[table]]` array; None for `[table]`.
         """
         if not table:
             table, key = key or "", None
@@ -77,17 +76,15 @@ class Source:
 
 
 class Table:
-    """One TOML table being read.
+    """Reads and validates the values of one TOML table.
 
     Args:
-        data: the table.
-        source: for messages.
-        path: the table's name, such as `process`; empty for the whole file.
-        index: position among tables of this name, for `[[process]]`.
-        known: every key that the table may have.
-        open_keys: whether unknown keys are left for `rest`.
-        overridden: keys whose values came from the command line, for messages.
-        mistakes: keeps what is wrong; None raises the first.
+        path: the table name, such as `process`; empty for the root table.
+        index: position in an array of tables such as `[[process]]`.
+        known: the allowed keys.
+        open_keys: whether unknown keys are allowed and returned by `rest`.
+        overridden: keys set on the command line, for error messages.
+        mistakes: the error collector; None raises on the first error.
     """
 
     def __init__(
@@ -125,16 +122,16 @@ class Table:
                     )
 
     def fail(self, key: str | None, text: str, *, code: str, hint: str | None = None) -> NoReturn:
-        """Raises a ConfigError that says where: without this value the table cannot be read on."""
+        """Raises a `ConfigError` with the key's location, for errors that stop parsing."""
         raise ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint)
 
     def refuse(self, key: str | None, text: str, *, code: str, hint: str | None = None) -> None:
-        """Keeps a mistake, after which the table can be read on; without `Mistakes` it raises."""
+        """Records a recoverable error, or raises it if there is no error collector."""
         self._keep(ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint))
 
     @contextmanager
     def placed(self, key: str) -> Generator[None]:
-        """Takes the mistake of a block that checks a value, and says where the value stands."""
+        """Records a `ConfigError` raised in the block, prefixed with the key's location."""
         try:
             yield
         except ConfigError as error:
@@ -142,7 +139,7 @@ class Table:
 
     @contextmanager
     def kept(self) -> Generator[None]:
-        """Takes the mistake that ends a block, so that the other keys are read too."""
+        """Records a `ConfigError` raised in the block so that parsing can continue."""
         try:
             yield
         except ConfigError as error:
@@ -166,7 +163,7 @@ class Table:
         return key in self._data
 
     def raw(self, key: str) -> object:
-        """Returns a value as it is."""
+        """Returns a value without validation."""
         return self._data[key]
 
     def rest(self) -> dict[str, object]:
@@ -174,19 +171,19 @@ class Table:
         return {key: value for key, value in self._data.items() if key not in self._known}
 
     def required(self, key: str, *, example: str) -> None:
-        """Refuses a table without the key."""
+        """Reports an error if the key is missing."""
         if key not in self._data and not self.misspelt(key):
             self.refuse(None, f"{key!r} is missing", code="MX1003", hint=f"add {key} = {example}")
 
     def misspelt(self, key: str) -> bool:
-        """Returns whether an unknown key, which has been refused, was meant to be this one."""
+        """Returns whether an already reported unknown key is a likely misspelling of `key`."""
         if self._open_keys:
             return False
         others = (other for other in self._data if other not in self._known)
         return any(near_miss(other, (key,)) for other in others)
 
     def exclusive(self, key: str, other: str, *, hint: str) -> None:
-        """Refuses a table with both keys."""
+        """Reports an error if both keys are set."""
         if key in self._data and other in self._data:
             self.refuse(key, f"{key!r} and {other!r} exclude each other", code="MX1009", hint=hint)
 
@@ -206,7 +203,7 @@ class Table:
         return text
 
     def text(self, key: str, *, default: str) -> str:
-        """Returns a text without NUL characters."""
+        """Returns a string, rejecting NUL characters."""
         value = self._data.get(key, default)
         if not isinstance(value, str):
             self._wrong_type(key, value, expected="a text")
@@ -215,7 +212,7 @@ class Table:
         return value
 
     def choice(self, key: str, words: Sequence[str], *, default: str) -> str:
-        """Returns one of some words."""
+        """Returns a string that must be one of `words`."""
         word = self.text(key, default=default)
         if word in words:
             return word
@@ -224,7 +221,6 @@ class Table:
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
-        """Returns a truth value."""
         value = self._data.get(key, default)
         if not isinstance(value, bool):
             self._wrong_type(key, value, expected="true or false")
@@ -248,7 +244,7 @@ class Table:
         return value
 
     def ratio(self, key: str, *, default: int, scale: int) -> int:
-        """Returns a number from 0 to 1, times `scale`, refused when finer than 1 / scale."""
+        """Returns a ratio in [0, 1] times `scale`, rejecting precision finer than 1 / scale."""
         if key not in self._data:
             return default
         value = self._data[key]
@@ -303,7 +299,7 @@ class Table:
         return value
 
     def texts(self, key: str) -> tuple[str, ...]:
-        """Returns a list of texts, empty when the key is not given."""
+        """Returns a list of strings; empty if the key is absent."""
         if key not in self._data:
             return ()
         value = self._data[key]
@@ -323,7 +319,7 @@ class Table:
         return tuple(texts)
 
     def pairs(self, key: str) -> tuple[tuple[str, str], ...]:
-        """Returns a table of texts as pairs sorted by key, empty when not given."""
+        """Returns a table of strings as pairs sorted by key; empty if the key is absent."""
         if key not in self._data:
             return ()
         value = self._data[key]
@@ -388,7 +384,7 @@ class Table:
         return value
 
     def _fits(self, key: str, count: int) -> bool:
-        """Refuses a list that is too long."""
+        """Returns whether a list is within the length limit, reporting an error if not."""
         if count > LIST_LENGTH_MAX:
             self.refuse(
                 key,
@@ -399,16 +395,16 @@ class Table:
         return count <= LIST_LENGTH_MAX
 
     def _check_plain(self, key: str, text: str) -> None:
-        """Refuses a text that no guest and no file system can be given."""
+        """Rejects a string that contains NUL, is too long or is not valid UTF-8."""
         if "\0" in text:
             self.refuse(key, f"{key}: contains a NUL character", code="MX1006")
         if len(text) > TEXT_LENGTH_MAX:
             self.refuse(key, f"{key}: longer than {TEXT_LENGTH_MAX:,} characters", code="MX1006")
         elif key not in HOST_FILES and not is_unicode(text):
-            # A word of the command line in another encoding.
+            # A command-line argument in another encoding.
             self.refuse(
                 key,
-                # As a shell writes these bytes.
+                # Show the bytes in shell escape notation.
                 f"{key}: not UTF-8: {_short(text)}".replace("\\udc", "\\x"),
                 code="MX1006",
                 hint="guests get texts in UTF-8, and this one came in another encoding: check the "
@@ -425,7 +421,7 @@ class Table:
 
 
 def is_unicode(text: str) -> bool:
-    """Returns whether a text can be written as UTF-8; words of a command line need not be."""
+    """Returns whether a string encodes as UTF-8; command-line arguments may not."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -441,6 +437,6 @@ def _energy(uj: int) -> str:
 def _short(value: object) -> str:
     try:
         text = repr(value) if not isinstance(value, Decimal) else str(value)
-    except ValueError:  # an integer beyond Python's limit for decimal texts
+    except ValueError:  # exceeds Python's int-to-string digit limit
         return "a number of thousands of digits"
     return text if len(text) <= 64 else text[:64] + "…"

@@ -1,4 +1,4 @@
-"""The tables of a fleet file: how many there may be, and reading all of one name."""
+"""Reads the top-level tables of a fleet file and limits their number."""
 
 from __future__ import annotations
 
@@ -16,22 +16,17 @@ if TYPE_CHECKING:
 
 PROCESSES_MAX: Final = 4_096
 TABLES_MAX: Final = 4_096
-"""Accounts, sponsors, rewards, requests and models, of each: no more than processes."""
+"""Limit on each of accounts, sponsors, rewards, requests and models."""
 LISTS: Final = ("account", "sponsor", "reward", "request", "model", "process")
 
 Record = TypeVar("Record")
 
 
 class Tables:
-    """Reads the lists of tables of a file; one that cannot be read is left out.
-
-    Args:
-        top: the whole file.
-        source: for messages.
-        mistakes: keeps what is wrong.
+    """Reads a file's top-level tables, recording and skipping those that fail to parse.
 
     Raises:
-        ConfigError: MX1006 for more than a fleet may have, before any table is read.
+        ConfigError: MX1006 if there are too many tables, before any is parsed.
     """
 
     def __init__(self, top: Table, source: Source, mistakes: Mistakes) -> None:
@@ -39,7 +34,7 @@ class Tables:
         self._source = source
         self._mistakes = mistakes
         self.unread: set[str] = set()
-        """Names of tables that were left out: whoever refers to them is right."""
+        """Names of the skipped tables. References to them are not reported as errors."""
         self.by_name: dict[tuple[str, str], Table] = {}
         """Tables by their kind and name."""
         for key in LISTS:
@@ -97,7 +92,7 @@ class Tables:
         *,
         open_keys: bool = False,
     ) -> list[Record]:
-        """Returns what `read` makes of each `[[key]]`."""
+        """Parses each `[[key]]` table with `read`."""
         if not self._top.has(key):
             return []
         records: list[Record] = []
@@ -132,12 +127,12 @@ class Tables:
 
 
 def _items(top: Table, key: str) -> Sequence[object]:
-    """Returns what stands for the tables of a name; one item that is no table for no list."""
+    """Returns the items of `[[key]]`, or `(None,)` if the value is not an array."""
     value = top.raw(key) if top.has(key) else ()
     return cast(Sequence[object], value) if isinstance(value, (list, tuple)) else (None,)
 
 
 def _copies(process: object) -> int:
-    """Returns how many processes a table stands for, as far as it may: more is its own mistake."""
+    """Returns a process table's `count`, clamped. Range errors are reported separately."""
     count = cast(Mapping[str, object], process).get("count") if isinstance(process, Mapping) else 1
     return min(count, COUNT_MAX) if isinstance(count, int) and count > 0 else 1

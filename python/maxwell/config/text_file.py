@@ -1,4 +1,4 @@
-"""Reading a text that a person saved: with the marks that editors and Windows leave in it."""
+"""Reads text files, handling byte order marks and Windows line endings."""
 
 from __future__ import annotations
 
@@ -22,20 +22,19 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-"""How a text begins that says its encoding; that of UTF-32 begins like that of UTF-16."""
+"""Byte order marks. UTF-32 precedes UTF-16 because their marks share a prefix."""
 
 
 def read_text(file: Path, *, what: str, such_as: str, too_long: str) -> str:
-    """Returns a file's text, its lines ended by a newline alone.
+    """Reads a text file and normalises line endings to LF.
 
     Args:
-        file: the path.
-        what: what kind of file it is, such as `fleet file`.
-        such_as: a good name for one.
-        too_long: the hint when it is larger than 4 MiB.
+        what: file type for error messages, such as `fleet file`.
+        such_as: example file name for hints.
+        too_long: hint for a file larger than 4 MiB.
 
     Raises:
-        ConfigError: MX1002 when it cannot be read or is no text.
+        ConfigError: MX1002 if the file is unreadable or not text.
     """
     try:
         data = read_file(file, FILE_BYTES_MAX)
@@ -50,10 +49,10 @@ def read_text(file: Path, *, what: str, such_as: str, too_long: str) -> str:
 
 
 def decode_text(data: bytes, *, name: str) -> str:
-    """Returns the text of a file's bytes: UTF-8, or what the mark at its beginning says.
+    """Decodes bytes according to their byte order mark, defaulting to UTF-8.
 
     Raises:
-        ConfigError: MX1002 for another encoding; the message names the line.
+        ConfigError: MX1002 for any other encoding; the message names the line.
     """
     mark, encoding = next((m for m in _MARKS if data.startswith(m[0])), (b"", "utf-8"))
     try:

@@ -1,4 +1,4 @@
-"""Why a text is no TOML, as the person who typed it can see it."""
+"""Translates TOML syntax errors into actionable messages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SHOWN_MAX: Final = 64
 
 
 class Cause(NamedTuple):
-    """What is wrong, in which line, and what to write instead."""
+    """A syntax error's line number, description and suggested fix."""
 
     line: int | None
     text: str
@@ -25,12 +25,7 @@ class Cause(NamedTuple):
 
 
 def find_cause(text: str, error: Exception) -> Cause:
-    """Returns why a text is no TOML.
-
-    Args:
-        text: the whole text.
-        error: what the parser said.
-    """
+    """Diagnoses the error that `tomllib` raised for `text`."""
     if isinstance(error, RecursionError):
         return Cause(None, "lists or tables nested too deeply", None)
     position = _POSITION.search(str(error))
@@ -47,7 +42,7 @@ def find_cause(text: str, error: Exception) -> Cause:
 
 
 def _at_the_end(text: str, lines: list[str], said: str) -> Cause:
-    """The parser went through all of the text: for a quote that never came, or to its last line."""
+    """Diagnoses an error at end of input: an unterminated string or a bad last line."""
     opened = open_text_line(text)
     if opened is not None:
         return Cause(opened, f"a text has no closing quote: {_short(lines[opened - 1])}", None)
@@ -57,7 +52,7 @@ def _at_the_end(text: str, lines: list[str], said: str) -> Cause:
 
 
 def _in_line(line: str, at: int, said: str) -> tuple[str, str | None]:
-    """Returns what is wrong at a place of a line, and what to do about it."""
+    """Returns a description and a hint for the syntax error at offset `at` of a line."""
     if line.lstrip().startswith(("```", "~~~")):
         return "a Markdown fence", "delete this line and the one that ends the block"
     char, rest = line[at : at + 1], line[at:].strip()
@@ -87,7 +82,7 @@ def _in_line(line: str, at: int, said: str) -> tuple[str, str | None]:
 
 
 def _no_value(key: str, value: str) -> tuple[str, str | None]:
-    """Tells why what follows `=` is no value."""
+    """Diagnoses an invalid value after `=`."""
     if not value:
         return "a key without a value", None
     if value[-1] in "\"'":
@@ -98,7 +93,7 @@ def _no_value(key: str, value: str) -> tuple[str, str | None]:
 
 
 def _too_much(line: str, at: int, key: str) -> tuple[str, str | None]:
-    """Tells why a line goes on after a value."""
+    """Diagnoses trailing characters after a value."""
     value = line.partition("=")[2].partition("#")[0].strip()
     if re.fullmatch(r"[+-]?[0-9]+,[0-9]+", value):
         return "a comma in a number", f"write {key} = {value.replace(',', '.')}"

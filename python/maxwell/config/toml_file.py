@@ -1,4 +1,4 @@
-"""Reading a TOML file that a person wrote."""
+"""Reads user-written TOML files with descriptive syntax errors."""
 
 from __future__ import annotations
 
@@ -16,17 +16,16 @@ if TYPE_CHECKING:
 def read_toml(
     file: Path, *, what: str, such_as: str, too_long: str, form: str
 ) -> tuple[dict[str, object], str]:
-    """Returns a file's tables, numbers with a point as exact decimals, and its text.
+    """Returns a file's parsed tables and its text. Floats are parsed as `Decimal`.
 
     Args:
-        file: the path.
-        what: what kind of file it is, such as `fleet file`.
-        such_as: a good name for one.
-        too_long: the hint when it is larger than 4 MiB.
-        form: the hint when it is not TOML.
+        what: file type for error messages, such as `fleet file`.
+        such_as: example file name for hints.
+        too_long: hint for a file larger than 4 MiB.
+        form: fallback hint for a syntax error.
 
     Raises:
-        ConfigError: MX1002 when it cannot be read or is not TOML.
+        ConfigError: MX1002 if the file is unreadable or not valid TOML.
     """
     text = read_text(file, what=what, such_as=such_as, too_long=too_long)
     deep = deep_key_line(text)
