@@ -1,4 +1,4 @@
-"""Days as people type them."""
+"""Parses absolute and relative dates in command-line options."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ _LONGEST_MONTH: Final = 31
 
 
 def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date, date]:
-    """Returns the first and the last day of what somebody named: a day, a month or a year.
+    """Parses a day, week, month or year into an inclusive date range.
 
     Args:
-        text: `2026-11-02`, `2026-11`, `2 Nov`, `Nov 2026`, `2.11.2026`, `yesterday`, `monday`,
-            `7d`, `last month`.
-        what: its option, for the error.
-        today: of UTC; for tests.
+        text: For example `2026-11-02`, `2026-11`, `2 Nov`, `Nov 2026`, `2.11.2026`, `yesterday`,
+            `monday`, `7d` or `last month`.
+        what: Option name for error messages.
+        today: Overrides the current UTC date in tests.
 
     Raises:
-        ConfigError: MX1006 when it is none of that.
+        ConfigError: MX1006 if the date is invalid.
 
     >>> parse_days("Feb 2028", what="--since")
     (datetime.date(2028, 2, 1), datetime.date(2028, 2, 29))
@@ -61,7 +61,7 @@ def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date
 
 
 def _relative(words: str, today: date) -> tuple[date, date] | None:
-    """Reads what depends on today."""
+    """Parses a date relative to today."""
     if words in ("today", "now"):
         return today, today
     if words == "yesterday":
@@ -91,7 +91,7 @@ def _relative(words: str, today: date) -> tuple[date, date] | None:
 
 
 def _numbers(words: str, today: date) -> tuple[date, date] | None:
-    """Reads dates without names; which of 11/02 is the month, nobody can say."""
+    """Parses a numeric date. Ambiguous forms such as 11/02 are not accepted."""
     if match := _WHOLE.fullmatch(words.upper()):
         year, month = int(match[1]), int(match[2])
         if match[3] is None:
@@ -126,7 +126,7 @@ def _named(words: str, today: date) -> tuple[date, date] | None:
 
 
 def _day(day: int, month: int, year: int | None, today: date) -> tuple[date, date]:
-    """Returns a day; without a year the last one of that name."""
+    """Returns a one-day range; without a year, uses the most recent occurrence."""
     if year is not None:
         return _alone(date(year, month, day))
     found = date(today.year, month, day)

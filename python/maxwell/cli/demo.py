@@ -1,4 +1,4 @@
-"""`maxwell demo`: the samples in the wheel against each other."""
+"""`maxwell demo`: runs the bundled samples as a competing fleet."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def command(
 
 
 def _show_cluster(nodes: int) -> int:
-    """Runs some nodes, and shows how the load of one leaves it."""
+    """Runs a local cluster that demonstrates moving load off a hot node."""
     from importlib.util import find_spec
 
     from maxwell.extras import extra_command

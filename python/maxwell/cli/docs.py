@@ -1,4 +1,4 @@
-"""`maxwell docs`: the manual that comes with the program."""
+"""`maxwell docs`: displays the bundled manual."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from maxwell.errors import ConfigError, choices_hint
 SECTIONS: Final = (
     "tutorial", "how-to", "reference", "concepts", "operations", "measurements", "experiments",
 )  # fmt: skip
-"""What users read, in this order; `design` and `decisions` are for those who change Maxwell."""
+"""User-facing sections in display order. Contributor pages are listed last."""
 
 MOVED: Final = {
     "audit-a-run": ("how-to/read-and-audit-a-run", "Audit"),
@@ -32,7 +32,7 @@ MOVED: Final = {
     "exit-codes": ("reference/command-line", "Exit codes"),
     "error-codes": ("reference/command-line", "Error codes"),
 }
-"""Pages of their own in earlier versions, and the page and section that they are now."""
+"""Redirects from old page names to their current page and section."""
 
 
 @click.command()
@@ -83,10 +83,10 @@ def title(file: Path) -> str:
 
 
 def find(wanted: str, root: Path) -> Path:
-    """Returns the page of a name or of its last part; `docs/` before and `.md` after may stand.
+    """Finds a page by path or base name; `docs/` and `.md` are optional.
 
     Raises:
-        ConfigError: MX1019 when there is none, or several.
+        ConfigError: MX1019 if the name is unknown or ambiguous.
     """
     known = pages(root)
     name = wanted.removeprefix("docs/").removesuffix(".md")
@@ -107,7 +107,7 @@ def find(wanted: str, root: Path) -> Path:
 
 
 def section(text: str, heading: str) -> str:
-    """Returns the part of a page below a heading of the second level; all of it without one."""
+    """Extracts a level-2 section, or returns the whole page if `heading` is empty."""
     if not heading:
         return text
     start = text.index(f"\n## {heading}\n") + 1

@@ -1,4 +1,4 @@
-"""`maxwell doctor`: what this machine offers."""
+"""`maxwell doctor`: reports host capabilities and problems."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`maxwell events`: what happens on a node, as it happens."""
+"""`maxwell events`: streams a node's events."""
 
 from __future__ import annotations
 

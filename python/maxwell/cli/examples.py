@@ -1,4 +1,4 @@
-"""`maxwell examples`: the example fleets, to run and to change."""
+"""`maxwell examples`: lists or copies the example fleets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`maxwell explain`: what an error code means."""
+"""`maxwell explain`: describes error codes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`maxwell fund`: more energy for a process of a node."""
+"""`maxwell fund`: adds energy to a process's purse."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`maxwell grant`: energy that is handed over with a token."""
+"""`maxwell grant`: manages tokens that delegate an energy budget."""
 
 from __future__ import annotations
 

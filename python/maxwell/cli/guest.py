@@ -1,4 +1,4 @@
-"""`maxwell guest`: what a program on a node can say to it."""
+"""`maxwell guest`: lets a running job report results to its node."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
       python search.py | maxwell guest report
     """  # noqa: D301 - click reads the character, which a raw text would not have
     del settings
-    # Both as `maxwell.node.reports` has them; that module takes longer to load than this does.
+    # The variable name and size limit are duplicated from the node's result listener, which is slow
+    # to import.
     path = os.environ.get("MAXWELL_GUEST")
     if path is None:
         raise NodeError(
@@ -58,4 +59,4 @@ def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
 
 
 _SENT_BYTES_MAX = 4_097
-"""One more than a line may have: the node says so to who hands in a longer one."""
+"""The line limit plus one byte, so that the node can detect oversized lines."""

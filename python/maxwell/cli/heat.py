@@ -1,4 +1,4 @@
-"""`maxwell heat`: what a node sees, with ages; `maxwell heat node`: be one."""
+"""`maxwell heat`: shows a heat node's status or runs a heat node."""
 
 from __future__ import annotations
 
@@ -98,10 +98,10 @@ def _show(seen: Mapping[str, Any]) -> None:
 
 
 def _address(text: str) -> tuple[str, int]:
-    """Reads HOST:PORT; the host is a number.
+    """Parses IP:PORT; host names are not accepted.
 
     Raises:
-        ConfigError: MX1004 when it is not one.
+        ConfigError: MX1004 for a malformed address, MX1006 for an out-of-range port.
     """
     from ipaddress import ip_address
 

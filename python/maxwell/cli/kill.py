@@ -1,4 +1,4 @@
-"""`maxwell kill`: end processes of a node."""
+"""`maxwell kill`: terminates processes on a node."""
 
 from __future__ import annotations
 

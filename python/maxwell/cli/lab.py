@@ -1,4 +1,4 @@
-"""`maxwell lab`: experiments. Rendering only; what is measured is in `maxwell.lab`."""
+"""`maxwell lab`: runs the experiments in `maxwell.lab` and renders their results."""
 
 from __future__ import annotations
 
@@ -35,8 +35,11 @@ KINDS: Final = ("miner", "spin", "imitator", "mixed")
 SIDES: Final = ("market", "metered", "unmetered", "quota", "stride", "allowance", "equal-bids")
 SWEEP_FILES: Final = ("figures.json", "table.md", "ratio.svg")
 JOULES_QUICK: Final = 10.0
-"""Of `--quick`: two seconds a side on an idle machine. The leeches' funds are then a visible part
-of all joules, so that the ratio is below that of a whole run."""
+"""Energy per core for `--quick`, about two seconds per scheduler on an idle host.
+
+The leeches' initial funds are a larger share of this total, so the ratio is lower than in a full
+run.
+"""
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
@@ -207,7 +210,7 @@ def leech_sweep_command(
 
 
 def experiment_table(found: Experiment) -> Table:
-    """Makes the table of sides."""
+    """Builds a table with one row per scheduler."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
@@ -229,7 +232,7 @@ def experiment_table(found: Experiment) -> Table:
 
 
 def _outcomes(side: Side) -> str:
-    """Writes how many guests of each kind ended how."""
+    """Formats outcome counts by guest kind."""
     parts: list[str] = []
     for kind, counts in side.outcomes.items():
         said = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
@@ -238,7 +241,7 @@ def _outcomes(side: Side) -> str:
 
 
 def summary(found: Experiment) -> list[str]:
-    """Writes what the table means, in a few lines."""
+    """Returns a short text summary of the experiment."""
     lines: list[str] = []
     ratio = found.results_per_joule_ratio
     if ratio is not None:
@@ -321,7 +324,7 @@ def _print_json(data: object) -> None:
 
 @contextmanager
 def _interruptible() -> Generator[None]:
-    """Lets SIGTERM end an experiment as Ctrl-C does: what it started is ended first."""
+    """Turns SIGTERM into KeyboardInterrupt so that child processes are cleaned up."""
 
     def stop(number: int, frame: FrameType | None) -> NoReturn:
         del number, frame
@@ -338,7 +341,7 @@ def _interruptible() -> Generator[None]:
 def _progress(
     settings: Settings,
 ) -> Generator[tuple[Callable[[str], None], Callable[[str, int, int], None]]]:
-    """Shows a bar on a terminal, a line a side without one, nothing with `--no-progress`."""
+    """Yields progress callbacks: a bar on a terminal, otherwise plain lines."""
     if settings.quiet or not settings.progress:
         yield (lambda _side: None), (lambda _side, _joules, _target: None)
         return

@@ -1,4 +1,4 @@
-"""The folder that an experiment leaves: figures, a table and a picture, and nobody else's files."""
+"""Writes experiment results without overwriting unrelated files."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 
 
 def prepare_folder(folder: Path, names: Iterable[str]) -> None:
-    """Makes the folder before an experiment, which may take minutes.
+    """Creates and checks the output directory before a long experiment starts.
 
     Raises:
-        ConfigError: MX1020 when a file of somebody's own has one of the names; MX1002 when the
-            folder cannot be made.
+        ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if the directory
+            cannot be created.
     """
     from maxwell.records.own import check_files
 
@@ -32,10 +32,10 @@ def prepare_folder(folder: Path, names: Iterable[str]) -> None:
 
 
 def save_files(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Writes the results; those of an earlier experiment are replaced.
+    """Writes result files, replacing earlier results.
 
     Raises:
-        ConfigError: MX1020 as above, MX1002 when one cannot be written.
+        ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if a write fails.
     """
     from maxwell.files import write_file
 

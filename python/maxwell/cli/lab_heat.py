@@ -1,4 +1,4 @@
-"""`maxwell lab heat`: the simulator of the heat planes."""
+"""`maxwell lab heat`: simulates thermal load balancing in a cluster."""
 
 from __future__ import annotations
 
@@ -113,12 +113,12 @@ def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> 
             f"cannot write {path}: {error.strerror or error}", hint="name another file"
         ) from error
     except ValueError as error:
-        # The ending is of no format that can be drawn.
+        # Unsupported image file extension.
         raise ConfigError(f"cannot draw {path}: {error}", hint="such as heat.svg") from error
 
 
 def _print(report: HeatReport) -> None:
-    """Prints the figures with what they should be."""
+    """Prints each metric next to its target."""
     import msgspec
     from rich.table import Table
 
@@ -134,7 +134,7 @@ def _print(report: HeatReport) -> None:
 
 
 def _ablation(settings: Settings, nodes: int, seeds: int, scenario: str, *, as_json: bool) -> int:
-    """Prints one row a policy and utilisation."""
+    """Runs the ablation and prints one row per policy and utilisation."""
     import msgspec
     from rich.table import Table
 

@@ -1,4 +1,4 @@
-"""`maxwell lab information|jevons|economy`: what the market's rules do, in virtual time."""
+"""`maxwell lab information|jevons|economy`: market experiments in virtual time."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SEEDS_MAX: Final = 100
 
 
 def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
-    """Adds what the three experiments have in common."""
+    """Returns a decorator that adds `--json`, `--out` and `--seeds`."""
 
     def add(function: Callable[..., int]) -> Callable[..., int]:
         for option in (
@@ -157,7 +157,6 @@ def _run(
 
 
 def table(found: Finding) -> Table:
-    """Makes the table for a terminal."""
     from rich.table import Table
 
     made = Table(box=None, pad_edge=False)

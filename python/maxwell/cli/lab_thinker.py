@@ -1,4 +1,4 @@
-"""`maxwell lab thinker-vs-miner`: who earns by inference, who pretends, who burns for nothing."""
+"""`maxwell lab thinker-vs-miner`: compares honest, cheating and wasteful guests."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def command(
 
 
 def rows(found: ThinkerVsMiner) -> list[tuple[str, ...]]:
-    """Returns the table's cells, a row a guest and seed."""
+    """Returns one table row per guest and seed."""
     from maxwell.observe.text import joules, seconds
 
     return [
@@ -128,7 +128,6 @@ TITLES: Final = (
 
 
 def table(found: ThinkerVsMiner) -> Table:
-    """Makes the table for a terminal."""
     from rich.table import Table
 
     made = Table(box=None, pad_edge=False)
@@ -141,7 +140,7 @@ def table(found: ThinkerVsMiner) -> Table:
 
 
 def markdown(found: ThinkerVsMiner) -> str:
-    """Writes the table for the documentation, with the day and this machine."""
+    """Formats the results as Markdown, with the date and host."""
     lines = [TITLES, tuple("---" for _ in TITLES), *rows(found)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     return f"{table}\nMeasured {here()}.\n"

@@ -1,4 +1,4 @@
-"""What a run shows while it goes on: a table on a terminal, lines elsewhere, or nothing."""
+"""Progress display for a run: a live table, plain lines or no output."""
 
 from __future__ import annotations
 
@@ -27,45 +27,43 @@ REFRESH_NS: Final = 200_000_000
 """The table is drawn five times a second: 3 ms each, 1.5 % of one core."""
 
 LINE_NS: Final = NS
-"""Without a terminal, one line a second."""
+"""Interval between progress lines when there is no terminal."""
 
 PRICES_MAX: Final = 240
-"""Epochs that the course of the price covers: 24 s."""
+"""Length of the price history in epochs (24 s)."""
 
 ROWS_MAX: Final = 40
 FRAME_ROWS: Final = 9
-"""Rows of the terminal that are not processes."""
+"""Terminal rows reserved for the header and footer."""
 
 
 MEASURING: Final = "measuring this machine, once: what a second of work costs here"
 
 
 class Observer(Protocol):
-    """Sees each epoch of a run."""
+    """Receives progress events from a run."""
 
     def on_measure(self) -> None:
-        """Hears that the run waits for this machine to be measured."""
+        """Called when host calibration starts."""
         ...
 
     def on_compile(self, module: Compiling) -> None:
-        """Takes a compilation that the run waits for, before its first epoch."""
+        """Called for each module compiled before the first epoch."""
         ...
 
     def on_trial(self, trial: Trying) -> None:
-        """Takes a trial of a worker that the run waits for."""
+        """Called when a worker's trial run starts."""
         ...
 
     def on_view(self, view: NodeView) -> None:
-        """Takes one epoch."""
+        """Called with the node's state after each epoch."""
         ...
 
     def on_end(self, record: RunRecord) -> None:
-        """Takes the end of the run."""
+        """Called when the run finishes."""
         ...
 
-    def __enter__(self) -> Self:
-        """Starts showing."""
-        ...
+    def __enter__(self) -> Self: ...
 
     def __exit__(
         self,
@@ -73,30 +71,29 @@ class Observer(Protocol):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Stops showing and leaves the terminal as it was."""
+        """Stops the display and restores the terminal."""
         ...
 
 
 class SilentObserver:
-    """Shows nothing."""
+    """An observer that ignores all events."""
 
     def on_measure(self) -> None:
-        """Hears of the measurement."""
+        """Ignores calibration."""
 
     def on_compile(self, module: Compiling) -> None:
-        """Takes a compilation."""
+        """Ignores compilation."""
 
     def on_trial(self, trial: Trying) -> None:
-        """Takes a trial."""
+        """Ignores trial runs."""
 
     def on_view(self, view: NodeView) -> None:
-        """Takes one epoch."""
+        """Ignores epoch updates."""
 
     def on_end(self, record: RunRecord) -> None:
-        """Takes the end of the run."""
+        """Ignores the end of the run."""
 
     def __enter__(self) -> Self:
-        """Does nothing."""
         return self
 
     def __exit__(
@@ -109,10 +106,9 @@ class SilentObserver:
 
 
 class LineObserver(SilentObserver):
-    """Writes a line a second and a line a death.
+    """Prints one progress line per second and one per process exit.
 
-    Args:
-        title: Written when the run is under way: a fleet that is refused has not run.
+    `title` is printed only once the run starts, so a rejected fleet never shows it.
     """
 
     def __init__(self, title: str) -> None:
@@ -121,19 +117,15 @@ class LineObserver(SilentObserver):
         self._dead: set[str] = set()
 
     def on_measure(self) -> None:
-        """Writes what is waited for."""
         print_note(MEASURING)
 
     def on_compile(self, module: Compiling) -> None:
-        """Writes what is waited for."""
         print_note(compiling(module))
 
     def on_trial(self, trial: Trying) -> None:
-        """Writes what is waited for."""
         print_note(trying(trial))
 
     def on_view(self, view: NodeView) -> None:
-        """Takes one epoch."""
         self._write_title(view.heat)
         self._note_deaths(view.elapsed_ns, view.processes)
         if view.elapsed_ns >= self._next_ns:
@@ -149,7 +141,7 @@ class LineObserver(SilentObserver):
             )
 
     def on_end(self, record: RunRecord) -> None:
-        """Writes the deaths that no epoch showed."""
+        """Prints process exits that occurred after the last epoch update."""
         self._write_title()
         self._note_deaths(record.wall_ns, record.processes)
 
@@ -161,7 +153,7 @@ class LineObserver(SilentObserver):
     def _note_deaths(
         self, now_ns: int, processes: Sequence[ProcessView] | Sequence[ProcessRecord]
     ) -> None:
-        """Writes a line for each death that was not written yet."""
+        """Prints each process exit that has not been reported yet."""
         for process in processes:
             if process.outcome is not None and process.name not in self._dead:
                 self._dead.add(process.name)
@@ -171,11 +163,7 @@ class LineObserver(SilentObserver):
 
 
 class TableObserver(SilentObserver):
-    """Draws the live table in place; what it drew is gone when the run ends.
-
-    Args:
-        title: Written above the table when the run is under way.
-    """
+    """Redraws a live table below `title` and erases it when the run ends."""
 
     def __init__(self, title: str) -> None:
         self._title = title
@@ -186,19 +174,15 @@ class TableObserver(SilentObserver):
         self._stops = ExitStack()
 
     def on_measure(self) -> None:
-        """Draws what is waited for, where the table will be."""
         self._screen.draw(MEASURING)
 
     def on_compile(self, module: Compiling) -> None:
-        """Draws what is waited for, where the table will be."""
         self._screen.draw(compiling(module))
 
     def on_trial(self, trial: Trying) -> None:
-        """Draws what is waited for, where the table will be."""
         self._screen.draw(trying(trial))
 
     def on_view(self, view: NodeView) -> None:
-        """Takes one epoch."""
         self._prices.append(view.price_ppm)
         if view.elapsed_ns - self._drawn_ns < REFRESH_NS:
             return
@@ -220,7 +204,7 @@ class TableObserver(SilentObserver):
         self._write_title()
 
     def __enter__(self) -> Self:
-        """Leaves a clean terminal to whoever stops the run with Ctrl-Z."""
+        """Arranges for the table to be erased on Ctrl-Z."""
         self._stops.enter_context(stops(self._screen.clear, lambda: None))
         return self
 
@@ -242,18 +226,16 @@ class TableObserver(SilentObserver):
 
 
 class WaitingLine:
-    """Tells on a terminal what a single module waits for; gone when it runs."""
+    """A transient terminal status line shown while a single module starts."""
 
     def __init__(self, settings: Settings) -> None:
         self._wanted = settings.progress and not settings.quiet
         self._screen: Screen | None = None
 
     def on_measure(self) -> None:
-        """Draws the line of the measurement."""
         self._draw(MEASURING)
 
     def on_compile(self, module: Compiling) -> None:
-        """Draws the line of a compilation."""
         self._draw(compiling(module))
 
     def _draw(self, text: str) -> None:
@@ -271,7 +253,7 @@ class WaitingLine:
 
 
 def observer_for(settings: Settings, title: str) -> Observer:
-    """Chooses how a run is shown; log lines and a table would draw over each other."""
+    """Selects the progress display. Verbose mode avoids the table, which logs corrupt."""
     if settings.quiet:
         return SilentObserver()
     if not settings.progress:
@@ -282,22 +264,22 @@ def observer_for(settings: Settings, title: str) -> Observer:
 
 
 def compiling(module: Compiling) -> str:
-    """Writes which compilation a run waits for."""
+    """Formats the progress message for a compilation."""
     kept = "" if module.cache is None else f", kept in {module.cache}"
     return f"compiling {module.file} ({module.number} of {module.total}{kept})"
 
 
 def trying(trial: Trying) -> str:
-    """Writes which trial a run waits for."""
+    """Formats the progress message for a trial run."""
     return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
 
 
 def header(name: str, processes: int, duration_ns: int | None) -> str:
-    """Writes the line before a run."""
+    """Formats the title line of a run."""
     limit = "" if duration_ns is None else f", at most {seconds(duration_ns / NS)}"
     return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
 
 
 def followed(heat: HeatView | None) -> str:
-    """Writes which sensor a run follows, behind its header; nothing when it reads none."""
+    """Returns a title suffix naming the temperature sensor, if any."""
     return "" if heat is None or heat.sensor is None else f", following {heat.sensor}"

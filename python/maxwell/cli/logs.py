@@ -1,4 +1,4 @@
-"""`maxwell logs`: what a process of a run or a node wrote."""
+"""`maxwell logs`: prints a process's captured output."""
 
 from __future__ import annotations
 
@@ -60,15 +60,15 @@ def command(
 
 
 class Writer:
-    """Writes to a stream what a process wrote; on a terminal without what commands it."""
+    """Writes process output, escaping control characters on a terminal."""
 
     def __init__(self, target: TextIO) -> None:
         self._target = target
-        # A character may begin in one piece and end in the next.
+        # A UTF-8 sequence may span two chunks.
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def write(self, data: bytes) -> None:
-        """Writes a piece; it is there when this returns."""
+        """Writes and flushes a chunk."""
         if self._target.isatty():
             self._target.write(printable(self._decoder.decode(data)))
         else:
@@ -76,13 +76,12 @@ class Writer:
         self._target.flush()
 
     def finish(self) -> None:
-        """Writes what a character began that never ended."""
+        """Flushes any incomplete UTF-8 sequence."""
         self._target.write(self._decoder.decode(b"", final=True))
         self._target.flush()
 
 
 def _copy(file: Path, target: TextIO) -> None:
-    """Copies a file."""
     writer = Writer(target)
     with file.open("rb") as source:
         while data := source.read(CHUNK_BYTES):
@@ -91,7 +90,7 @@ def _copy(file: Path, target: TextIO) -> None:
 
 
 def _nothing(folder: RunFolder, process: str) -> ConfigError:
-    """Says whether the process wrote nothing, or was never there."""
+    """Builds the error for a process that has no output or does not exist."""
     from maxwell.observe.report import Report
 
     if folder.report.is_file():

@@ -1,8 +1,7 @@
-"""Pages of the manual as text, with what is written from the code in its place.
+"""Expands generated sections in manual pages, for Sphinx and `maxwell docs`.
 
-A page asks for it by a directive, which the documentation's build and `maxwell docs` both expand:
-`{maxwell-errors}` is every error code with its explanation, `{maxwell-cli}` every verb with its
-options, `{maxwell-schema}` every key of report.json, `{maxwell-bench} NAME` what a bench measured.
+The directives are `{maxwell-errors}` (error codes), `{maxwell-cli}` (subcommand help),
+`{maxwell-schema}` (report.json keys) and `{maxwell-bench} NAME` (benchmark results).
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ def error_codes() -> Iterator[str]:
 
 
 def command_line() -> Iterator[str]:
-    """Yields the usage, the help and a table of options of each verb."""
+    """Yields the help text of every subcommand."""
     from maxwell.cli.app import VERBS, program
 
     for name in VERBS:
@@ -63,7 +62,7 @@ def command_line() -> Iterator[str]:
 
 
 def _help(command: click.Command, name: str, parent: click.Context) -> Iterator[str]:
-    """Yields a verb's help, and that of the verbs below it."""
+    """Yields the help text of a command and its subcommands."""
     own = click.Context(command, info_name=name, parent=parent)
     yield f"**{own.command_path}**"
     yield ""
@@ -117,4 +116,4 @@ GENERATED: Final[Mapping[str, Callable[..., Iterator[str]]]] = {
     "maxwell-cli": command_line,
     "maxwell-schema": report_schema,
 }
-"""What writes each directive's text, from the words that stand behind its name."""
+"""Maps each directive to a generator that takes the directive's arguments."""

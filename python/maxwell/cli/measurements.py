@@ -1,8 +1,8 @@
-"""What `make bench` measured, as tables of the manual.
+"""Renders `make bench` results as Markdown tables.
 
-`docs/measurements/bench.jsonl` has a line for each figure, as the benches print them, with the
-bench that it is `of`; before them a line of the machine and the day. A bench that was never run
-has no lines, and its place says how to run it.
+For each benchmark, `docs/measurements/bench.jsonl` holds a host record followed by one record per
+measurement; the `of` field names the benchmark. A benchmark without records renders as instructions
+for running it.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ _SCALES: Final = {
     "bytes": (1.0, ("bytes", "kB", "MB", "GB")),
     "B": (1.0, ("bytes", "kB", "MB", "GB")),
 }
-"""What a unit is of the smallest one, and its names by thousands."""
+"""Maps a unit to its size in base units and the unit names in steps of 1,000."""
 
 _WORDS: Final = {"times": "×", "1/s": "a second"}
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """One measured figure; keys that only its bench explains are left."""
+    """One benchmark measurement. Benchmark-specific keys are ignored."""
 
     of: str
     bench: str
@@ -51,7 +51,7 @@ class Figure(msgspec.Struct, frozen=True):
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """Where and when a bench ran, and the command."""
+    """The host, date and command of a benchmark run."""
 
     of: str
     date: str
@@ -84,7 +84,7 @@ def measured(name: str, file: Path | None = None) -> Iterator[str]:
 
 
 def _read(name: str, file: Path) -> tuple[Machine | None, list[Figure]]:
-    """Returns a bench's lines."""
+    """Loads a benchmark's host record and measurements."""
     machine, figures = None, list[Figure]()
     for line in file.read_bytes().splitlines() if file.exists() else ():
         kind = msgspec.json.decode(line, type=_Kind)
@@ -98,13 +98,13 @@ def _read(name: str, file: Path) -> tuple[Machine | None, list[Figure]]:
 
 
 def _group(figure: Figure) -> str:
-    """Names the table that a figure is in: what stands before the first dot of its name."""
+    """Returns a measurement's table name: the prefix before the first dot."""
     before, dot, _ = figure.bench.partition(".")
     return before if dot else ""
 
 
 def _comparison(figures: Sequence[Figure]) -> Iterator[str]:
-    """Yields a table with a row for each thing that is compared; peers are in brackets."""
+    """Yields a comparison table with baseline values in parentheses."""
     peers: dict[str, dict[str, None]] = {}
     cells: dict[str, dict[str, list[str]]] = {}
     for figure in figures:
@@ -125,7 +125,7 @@ def _bracketed(parts: Sequence[str]) -> str:
 
 
 def _list(figures: Sequence[Figure]) -> Iterator[str]:
-    """Yields a table with a row for each figure, beside its peer and its bound."""
+    """Yields a table of measurements with their baselines and targets."""
     if not figures:
         return
     rows: list[list[str]] = []

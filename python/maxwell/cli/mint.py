@@ -1,4 +1,4 @@
-"""`maxwell mint`: what a node gave out, and what its power cap allowed."""
+"""`maxwell mint`: compares the credits a node issued with its power cap."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`maxwell model`: models that can be proved, from ONNX files and in the local store."""
+"""`maxwell model`: imports, registers and inspects models for inference proofs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def command() -> None:
 
 
 def import_options(function: Callable[..., object]) -> Callable[..., object]:
-    """Adds the options that say how real numbers become integers."""
+    """Adds the quantization options."""
     for option in (
         click.option(
             "--calibration", type=click.Path(path_type=Path), metavar="X.npy",
@@ -44,7 +44,7 @@ def import_options(function: Callable[..., object]) -> Callable[..., object]:
 def security_option(
     *, default: int | None
 ) -> Callable[[Callable[..., object]], Callable[..., object]]:
-    """Adds the option that says how many bits proofs shall have."""
+    """Adds `--security`, the proof security level in bits."""
     return click.option(
         "--security", type=click.Choice(SECURITIES), default=default,
         show_default=default is not None,
@@ -55,7 +55,7 @@ def security_option(
 def import_model(
     stages: Stages, file: Path, calibration: Path | None, percentile: float | None, per_tensor: bool
 ) -> Network:
-    """Imports an ONNX file and warns when made-up inputs set its scales."""
+    """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
     from maxwell.proofs.arrays import load_array
     from maxwell.proofs.calibrate import Options
     from maxwell.proofs.importer import STANDARD, load_onnx

@@ -1,4 +1,4 @@
-"""What `maxwell model inspect` shows: as records for JSON, and as a table."""
+"""JSON and table output for `maxwell model inspect`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class OperationView(msgspec.Struct, frozen=True):
-    """One operation."""
+    """Shape, cost and quantization bounds of one model operation."""
 
     node: str
     op: str
@@ -44,15 +44,15 @@ class Inspection(msgspec.Struct, frozen=True):
     schema: str
     name: str
     digest: str | None
-    """None where the installation has no prover."""
+    """Model digest, or None if no prover is installed."""
     profile: str | None
-    """Security profile of the commitment; None likewise."""
+    """Security profile of the commitment, or None if no prover is installed."""
     security: int | None
-    """Bits that its proofs have; None likewise."""
+    """Proof security in bits, or None if no prover is installed."""
     openings: int | None
-    """How often hidden weights may be opened; None when they are not hidden."""
+    """Maximum number of commitment openings, or None if weights are not hidden."""
     proofs_left: int | None
-    """Proofs that can be made before a refresh; None likewise."""
+    """Proofs remaining before a refresh, or None if weights are not hidden."""
     input_shape: tuple[int, ...]
     input_range: tuple[int, int]
     input_scale: float
@@ -61,7 +61,7 @@ class Inspection(msgspec.Struct, frozen=True):
     macs: int
     weights: int
     tables: tuple[int, ...]
-    """Length of each."""
+    """Length of each lookup table."""
     scales_from: str
     operations: tuple[OperationView, ...]
 
@@ -69,14 +69,7 @@ class Inspection(msgspec.Struct, frozen=True):
 def inspection(
     network: Network, digest: str | None, header: bytes | None, openings: Openings | None
 ) -> Inspection:
-    """Returns what is to be shown of a model.
-
-    Args:
-        network: the model.
-        digest: its name.
-        header: of its commitment.
-        openings: the count of hidden weights.
-    """
+    """Summarizes a model from its network, commitment header and opening counts."""
     profile = None if header is None else profile_of(header)
     model = network.proof_model
     shapes, bounds = model.shapes(), network.bounds()
@@ -121,7 +114,7 @@ def inspection(
 
 
 def inspection_view(data: Inspection) -> RenderableType:
-    """Returns the tables for people."""
+    """Renders a model summary as tables."""
     from rich.console import Group
     from rich.table import Table
 

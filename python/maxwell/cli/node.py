@@ -1,4 +1,4 @@
-"""`maxwell node`: the nodes of a cluster."""
+"""`maxwell node`: lists and drains cluster nodes."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
 
 
 def _ask(node: str | None, call: Call[T]) -> T:
-    """Asks a node for what only one of a cluster knows."""
+    """Sends a cluster request; raises `NodeError` if the node is standalone."""
     with connect(node) as there:
         try:
             return there.ask(call)

@@ -126,10 +126,10 @@ def command(
 
 
 def _check_unnamed(secret: Path) -> None:
-    """Checks that a file which nobody named replaces nothing but an earlier proof's secret.
+    """Checks that the default opening path would not overwrite an unrelated file.
 
     Raises:
-        ProofError: MX1700 when it does.
+        ProofError: MX1700 if the path holds anything but an input opening.
     """
     from maxwell.proofs.input_opening import InputOpening
 
@@ -155,7 +155,7 @@ def _save(proof: Proof, out: Path, secret: Path) -> None:
         proof.save(out)
         return
     before = secret.read_bytes() if secret.is_file() else None
-    # First: a proof without it could never be shown to be of this input.
+    # Save the opening first: without it, the proof cannot be linked to its input.
     proof.opening.save(secret)
     try:
         proof.save(out)
@@ -175,16 +175,16 @@ def _registered(
     security: int | None,
     hide_input: bool,
 ) -> Model:
-    """Returns the registered model that a word or a file means, or imports and registers it.
+    """Looks up a registered model, or imports and registers an ONNX file.
 
     Args:
-        stages: to tell of what takes time.
-        word: the model.
-        data: the input, which must fit.
-        how: samples, percentile and whether weights share a scale, for an import.
-        zk: whether weights must be hidden.
-        security: the least bits; None for any.
-        hide_input: whether the input will be.
+        stages: Progress display.
+        word: Model name, digest or path.
+        data: Input to validate against the model.
+        how: Calibration file, percentile and per-tensor flag for an import.
+        zk: Whether weights must be hidden.
+        security: Minimum security in bits, or None for any.
+        hide_input: Whether the proof will hide the input.
     """
     from maxwell.proofs.onnx_file import read_bytes
     from maxwell.proofs.profiles import SECURITY_DEFAULT
@@ -216,7 +216,7 @@ def _registered(
             code="MX1717",
             hint="give --zk as well, which registers the model's file with hidden weights",
         )
-    # Inputs are checked before the work of committing, so that a misfit is told at once.
+    # Validate the input before the slow commitment step to fail early.
     if known is not None:
         store.load(known).to_ints(data)
         with stages.stage("commit", "committing to the weights"):
@@ -230,11 +230,7 @@ def _registered(
 
 
 def parse_hex(text: str, option: str) -> bytes:
-    """Returns the bytes of an option.
-
-    Raises:
-        UsageError: it is not hexadecimal.
-    """
+    """Decodes a hexadecimal option value; raises `UsageError` if it is invalid."""
     try:
         return bytes.fromhex(text)
     except ValueError:

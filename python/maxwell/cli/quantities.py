@@ -1,4 +1,4 @@
-"""Options that count in a unit of their own, and take a quantity in any other as well."""
+"""Click parameter types for quantities with an optional unit."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 
     Parameter = click.ParamType[float]
 else:
-    # Older versions of click have no types to fill in.
+    # `ParamType` is not generic in older click versions.
     Parameter = click.ParamType
 
 
 class Quantity(Parameter):
-    """A number in the option's unit, or a text such as `5 min`.
+    """Accepts a bare number in the default unit, or a quantity such as `5 min`.
 
     Args:
-        unit: the option's unit.
-        parse: reads a text with a unit.
-        size: what `parse` returns for one of the option's unit.
+        unit: Name of the default unit.
+        parse: Parses a quantity into base units.
+        size: Base units per default unit.
     """
 
     def __init__(self, unit: str, parse: Callable[..., int], size: int) -> None:
@@ -36,7 +36,6 @@ class Quantity(Parameter):
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """Returns the number."""
         try:
             number = float(str(value))
         except ValueError:

@@ -1,4 +1,4 @@
-"""`maxwell receipt`: verify a receipt file or a receipt on its own, show one, export one."""
+"""`maxwell receipt`: verifies, shows and exports receipts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.token.receipt import Receipt
 
 SINGLE_BYTES_MAX: Final = 1 << 20
-"""A receipt on its own takes about 800 bytes."""
+"""Size limit for a standalone receipt, which is typically 800 bytes."""
 _TENTH_NS: Final = 100_000_000
 
 
@@ -179,15 +179,15 @@ def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt,
         try:
             return find_receipt(read_file(path), process, number, what=str(path))
         except ConfigError:
-            pass  # it ended before this segment of a node began
+            pass  # Try the next older segment.
     return find_receipt(read_file(paths[-1]), process, number, what=str(paths[-1]))
 
 
 def _read_single(path: Path) -> bytes | None:
-    """Returns the bytes of a receipt on its own; None for a receipt file.
+    """Reads a standalone receipt, or returns None for a multi-receipt file.
 
     Raises:
-        ConfigError: MX1002 when it cannot be read.
+        ConfigError: MX1002 if the file is unreadable.
     """
     from maxwell.token.single import is_single
     from maxwell.token.store import read_file

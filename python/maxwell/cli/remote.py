@@ -1,4 +1,4 @@
-"""What the verbs share that speak with a node."""
+"""Shared options and helpers for subcommands that connect to a daemon."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ node_option = click.option(
     metavar="NODE",
     help="The node's folder, socket or address.  [default: MAXWELL_NODE, else yours]",
 )
-"""Names the node that a verb speaks with."""
+"""Option that selects the node to connect to."""
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 
 
 def complete_living(
     context: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Offers the processes of the node; those that ended too where a verb wants them."""
+    """Completes process names, including exited ones for `logs`, `why` and `wait`."""
     del param
     try:
         with connect(context.params.get("node")) as node:
@@ -54,29 +54,29 @@ name_argument = click.argument("name", shell_complete=complete_living)
 
 
 def connect(node: str | None) -> SyncNode:
-    """Returns the node that the command line names; nothing is sent yet."""
+    """Creates a client for the selected node without sending a request."""
     from maxwell.serve.client import connect_sync
 
     return connect_sync(node)
 
 
 def print_json(data: object) -> None:
-    """Prints records as JSON, for people and programs."""
+    """Prints indented JSON to stdout."""
     text = msgspec.json.format(msgspec.json.encode(data), indent=2).decode()
     sys.stdout.write(f"{text}\n")
 
 
 def rebid(process: SyncProcess, price: float | None, urgency: float | None = None) -> Process:
-    """Changes what a process bids; returns it as it stands with the new price."""
+    """Changes a process's bid and returns its updated state."""
     answer = process.bid(price, urgency=urgency)
     if price is None:
         return answer
-    # The node answers with the last bid: the new one is made with the next slice.
+    # The response still has the old bid; the new one applies from the next slice.
     return msgspec.structs.replace(answer, bid_ppm=round(price * 1_000_000))
 
 
 def print_process(process: Process, *, json: bool) -> None:
-    """Prints what a process has and bids now."""
+    """Prints a process's balance and bid."""
     if json:
         print_json(process)
         return
@@ -86,7 +86,7 @@ def print_process(process: Process, *, json: bool) -> None:
 
 
 def print_names(processes: list[Process], *, json: bool) -> None:
-    """Prints whom something was done to."""
+    """Prints process names, or full records as JSON."""
     if json:
         print_json(processes)
         return
@@ -95,10 +95,9 @@ def print_names(processes: list[Process], *, json: bool) -> None:
 
 
 def for_each(names: tuple[str, ...], do: Callable[[str], Process]) -> tuple[list[Process], int]:
-    """Does something with each process; who is refused does not keep the others from it.
+    """Applies an action to each process, continuing after per-process errors.
 
-    Returns:
-        What came of those with whom it went well, and the exit code of the last error or 0.
+    Returns the successful results and the last error's exit code, or 0.
     """
     from maxwell.cli.console import print_maxwell_error
 

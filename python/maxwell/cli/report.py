@@ -1,4 +1,4 @@
-"""`maxwell report`: what each account of a node used, day by day."""
+"""`maxwell report`: shows daily usage per account."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
 
 
 def _days(node: str | None, since: date, until: date) -> list[AccountDay]:
-    """Asks the node; reads its folder when it does not run."""
+    """Fetches usage from the daemon, or from its database if it is stopped."""
     from maxwell.serve.api import API
     from maxwell.serve.calls import Call
     from maxwell.serve.days import AccountDay, read_days

@@ -39,11 +39,10 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig
 
 BUDGET_DEFAULT: Final = "10 J"
-"""What a single module gets when neither a budget nor a power is named: one to two seconds of
-one core."""
+"""Default budget for a single module: one to two seconds of CPU time."""
 
 INTERRUPTED_S: Final = 1.0
-"""How long an interrupted run waits for whoever reads its output."""
+"""Timeout for flushing output after an interrupt."""
 
 
 @click.command(cls=TargetVerb)
@@ -228,7 +227,6 @@ def _run_fleet_file(
     json: bool,
     metrics: Path | None,
 ) -> int:
-    """Runs a fleet file."""
     from maxwell.config import load_fleet
 
     config = _with_heat(load_fleet(path, node_overrides=node), heat)
@@ -271,7 +269,7 @@ def _single_config(
     from maxwell.config.node import parse_energy_max
     from maxwell.modules import resolve_module
 
-    # A module that does not exist is found out before anything is loaded.
+    # Fail early if the module does not exist.
     resolve_module(module, Path.cwd())
     if energy_max is not None:
         parse_energy_max(energy_max)  # reports a bad value under its own name, not as the budget
@@ -290,14 +288,14 @@ def _single_config(
 
 
 def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, json: bool) -> int:
-    """Runs one module with the terminal as its own."""
+    """Runs one module in the foreground with stdio passed through."""
     from maxwell.hypervisor import run_fleet
     from maxwell.node.streams import GuestStreams
 
     folder = None if out is None else RunFolder(out)
     replaced = None if folder is None else claim(folder, settings)
     waiting = WaitingLine(settings)
-    # With --json standard output is the report's.
+    # With --json, stdout is reserved for the report.
     streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)
 
     def pass_through(process: str, stream: str, data: bytes, lost_bytes: int = 0) -> None:
@@ -313,7 +311,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
             waiting.clear()
             print_note(replaced)
 
-    # Whoever interrupts a run does not wait for a reader that stands still.
+    # After an interrupt, do not block indefinitely on a stalled reader.
     patience_s: float | None = INTERRUPTED_S
     try:
         report = run_fleet(
@@ -358,7 +356,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
 
 
 def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple[str, ...]:
-    """Says what of a guest's output did not arrive; a reader that left knows that."""
+    """Returns warnings about lost guest output, ignoring broken pipes."""
     from maxwell.units import format_bytes
 
     warnings = [

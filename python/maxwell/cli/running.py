@@ -1,4 +1,4 @@
-"""Running a fleet and showing what came of it: what `run` and `demo` share."""
+"""Fleet execution and report output shared by `run` and `demo`."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ if TYPE_CHECKING:
     from maxwell.records.view import NodeView
 
 RUNS_FOLDER: Final = Path("runs")
-"""Where fleet runs go that name no folder: `runs/NAME-1`, `runs/NAME-2`, …"""
+"""Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""
 
 EXIT_OK: Final = 0
 EXIT_OURS: Final = 125
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
-"""128 + SIGPIPE: whoever read our output stopped reading."""
+"""128 + SIGPIPE: the reader closed stdout."""
 
 ASKED_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
-"""Ends that ask for an explanation; who was stopped by the run's end or by hand needs none."""
+"""Abnormal outcomes that get a `maxwell why` hint."""
 
 HINTS_MAX: Final = 3
-"""Processes that a fleet's report suggests to ask `maxwell why` about."""
+"""Maximum number of `maxwell why` hints per report."""
 
 OnOutput = Callable[[str, str, bytes, int], None]
 """Takes process, stream, data, and how many bytes were lost before it."""
@@ -130,10 +130,10 @@ def fleet_folder(out: Path | None, name: str) -> RunFolder:
 
 
 def claim(folder: RunFolder, settings: Settings) -> str | None:
-    """Makes and holds a run's folder; returns what to say when the run replaces an earlier one.
+    """Creates and locks a run directory; returns a notice if it replaces a run.
 
     Raises:
-        ConfigError: The folder cannot be used.
+        ConfigError: The directory is unusable.
     """
     earlier_ns = folder.earlier_run_ns()
     folder.claim()
@@ -143,14 +143,14 @@ def claim(folder: RunFolder, settings: Settings) -> str | None:
 
 
 def clock(time_ns: int) -> str:
-    """Writes a time of this day as hours and minutes, another one with its date."""
+    """Formats a timestamp as local HH:MM, adding the date unless it is today."""
     then = datetime.fromtimestamp(time_ns / 1e9).astimezone()
     today = then.date() == datetime.now().astimezone().date()
     return then.strftime("%H:%M" if today else "%Y-%m-%d %H:%M")
 
 
 def power_text(config: FleetConfig, report: Report) -> str | None:
-    """Writes what a power cap minted; None for a run with a budget."""
+    """Describes the credits minted under the power cap, or returns None without one."""
     cap_mw = config.node.power_mw
     if cap_mw is None:
         return None
@@ -163,7 +163,7 @@ def power_text(config: FleetConfig, report: Report) -> str | None:
 
 
 def rewards_text(config: FleetConfig) -> str | None:
-    """Writes what results paid where their cost on this machine decided it."""
+    """Describes the payouts of rewards priced by their measured cost."""
     parts = [
         f"{reward.name} paid {joules(reward.pays_credits)} for what costs "
         f"{joules(reward.cost_credits)} on this machine"
@@ -174,7 +174,10 @@ def rewards_text(config: FleetConfig) -> str | None:
 
 
 def save(report: Report, folder: Path | None) -> bool:
-    """Saves a report, or says why not: what a run cost is shown in any case."""
+    """Saves a report. On failure, prints the error and returns False.
+
+    It does not raise, so the caller can still show the run's cost.
+    """
     if folder is None:
         return True
     try:
@@ -193,14 +196,9 @@ def show_report(
     power: str | None = None,
     rewards: str | None = None,
 ) -> None:
-    """Prints the report of a fleet: the table, the account, warnings, where to look next.
+    """Prints a fleet report as tables or JSON, followed by warnings and hints.
 
-    Args:
-        report: What to show.
-        settings: How much of it.
-        json: Whether standard output gets `report.json` instead.
-        power: What the power cap minted.
-        rewards: What results paid, by their cost here.
+    `power` and `rewards` are summary lines from `power_text` and `rewards_text`.
     """
     if json:
         sys.stdout.write(report.to_text())
@@ -213,7 +211,7 @@ def show_report(
         print_data(report_table(report, width=width))
         print_data("")
         print_data(summary(report, power=power, rewards=rewards))
-    # What follows on standard error stands after it, also where both are one file.
+    # Preserve ordering when stdout and stderr are the same file.
     sys.stdout.flush()
     for warning in report.warnings:
         print_warning(warning)
@@ -226,14 +224,14 @@ def show_report(
 
 
 def fleet_exit_code(report: Report) -> int:
-    """Returns 0 whatever became of the processes; not when the figures cannot be trusted."""
+    """Returns 0 unless the run was interrupted or failed its conservation check."""
     if not report.conservation_ok:
         return EXIT_OURS
     return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
 
 
 def single_exit_code(report: Report) -> int:
-    """Returns the guest's own exit code, or what its outcome stands for."""
+    """Returns the guest's exit code, or the code mapped to its outcome."""
     if not report.conservation_ok:
         return EXIT_OURS
     if report.record.interrupted:

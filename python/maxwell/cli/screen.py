@@ -24,20 +24,16 @@ ERASE_BELOW: Final = "\x1b[J"
 
 
 class Screen:
-    """Draws frames in place; `clear` removes the last one.
-
-    Args:
-        console: Of a terminal.
-    """
+    """Redraws frames in place on a terminal console."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
         self._drawn_lines = 0
 
     def draw(self, renderable: RenderableType) -> None:
-        """Draws a frame where the last one is; lines beyond the terminal's height are left out.
+        """Replaces the previous frame, clipped to the terminal height.
 
-        A job in the background draws nothing: the terminal is another's.
+        Does nothing while this process is a background job.
         """
         from rich.text import Text
 
@@ -64,16 +60,16 @@ class Screen:
     def _is_anothers(self) -> bool:
         try:
             return os.tcgetpgrp(self._console.file.fileno()) != os.getpgrp()
-        except OSError:  # It is not the terminal that controls this process.
+        except OSError:  # Not the controlling terminal.
             return False
 
     def _home(self) -> str:
-        """Moves to the first character of what was drawn."""
+        """Returns the escape sequence that moves the cursor to the frame's start."""
         up = self._drawn_lines - 1
         return f"\r\x1b[{up}A" if up > 0 else "\r"
 
     def _write(self, text: str) -> None:
-        """Writes all of it, past Python's buffer, which would cut it at its own size."""
+        """Writes directly to the descriptor so that buffering cannot split a frame."""
         file = self._console.file
         file.flush()
         with suppress(OSError):  # The terminal was closed; the run is settled nevertheless.

@@ -1,4 +1,4 @@
-"""`maxwell run SCRIPT.py`: the file, the Python that runs it, and the sandbox of `--wasm`."""
+"""Resolves the script, interpreter and Wasm sandbox for `maxwell run SCRIPT.py`."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 
 _MODULE: Final = "fleet/cpython/python3.11.wasm"
 _LIBRARY: Final = "fleet/cpython/lib/python311.zip"
-"""Below the cache folder, where the example fleet has them too."""
+"""Standard library path within the cache, shared with the example fleet."""
 _HOME: Final = "/usr/python"
-"""Where the guest finds its library: anywhere out of the script's way."""
+"""PYTHONHOME in the guest, chosen to avoid the script's own files."""
 
 
 def find_script(name: str) -> str:
-    """Returns a script of the working folder as Python is to be given it.
+    """Validates a script path and returns it as an interpreter argument.
 
     Raises:
-        ConfigError: MX1060 when it is in another folder, which a confined command does not see.
-        ModuleError: MX1105 when there is no such file.
+        ConfigError: MX1060 if it is outside the working directory, and so hidden by the sandbox.
+        ModuleError: MX1105 if the file does not exist.
     """
     real = Path(os.path.realpath(_existing(name)))
     if Path(os.path.realpath(Path.cwd())) not in real.parents:
@@ -54,7 +54,7 @@ def find_python(environ: Mapping[str, str]) -> Path:
 
 
 class Sandboxed(NamedTuple):
-    """A script as a module's arguments: those of `maxwell run MODULE.wasm`."""
+    """The `maxwell run MODULE.wasm` arguments that run a Python script."""
 
     module: str
     args: tuple[str, ...]
@@ -63,14 +63,13 @@ class Sandboxed(NamedTuple):
 
 
 def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
-    """Returns what runs a script on CPython for WebAssembly, which is fetched once.
+    """Prepares a script for CPython on WebAssembly, downloading it on first use.
 
-    The script's folder is the guest's `/`, read-only, so that relative paths lead where they do
-    outside.
+    The script's directory is mounted read-only at `/` so that relative paths work.
 
     Raises:
-        ConfigError: MX1060 when that folder holds more than it should see.
-        ModuleError: MX1105 when there is no such file; MX1109 when CPython cannot be fetched.
+        ConfigError: MX1060 if the directory is unsafe to expose.
+        ModuleError: MX1105 if the script is missing; MX1109 if the download fails.
     """
     from maxwell.command.confine_view import check_folder
     from maxwell.modules import cache_dir, make_cache
@@ -112,5 +111,5 @@ def _existing(name: str) -> Path:
 
 
 def _argument(name: str) -> str:
-    """Returns a script's name as Python takes it for one, and not for an option."""
+    """Prefixes `./` to a file name that Python would parse as an option."""
     return f"./{name}" if name.startswith("-") else name

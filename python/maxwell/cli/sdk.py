@@ -1,4 +1,4 @@
-"""`maxwell sdk`: where the C headers for guests are."""
+"""`maxwell sdk`: prints the directory of the guest C headers."""
 
 from __future__ import annotations
 

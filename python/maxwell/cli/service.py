@@ -1,4 +1,4 @@
-"""Options of `maxwell up` that print what runs and watches a node as a service, and start none."""
+"""`maxwell up` options that print a systemd unit or a Grafana dashboard."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ASKED: Final = "maxwell.service"
 
 
 def service_options(command: Callable[P, int]) -> Callable[P, int]:
-    """Adds `--unit`, `--system` and `--board` to the verb that starts a node."""
+    """Adds `--unit`, `--system` and `--board` to `maxwell up`."""
 
     @wraps(command)
     def run(*args: P.args, **kwargs: P.kwargs) -> int:
@@ -63,13 +63,13 @@ def _print_unit(context: click.Context, *, system: bool) -> None:
 
 
 def _settings(settings: Settings | None) -> Iterator[str]:
-    """Yields the options that every verb has, where they say something to a service."""
+    """Yields the verbosity flag for the service's command line."""
     if settings is not None and settings.verbose:
         yield f"-{'v' * min(settings.verbose, 2)}"
 
 
 def _given(context: click.Context) -> Iterator[str]:
-    """Yields the command line again, with paths that hold in any folder."""
+    """Reconstructs the command-line arguments with absolute paths."""
     for option in context.command.params:
         name = option.name
         if isinstance(option, click.Argument) and context.params[str(name)] is not None:
@@ -93,5 +93,5 @@ def _given(context: click.Context) -> Iterator[str]:
 
 
 def is_journal() -> bool:
-    """Tells whether what is printed goes into a log that others than the node's user may read."""
+    """Returns whether stderr goes to the systemd journal, which others may read."""
     return "INVOCATION_ID" in os.environ and not sys.stderr.isatty()

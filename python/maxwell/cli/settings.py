@@ -1,4 +1,4 @@
-"""Options that every verb has: how much is shown, and how."""
+"""Output and verbosity options shared by all subcommands."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ Command = TypeVar("Command", bound=Callable[..., object])
 
 @dataclass
 class Settings:
-    """What the common options say; one object a command line."""
+    """Values of the common options for one CLI invocation."""
 
     quiet: bool = False
     """Only data, errors and warnings."""
     verbose: int = 0
-    """1 logs what is done, 2 logs everything."""
+    """Log verbosity: 1 for INFO, 2 for DEBUG."""
     progress: bool = True
-    """Whether a run shows itself while it goes on."""
+    """Whether to show live progress."""
     debug: bool = False
     """Whether an error shows its traceback."""
 
@@ -36,7 +36,7 @@ class Settings:
 
 
 def common_options(command: Command) -> Command:
-    """Adds the options of `Settings` to a verb, or to the program itself."""
+    """Adds the `Settings` options to a click command."""
     for option in (
         click.option(
             "--debug", is_flag=True, expose_value=False, callback=_set("debug", True),
@@ -71,6 +71,6 @@ def _set(name: str, value: bool) -> Callable[[click.Context, click.Parameter, bo
 
 
 def _add_verbosity(context: click.Context, parameter: click.Parameter, count: int) -> None:
-    """Counts `-v` before and after the verb together."""
+    """Sums `-v` flags given before and after the subcommand."""
     del parameter
     context.ensure_object(Settings).verbose += count

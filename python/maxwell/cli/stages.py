@@ -1,4 +1,4 @@
-"""What is being done, for work of several stages: a spinner on a terminal, else a line a stage."""
+"""Progress display for multi-stage work: a spinner, or one line per stage."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Stages:
-    """Shows stages and keeps how long each took, in the order of their ends."""
+    """Displays stages and records their durations in completion order."""
 
     def __init__(self, settings: Settings) -> None:
         self._shown = settings.progress and not settings.quiet
@@ -23,7 +23,7 @@ class Stages:
 
     @contextmanager
     def stage(self, name: str, what: str) -> Generator[None]:
-        """Shows `what` while the block runs, and books its time under `name`."""
+        """Shows `what` while the block runs and records its duration under `name`."""
         console = stderr_console()
         start = perf_counter_ns()
         if self._shown and console.is_terminal:
