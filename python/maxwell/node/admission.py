@@ -1,8 +1,7 @@
-"""Admission: each module is checked and compiled once, in a process of its own.
+"""Module admission: validates and compiles each module once, in a subprocess.
 
-The parent starts at most one admission process per core, takes their answers and turns refusals
-into `GuestError`. The price of admission does not depend on whether the cache was warm: see
-`admission_credits`.
+At most one subprocess runs per core, and rejections are raised as `GuestError`. The admission fee
+is the same for cache hits and misses; see `admission_credits`.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ if TYPE_CHECKING:
     from maxwell.config.records import Metering
 
 ADMISSION_S_MAX: Final = 1_500
-"""Wall time of one admission; its CPU time is limited to 1,200 s by itself."""
+"""Wall-clock timeout for one admission. The subprocess limits its CPU time to 1,200 s."""
 BYTES_PER_CREDIT: Final = 64
 MODULE_BYTES_MAX: Final = 256 << 20
-"""As the kernel's, which checks what was read: a larger file need not be."""
+"""Mirrors the kernel's module size limit, so oversized files are rejected unread."""
 REPLY_BYTES_MAX: Final = 1 << 20
 COMPILED_FOLDER: Final = "compiled"
 PATIENCE_S: Final = 1.0
-"""An admission that takes longer compiles; one from the cache takes a fraction of it."""
+"""Delay before compilation progress is reported. Cache hits finish well within it."""
 
 _log = logging.getLogger(__name__)
 
@@ -50,7 +49,7 @@ KIND_CODES: Final = {
     "io": "MX1207",
     "bug": "MX1900",
 }
-"""Error codes of the kernel's kinds of refusal."""
+"""Maps the kernel's rejection kinds to error codes."""
 
 HINTS: Final = {
     "invalid_module": "compile for wasm32-wasi (WASI preview 1), such as "
@@ -62,19 +61,20 @@ HINTS: Final = {
 
 
 class AdmissionReply(msgspec.Struct, frozen=True):
-    """What an admission process answers."""
+    """The admission subprocess's result: module metadata or an error."""
 
     info: ModuleInfo | None = None
     error: tuple[str, str] | None = None
 
 
 _replies: Final = msgspec.json.Decoder(AdmissionReply)
-"""Made before any thread: msgspec reads the fields of a structure when it first decodes one, and
-ends the program when two threads do that at once."""
+"""Created before any thread starts: msgspec inspects a struct on first decode, and crashes if two
+threads do so concurrently.
+"""
 
 
 class Admitted(msgspec.Struct, frozen=True):
-    """A module that may run."""
+    """A validated and compiled module."""
 
     path: Path
     digest: str
@@ -89,27 +89,27 @@ class Admitted(msgspec.Struct, frozen=True):
 
 
 class Compiling(msgspec.Struct, frozen=True, kw_only=True):
-    """A compilation that a user waits for."""
+    """Progress information for a slow compilation."""
 
     file: str
     """The module's file name."""
     number: int
-    """Which one of `total` modules, from 1 on."""
+    """The module's position among the `total` modules, starting at 1."""
     total: int
     cache: Path | None
-    """Where the result is kept."""
+    """The directory in which the compiled code is cached."""
 
 
 class Admissions:
-    """Admits modules and remembers them by their content.
+    """Validates and compiles modules, caching them by content digest.
 
     Args:
-        folder: the run's private folder for compiled code.
-        cache: Maxwell's cache folder; None compiles anew.
-        environ: environment of the admission processes.
-        on_compile: told of each module that is waited for, by the thread that calls `admit_all`.
-        warn: takes what the report must say.
-        metering: how guests are metered.
+        folder: the run's private directory for compiled code.
+        cache: the cache directory; None disables caching.
+        environ: the environment of the admission subprocesses.
+        on_compile: progress callback, invoked on the thread that calls `admit_all`.
+        warn: receives warnings for the run report.
+        metering: the metering mode to compile for.
     """
 
     def __init__(
@@ -132,21 +132,17 @@ class Admissions:
         self._drafts = count()
 
     def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
-        """Admits the modules of several processes: what is ready at once, the rest in parallel.
-
-        Args:
-            modules: (name of a process, path of its module).
+        """Admits (process name, module path) pairs, compiling cache misses in parallel.
 
         Raises:
-            ConfigError: MX1017 when the cache that the user named cannot be written to.
-            GuestError: MX1204 to MX1207, naming the process and the file, for the first module
-                that is refused.
-            ModuleError: MX1101 when a file cannot be read.
+            ConfigError: MX1017 if an explicitly configured cache is not writable.
+            GuestError: MX1204 to MX1207 for the first rejected module.
+            ModuleError: MX1101 if a file cannot be read.
         """
         self._open_cache()
         wanted = {path: name for name, path in reversed(list(modules))}
         digests = {path: _digest(path, name) for path, name in wanted.items()}
-        # Of files with the same bytes one is admitted.
+        # Identical files are admitted only once.
         first = {digest: path for path, digest in reversed(digests.items())}
         known = {digest: self._take_ready(digest, path) for digest, path in first.items()}
         missing = {
@@ -159,7 +155,7 @@ class Admissions:
         return {path: admitted for path in wanted if (admitted := known[digests[path]]) is not None}
 
     def _open_cache(self) -> None:
-        """Does without a cache that nobody chose: containers often have no home to write to."""
+        """Creates the cache. An unwritable default, common in containers, is only a warning."""
         if self._cache is None:
             return
         try:
@@ -195,7 +191,7 @@ class Admissions:
             return [future.result() for future in results.values()]
 
     def _await(self, results: Mapping[Path, Future[Admitted]]) -> None:
-        """Waits for all, and tells of the first that is still under way each time one is done."""
+        """Waits for all admissions, reporting the first pending one when progress is slow."""
         from concurrent.futures import FIRST_COMPLETED, wait
 
         told: Path | None = None
@@ -218,7 +214,7 @@ class Admissions:
 
     def _admit(self, name: str, path: Path, digest: str) -> Admitted:
         artifact = self._artifact(digest)
-        # A cell may run this code from its file already: it is replaced and never written over.
+        # A cell may be running the existing file, so replace it by renaming.
         draft = self._folder / f"{digest}.{next(self._drafts)}"
         info = self._run(name, path, draft)
         draft.replace(artifact)
@@ -276,7 +272,7 @@ def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes
             hint="compiling it needs more memory or time than admission allows",
         )
     kind, message = reply.error
-    # Names in a message are the module's own: they stay on one line.
+    # The message can contain names from the module, so escape control characters.
     message = "".join(
         c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
     )

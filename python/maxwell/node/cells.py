@@ -1,4 +1,4 @@
-"""Cells as the parent sees them: one operating-system process each, and its end of a pipe."""
+"""The engine's handle to a cell subprocess and its control socket."""
 
 from __future__ import annotations
 
@@ -30,21 +30,21 @@ if TYPE_CHECKING:
 _MAIN: Final = Path(__file__).with_name("cell.py")
 _READ_BYTES: Final = 1 << 20
 RECEIVE_BYTES_MAX: Final = 8 << 20
-"""Read from one cell in one turn: four reports at the size where cells split them."""
+"""Read limit per cell and event-loop iteration, equal to four full-size reports."""
 SEND_BACKLOG_BYTES_MAX: Final = 256 << 20
-"""A cell that does not read for so long is taken for dead."""
+"""A cell is considered dead once its send backlog exceeds this size."""
 _FRAME_DATA_BYTES: Final = 8 << 20
-"""Bytes of answers after which a frame is full; one answer more still fits."""
+"""Payload limit for one frame, leaving room for one more response."""
 STOP_S: Final = 10.0
 """How long a cell may take to end after its last report."""
 LOSSES_MAX: Final = 16
-"""A cell that was killed more often than this"""
+"""Maximum number of restarts of a cell within `LOSSES_NS`."""
 LOSSES_NS: Final = 3_600_000_000_000
-"""in so long is given up; the node goes on without it."""
+"""Window for the cell restart limit. The node continues without a cell that exceeds it."""
 
 
 class CellTotals(msgspec.Struct):
-    """Figures of one cell, over all its incarnations."""
+    """Counters of one cell, summed across restarts."""
 
     cpu_ns: int = 0
     startup_cpu_ns: int = 0
@@ -56,13 +56,13 @@ class CellTotals(msgspec.Struct):
 
 
 class Cell:
-    """One cell: starts it, speaks with it, notices its death.
+    """Starts a cell subprocess, exchanges messages with it and detects its exit.
 
     Args:
-        number: the cell's number.
-        config: its first frame.
-        environ: its environment.
-        stdin: what its guest's input is asked for over, if a guest has one.
+        number: the cell's index.
+        config: the initial configuration message.
+        environ: the subprocess environment.
+        stdin: the socket over which the cell requests a guest's standard input, if any.
     """
 
     def __init__(
@@ -110,12 +110,12 @@ class Cell:
         self._queued: list[Message] = []
         self.is_open = True
         self.given_up = False
-        """Whether it died too often to be started again."""
+        """Whether the cell has exceeded its restart limit."""
         self.failure: str | None = None
 
     @property
     def core(self) -> object:
-        """Number of the core that it is pinned to; None when it is not."""
+        """The CPU core that the cell is pinned to, or None."""
         return self._config.get("core")
 
     @property
@@ -129,22 +129,22 @@ class Cell:
 
     @property
     def wants_write(self) -> bool:
-        """Whether something waits to be sent."""
+        """Whether the send buffer holds unsent data."""
         return bool(self._outgoing)
 
     def queue(self, message: Message) -> None:
-        """Takes a message for the next `flush`."""
+        """Queues a message for the next `flush`."""
         self._queued.append(message)
 
     def flush(self) -> None:
-        """Sends the queued messages as one frame."""
+        """Encodes the queued messages into frames and sends them."""
         queued, self._queued = self._queued, []
         for batch in batches_of(queued):
             self._outgoing += encode_frame(batch)
         self.push()
 
     def push(self) -> None:
-        """Sends what an earlier `flush` could not."""
+        """Retries sending buffered data."""
         if self._outgoing:
             self._send(b"")
 
@@ -157,7 +157,7 @@ class Cell:
                 break
             except OSError as error:
                 if error.errno != errno.EINTR:
-                    # It is gone. What it said before stays to be read, up to the pipe's end.
+                    # The cell has exited. Its earlier reports can still be read until EOF.
                     self._outgoing.clear()
             else:
                 del self._outgoing[:sent]
@@ -166,9 +166,9 @@ class Cell:
             self.is_open = False
 
     def receive(self) -> None:
-        """Reads what there is into `reports`; sets `is_open` to False at the end of the pipe.
+        """Reads available reports into `reports`, and clears `is_open` at EOF.
 
-        At most `RECEIVE_BYTES_MAX` at once: the other cells have their turn before the rest.
+        Reads at most `RECEIVE_BYTES_MAX` per call so that other cells are not starved.
         """
         left = RECEIVE_BYTES_MAX
         while self.is_open and left > 0:
@@ -200,7 +200,7 @@ class Cell:
         return taken
 
     def totals(self) -> CellTotals:
-        """Returns the figures of this cell so far, earlier incarnations included."""
+        """Returns the cell's counters, summed across restarts."""
         now = self.last
         past = self._past
         if now is None:
@@ -231,13 +231,13 @@ class Cell:
         return "; ".join(part for part in parts if part)
 
     def kill(self) -> None:
-        """Ends the process at once."""
+        """Sends SIGKILL to the cell."""
         self._process.kill()
 
     def send_signal(self, number: int) -> None:
         """Sends a signal to the process, if it lives."""
         if self._process.returncode is None:
-            # Not by `Popen`, which would reap a process whose CPU time is still to be read.
+            # Avoid `Popen`, which could reap the process before its CPU time is read.
             os.kill(self.pid, number)
 
     def is_zombie_waited(self, *, timeout_s: float) -> bool:
@@ -254,17 +254,17 @@ class Cell:
         return False
 
     def may_restart(self, now_ns: int) -> bool:
-        """Notes that it was killed; returns whether it is not killed again and again."""
+        """Records a crash and returns whether the cell is within its restart limit."""
         is_rare = len(self._losses_ns) < LOSSES_MAX or now_ns - self._losses_ns[0] > LOSSES_NS
         self._losses_ns.append(now_ns)
         return is_rare
 
     def restart(self, *, start_ns: int, start_monotonic_ns: int | None) -> None:
-        """Starts a new process for the same cell; its figures and its clock go on.
+        """Starts a replacement subprocess, preserving the cell's counters and clock.
 
         Args:
-            start_ns: what the run's clock shows now.
-            start_monotonic_ns: the machine's clock at that moment; None for virtual time.
+            start_ns: the current time on the run's clock.
+            start_monotonic_ns: the corresponding monotonic time; None for virtual time.
         """
         clock: Message = {"start_ns": start_ns, "start_monotonic_ns": start_monotonic_ns}
         self._config = {**self._config, **clock}
@@ -276,7 +276,7 @@ class Cell:
 
 
 def batches_of(messages: list[Message]) -> Iterator[list[Message]]:
-    """Cuts messages into frames, by their number and by the bytes of answers that they carry."""
+    """Splits messages into batches limited by count and payload size."""
     batch: list[Message] = []
     carried = 0
     for message in messages:

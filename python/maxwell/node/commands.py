@@ -1,9 +1,9 @@
-"""Linux commands on a node: started and watched by a keeper each, and held by the auction.
+"""The process driver: runs Linux commands under supervisors, scheduled by the auction.
 
-A command is a guest of a cell like any other: the cell lets its process tree run for the blocks
-that it wins, and charges the CPU time that the kernel counts (`crates/kernel/src/cell/blocks.rs`).
-This part does what needs a process: it starts the command, reads what it prints, weighs its memory,
-asks it to end while it can still pay for that, and ends its tree when its purse is empty.
+A cell runs a command's process tree for the time blocks it wins and charges the CPU time that Linux
+reports (`crates/kernel/src/cell/blocks.rs`). This subsystem starts the command, reads its output,
+reports its memory use, sends SIGTERM while it can still pay for a clean shutdown, and kills the
+tree when its purse is empty.
 """
 
 from __future__ import annotations
@@ -40,43 +40,43 @@ if TYPE_CHECKING:
     from maxwell.node.wire import Message
 
 OUTPUT_BYTES: Final = 1 << 18
-"""Read of one stream in one turn."""
+"""Read limit per output stream and event-loop iteration."""
 PATIENCE_S: Final = 0.1
-"""The node waits so long for a keeper to end its tree, and then looks again."""
+"""How long to wait for a supervisor to exit before retrying in a later epoch."""
 NO_CEILING_NS: Final = 1 << 62
-"""The cell holds the tree, and not its keeper."""
+"""An unlimited CPU allowance for the supervisor, since the cell throttles the tree."""
 SIGNALLED: Final = 128
-"""Shells add it to the signal that ended a command."""
+"""Offset that shells add to a fatal signal's number to form the exit code."""
 
 
 class _Tree:
-    """A command that runs, and what is known of it."""
+    """The state of a running command's process tree."""
 
     def __init__(self, entry: Entry, keeping: Keeping, spawn: Callable[[Message], None]) -> None:
         self.entry = entry
         self.keeping = keeping
         self.spawn = spawn
-        """Tells the cell, once the command stands ready."""
+        """Registers the command with its cell once it is ready."""
         self.terms: Message | None = None
         self.status: int | None = None
         self.asked_at_ns: int | None = None
         self.asked_why = ""
-        """Why it was asked to end, when that is what ended it."""
+        """The exit reason if the command was stopped for exhausting its budget."""
         self.killed_why = ""
-        """Why somebody had it end."""
+        """The exit reason if the command was killed on request."""
         self.is_over = False
 
 
 class Commands(Part):
-    """The commands of a node.
+    """Starts, monitors and stops the node's Linux commands.
 
     Args:
         host: the engine.
-        model: its energy model.
-        base: what relative folders start from.
-        inputs: what clients write for their processes.
-        calls: counts their model calls.
-        reports: hears what they hand in.
+        model: the node's energy model.
+        base: the default working directory.
+        inputs: standard input supplied by clients.
+        calls: meters the commands' model calls.
+        reports: receives the results that commands report.
     """
 
     def __init__(
@@ -103,16 +103,16 @@ class Commands(Part):
 
     @property
     def source(self) -> int | None:
-        """Readable when a keeper or a command says something."""
+        """Readable when a supervisor message or command output is available."""
         return self._selector.fileno()
 
     def start(self, entry: Entry, core: object, spawn: Callable[[Message], None]) -> None:
-        """Starts a command; its cell hears of it when its tree can be held.
+        """Starts a command and registers it with its cell once its tree can be frozen.
 
         Args:
             entry: the process.
-            core: of its cell; None where cells are not pinned.
-            spawn: sends the cell's message, with the terms of the tree.
+            core: the cell's CPU core, or None if cells are not pinned.
+            spawn: sends the spawn message, given a description of the process tree.
         """
         config = entry.config
         try:
@@ -142,11 +142,11 @@ class Commands(Part):
             self._selector.register(stream.fileno(), selectors.EVENT_READ, (tree, number))
 
     def _prepare(self, entry: Entry) -> tuple[Keeping, Sequence[str], Mapping[str, str]]:
-        """Starts the keeper of a command; returns what it is to run, in which environment.
+        """Starts a command's supervisor and returns it with the argv and environment to run.
 
         Raises:
-            MaxwellError: the command cannot be confined, or not be held to its limit.
-            OSError: the keeper cannot be started, or a folder or a file is not there.
+            MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
+            OSError: the supervisor cannot start, or a file or directory is missing.
         """
         config = entry.config
         environ = dict(config.env)
@@ -172,21 +172,21 @@ class Commands(Part):
             return Keeping(environ=environ, cwd=cwd, streams=pipes), argv, inner
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
-        """Returns the variables with which somebody submitted the command that has these."""
+        """Returns the submitter's environment for the command that runs with `environ`."""
         return self._calls.caller_of(environ)
 
     @property
     def cpu_ns(self) -> int:
-        """CPU time of all trees that ever ran, as their keepers count it."""
+        """Total CPU time of running and exited commands, as reported by their supervisors."""
         return self._ended_ns + sum(tree.keeping.cpu_ns for tree in self._trees.values())
 
-    # What keepers and commands say.
+    # Supervisor messages and command output.
 
     def turn(self) -> None:
-        """Reads all of it."""
+        """Reads pending supervisor messages and command output."""
         for key, _ in self._selector.select(0):
             if self._selector.get_map().get(key.fd) != key:
-                continue  # what was heard first has ended this command
+                continue  # an earlier event in this batch ended the command
             tree, number = key.data
             if number:
                 self._read_output(tree, key.fd, number)
@@ -251,7 +251,7 @@ class Commands(Part):
         self._end(tree, death.outcome, death.reason, exit_code=death.exit_code)
 
     def _end(self, tree: _Tree, outcome: str, reason: str, *, exit_code: int | None = None) -> None:
-        """Has its cell settle a command that ended, or that must."""
+        """Terminates and settles a command, through its cell if it is registered there."""
         tree.is_over = True
         entry = tree.entry
         if tree.entry.is_held:
@@ -265,7 +265,7 @@ class Commands(Part):
             self._host.end(entry, death, self._host.clock.elapsed_ns)
 
     def end(self, entry: Entry, reason: str) -> None:
-        """Ends a command as somebody wants; the first time it may still save what it has."""
+        """Stops a command on request: gracefully the first time, forcibly the second."""
         tree = self._trees.get(entry.pid)
         if tree is None or tree.is_over:
             return
@@ -275,10 +275,10 @@ class Commands(Part):
         else:
             self._end(tree, "killed", reason)
 
-    # Epochs and ends.
+    # Settlement and exit.
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
-        """Asks those to end who have little left."""
+        """Sends SIGTERM to commands that are low on funds; kills them after the grace period."""
         now_ns = self._host.clock.elapsed_ns
         for pid, tree in self._trees.items():
             if pid not in slots or tree.is_over:
@@ -307,7 +307,7 @@ class Commands(Part):
         return f"a tenth of the {format_energy(given)} that it was given was left"
 
     def ask_to_end(self, entry: Entry) -> bool:
-        """Sends a command SIGTERM; returns whether it is one that lives."""
+        """Sends SIGTERM once and returns whether the process is a running command."""
         tree = self._trees.get(entry.pid)
         if tree is None or tree.is_over:
             return False
@@ -317,7 +317,7 @@ class Commands(Part):
         return True
 
     def let_go(self, entry: Entry) -> None:
-        """Reads the last of its output, and ends whatever still runs of it."""
+        """Kills the command's remaining processes and drains its output."""
         tree = self._trees.get(entry.pid)
         if tree is None:
             return
@@ -335,7 +335,7 @@ class Commands(Part):
             stream.close()
 
     def epoch(self) -> None:
-        """Lets go of keepers that took long to end."""
+        """Reaps supervisors that were slow to exit."""
         self._late = [keeping for keeping in self._late if not keeping.close(0)]
 
     def _unwatch(self, descriptor: int) -> None:
@@ -343,20 +343,20 @@ class Commands(Part):
             self._selector.unregister(descriptor)
 
     def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Forgets its tree."""
+        """Removes the command's tree and adds its CPU time to the total."""
         del slot, t_ns
         if ending != MOVED and (tree := self._trees.pop(entry.pid, None)) is not None:
             self._ended_ns += tree.keeping.cpu_ns
 
     def close(self) -> None:
-        """Ends all of them."""
+        """Shuts down all supervisors."""
         for keeping in [*(tree.keeping for tree in self._trees.values()), *self._late]:
             keeping.close()
         self._selector.close()
 
 
 def _not_started(error: OSError | MaxwellError) -> Death:
-    """Says why a command could not start, with the exit code that a shell has for it."""
+    """Converts a startup error to an exit status with the shell's conventional code."""
     if isinstance(error, MaxwellError):
         why, code = error.message, error.exit_code
     else:

@@ -1,7 +1,8 @@
-"""The money of a run: one ledger, its mint, its sponsors, and what flows each epoch.
+"""The node's ledger, mint, sponsors and per-epoch income.
 
-Nothing here speaks with a cell. Methods return the credits that a purse must be told of; the node
-sends them. Conservation is asserted by the ledger on every entry and over all slots by `check`.
+This module does not communicate with cells: methods return credit amounts, and the engine delivers
+them to purses. The ledger asserts conservation on every entry, and `check` verifies it across all
+meter slots.
 """
 
 from __future__ import annotations
@@ -27,36 +28,34 @@ if TYPE_CHECKING:
 
 _OWN_BIDDER: Final = 1 << 61
 UNJUDGED_NAMED: Final = 3
-"""Processes that a warning names."""
+"""Maximum number of processes named in the warning about unevaluated results."""
 
 
 class Remembering(Protocol):
-    """Pays for something that is paid once, also by the next life of a node."""
+    """A reward source whose payout history is persisted so restarts never pay twice."""
 
     def memories(self) -> Iterator[tuple[str, Memory]]:
-        """Yields what was paid for, by reward."""
+        """Yields each reward's name and payout history."""
         ...
 
 
 class Economy:
-    """Accounts, leases, rewards and income of one run.
+    """Manages a node's accounts, leases, rewards and income.
 
     Args:
-        fleet: checked.
-        idle_power_mw: the node's idle power by its energy model.
-        idle_is_sure: whether it may refuse a power cap, see `maxwell.market.mint.open_books`.
-        resolvers: resolvers by reward name, in place of what the configuration names.
-        ledger: the books of an earlier node that this one goes on with; the accounts of the fleet
-            are open there.
+        fleet: the validated configuration.
+        idle_power_mw: the node's idle power according to its energy model.
+        idle_is_sure: whether the idle power is reliable enough to reject a power cap.
+        resolvers: resolvers by reward name that override the configured ones.
+        ledger: a recovered ledger in which the fleet's accounts are already open.
 
     Attributes:
-        common_account: one whose processes have nothing in common but who pays, and bid each for
-            itself; none when empty.
-        payers: who has paid for each grant, by its account: its processes bid, and get income, as
-            theirs, so that nobody gains by dividing one.
+        common_account: a shared account whose processes bid individually; empty for none.
+        payers: maps each grant's account to the account that funded it. A grant's processes bid and
+            receive income as the funder's, so splitting a grant gains nothing.
 
     Raises:
-        ConfigError: the budget or the power cap does not cover the fleet; nothing is minted.
+        ConfigError: the budget or power cap does not cover the fleet. Nothing is minted.
     """
 
     def __init__(
@@ -97,20 +96,20 @@ class Economy:
         self._books: list[Remembering] = [self.rewards, self.questions]
 
     def remember(self, book: Remembering) -> None:
-        """Has what another book has paid for outlive this node."""
+        """Registers a reward source whose payout history must survive restarts."""
         self._books.append(book)
 
     def memories(self) -> Iterator[tuple[str, Memory]]:
-        """Yields what was paid for, by reward."""
+        """Yields each reward's name and payout history."""
         for book in self._books:
             yield from book.memories()
 
     def recall(self, paid: Mapping[str, Mapping[str, str]], successors: Collection[int]) -> None:
-        """Takes over what was paid for in the last life of this node, and notes what is to come.
+        """Restores the previous boot's payout history and starts tracking changes.
 
         Args:
-            paid: by reward.
-            successors: processes of then that live on.
+            paid: the payout history by reward name.
+            successors: the pids from the previous boot whose jobs continue.
         """
         for reward, memory in self.memories():
             memory.recall(paid.get(reward, {}))
@@ -119,10 +118,10 @@ class Economy:
         self.rewards.track()
 
     def place(self, entry: Entry) -> int:
-        """Leases a process's funds, takes the price of admission and returns its opening purse.
+        """Leases a process's funds, charges admission and returns the opening balance.
 
         Raises:
-            InsufficientEnergy: MX1301 when the account or the funds do not reach.
+            InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
         """
         self.ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
         try:
@@ -136,15 +135,15 @@ class Economy:
         return self.ledger.lease_balance(entry.pid)
 
     def may_wait(self, entry: Entry) -> bool:
-        """Whether a process that its account cannot pay for now may be paid for out of income."""
+        """Returns whether future income could fund a process that cannot start yet."""
         return (
             self._income_ppm.get(entry.config.account, 0) > 0
             and entry.funds_credits >= entry.admitted.admission_credits
         )
 
     def lease_again(self, entry: Entry, credits: int) -> int:
-        """Leases what a process brought back that is placed on another cell before it ran."""
-        # What others gave it besides is not drawn from a grant again.
+        """Opens a new lease for a migrated process and returns its balance."""
+        # Credits received from other sources are not drawn from a grant again.
         credits = min(credits, self.ledger.balance(entry.config.account))
         self.ledger.lease(entry.pid, entry.config.account, credits)
         self._subscribe(entry)
@@ -171,15 +170,15 @@ class Economy:
         return credits
 
     def forget(self, pid: int) -> None:
-        """Drops what is kept of a process that ended."""
+        """Discards the reward and ledger state of an exited process."""
         self.rewards.forget(pid)
         self.questions.forget(pid)
         self.ledger.forget(pid)
 
     def transfer(self, sender: Entry, receiver: Entry | None, credits: int, slot: Slot) -> Entry:
-        """Books credits that a process sent; returns whose purse gets them.
+        """Records a credit transfer and returns the process to be credited.
 
-        To a process that does not live they go back to the sender.
+        If the receiver is not running, the credits return to the sender.
         """
         target = receiver if receiver is not None and receiver.is_alive else sender
         self.ledger.settle(sender.pid, slot)
@@ -193,44 +192,44 @@ class Economy:
 
     @property
     def net_mw(self) -> int:
-        """What may be minted in a second, in millijoules; 0 under a budget."""
+        """The minting rate in milliwatts; 0 under a fixed budget."""
         return self._mint.net_mw
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Sets who gets how much of the income from now on."""
+        """Sets each account's share of future income."""
         self._income_ppm = {name: share for name, share in shares_ppm.items() if share}
         self._mint.set_shares(shares_ppm)
 
     def open_account(self, name: str, number: int) -> None:
-        """Opens an account that cells know by a number of its own."""
+        """Opens an account, which cells identify by `number`."""
         self.ledger.open_account(name)
         self.adopt_account(name, number)
 
     def close_account(self, name: str, heir: str) -> int:
-        """Drops an account that nobody uses; another gets what is left. Returns its number."""
+        """Closes an unused account, moves its balance to `heir` and returns its number."""
         self.ledger.move(name, heir, self.ledger.balance(name))
         self.ledger.close_account(name)
         return self._numbers.pop(name)
 
     def adopt_account(self, name: str, number: int) -> None:
-        """Takes in an account that the books of an earlier node have."""
+        """Registers an account that already exists in the ledger."""
         self._numbers[name] = number
 
     def open_sponsor(
         self, sponsor: SponsorConfig, payer: str, rewards: Sequence[RewardConfig]
     ) -> None:
-        """Takes in a sponsor and its rewards for results; an account fills its escrow."""
+        """Registers a sponsor and its rewards, funding the escrow from `payer`."""
         self.ledger.open_sponsor(sponsor.name)
         self.ledger.endow(payer, sponsor.name, sponsor.escrow_uj)
         self.adopt_rewards(rewards)
 
     def adopt_rewards(self, rewards: Sequence[RewardConfig]) -> None:
-        """Takes in rewards whose sponsors are open in the books."""
+        """Registers rewards whose sponsors already exist in the ledger."""
         self.rewards.add(rewards)
         self._results.update(reward.name for reward in rewards)
 
     def close_sponsor(self, name: str, payer: str, rewards: Sequence[str]) -> None:
-        """Drops a sponsor for whom nobody works; an account gets what is left."""
+        """Closes an unused sponsor and refunds its escrow to `payer`."""
         self._results.difference_update(rewards)
         self.rewards.remove(rewards)
         self.ledger.endow(payer, name, -self.ledger.sponsor_balance(name))
@@ -245,7 +244,7 @@ class Economy:
         self._mint.set_cap(ppm)
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Sets what the node draws without work, as it is known by now."""
+        """Updates the estimate of the node's idle power."""
         self._mint.set_idle(idle_power_mw)
 
     def income(
@@ -262,7 +261,7 @@ class Economy:
         return by_account
 
     def close_questions(self, pid: int) -> list[Message]:
-        """Returns what a cell must be told of questions whose sponsors have nothing left."""
+        """Closes questions whose escrow is empty and returns the messages for the cell."""
         return [
             {"op": "question", "pid": pid, "question": number, "open": False}
             for number in self.questions.close_empty(pid)
@@ -271,7 +270,7 @@ class Economy:
     def bidder_number(self, entry: Entry) -> int:
         """Returns the number under which a process bids: its account's, or one of its own."""
         if self.payer_of(entry.config.account) == self.common_account:
-            # Cells remember whoever has bid, and places are used again.
+            # Cells retain every bidder ID, so use the slot index, which is recycled.
             return _OWN_BIDDER | entry.place
         return self.account_number(entry.config.account)
 
@@ -280,7 +279,7 @@ class Economy:
         return self._numbers[self.payer_of(account)]
 
     def payer_of(self, account: str) -> str:
-        """Returns the account that has paid for a grant; an account pays for itself."""
+        """Returns the account that funded a grant, or `account` if it is not a grant."""
         return self.payers.get(self.ledger.grants.purse(account), account)
 
     def refusals(self) -> list[Refusal]:
@@ -288,11 +287,7 @@ class Economy:
         return self.rewards.take_refusals()
 
     def unjudged_warning(self, names: Mapping[int, str]) -> str | None:
-        """Returns what the report must say of results that may have been worth paying.
-
-        Args:
-            names: of the processes.
-        """
+        """Returns a warning about results that were dropped without evaluation, if any."""
         times = {
             names.get(int(pid), str(pid)): count for pid, count in self.rewards.unjudged.items()
         }
@@ -308,11 +303,11 @@ class Economy:
         )
 
     def totals(self, slots: Mapping[int, Slot]) -> Credits:
-        """Returns where all credits are."""
+        """Returns the node's credit totals by category."""
         return self.ledger.totals(dict(slots))
 
     def check(self, slots: Mapping[int, Slot]) -> None:
-        """Checks conservation over the books and the slots.
+        """Checks that credits are conserved across the ledger and the meter slots.
 
         Raises:
             InternalError: MX1302 to MX1304.

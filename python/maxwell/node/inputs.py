@@ -1,7 +1,7 @@
-"""Standard input that a client writes while its process runs, on a node that stays up.
+"""Streams standard input from daemon clients to their processes.
 
-A guest asks for it over a socket of its own, as `maxwell.node.streams` describes; a command reads a
-pipe. What comes is kept until it is wanted, and the client is held back when that is much.
+A Wasm guest requests input over a dedicated socket; a command reads a pipe. Input is buffered until
+it is read, with backpressure on the client.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from maxwell.node.entry import Entry
 
 MESSAGE_BYTES_MAX: Final = 64 << 10
-"""Of one answer; `RELAY_BYTES_MAX` of the kernel's `wasi/input.rs`."""
+"""Maximum input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
 HELD_BYTES_MAX: Final = 1 << 20
-"""Who wrote more than a process has read waits."""
+"""Amount of unread input above which the client is blocked."""
 
 
 class _Input:
@@ -34,20 +34,20 @@ class _Input:
         self.path = path
         self.guest: socket.socket | None = None
         self.pipe: int | None = None
-        """Where a command reads it."""
+        """The write end of a command's stdin pipe."""
         self.chunks: deque[bytes] = deque()
         self.bytes = 0
         self.is_asked = False
         self.is_last = False
         self.waiting: list[int] = []
-        """Questions that are answered when there is room."""
+        """IDs of the write requests to acknowledge once the buffer drains."""
 
 
 class Inputs(Part):
-    """Passes input on.
+    """Buffers client input and forwards it to processes.
 
     Args:
-        folder: a private folder of the node.
+        folder: a private directory for the guests' sockets.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -58,11 +58,11 @@ class Inputs(Part):
 
     @property
     def source(self) -> int | None:
-        """Readable when a guest asks, writable when a command reads."""
+        """Readable when a guest requests input or a command's pipe has space."""
         return self._selector.fileno()
 
     def open(self, entry: Entry) -> None:
-        """Lets a process that is not placed yet have its input from a client."""
+        """Creates the input socket for a process. Call before placement."""
         path = self._folder / f"stdin-{entry.number}"
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         listening.setblocking(False)
@@ -72,12 +72,12 @@ class Inputs(Part):
         self._selector.register(listening, selectors.EVENT_READ, one)
 
     def path_of(self, entry: Entry) -> Path | None:
-        """Returns where a guest asks for its input; None when no client writes it."""
+        """Returns the path of a process's input socket, or None if no client is attached."""
         one = self._inputs.get(entry.number)
         return None if one is None else one.path
 
     def take_pipe(self, entry: Entry, descriptor: int) -> None:
-        """Writes a command's input into its pipe."""
+        """Attaches a command's stdin pipe and writes any buffered input to it."""
         one = self._inputs[entry.number]
         os.set_blocking(descriptor, False)
         one.pipe = os.dup(descriptor)
@@ -85,11 +85,11 @@ class Inputs(Part):
         self._write(one)
 
     def write(self, entry: Entry, data: bytes, *, is_last: bool, question: int) -> bool | None:
-        """Takes what a client wrote.
+        """Buffers input from a client.
 
         Returns:
-            Whether more may come now; if not, `take_answerable` has the question later. None when
-            no client writes the input of this process.
+            True if the client may send more. False if it must wait until `take_answerable` returns
+                the request ID. None if the process does not accept client input.
         """
         one = self._inputs.get(entry.number)
         if one is None:
@@ -105,12 +105,12 @@ class Inputs(Part):
         return False
 
     def take_answerable(self) -> list[int]:
-        """Returns questions of `write` whose clients may go on."""
+        """Returns the IDs of blocked write requests that can now be acknowledged."""
         taken, self._taken = self._taken, []
         return taken
 
     def turn(self) -> None:
-        """Answers guests that ask, and fills pipes that have room."""
+        """Serves guests' read requests and fills writable pipes."""
         for key, _ in self._selector.select(0):
             one: _Input = key.data
             if key.fileobj is one.listening:
@@ -123,7 +123,7 @@ class Inputs(Part):
         with suppress(OSError):
             guest, _ = one.listening.accept()
             if one.guest is not None:
-                # A guest that its cell gave back, before it ran, asks from another one.
+                # A migrated guest reconnects from its new cell.
                 self._drop(one.guest)
             one.guest, one.is_asked = guest, False
             guest.setblocking(False)
@@ -172,7 +172,7 @@ class Inputs(Part):
         except BlockingIOError:
             is_full = True
         except OSError:
-            # Nobody reads any more: what comes is dropped, as by a closed pipe.
+            # The reader has closed the pipe, so discard the input.
             one.chunks.clear()
             one.bytes = 0
         if is_full:
@@ -209,5 +209,4 @@ class Inputs(Part):
             one.path.unlink()
 
     def close(self) -> None:
-        """Closes all."""
         self._selector.close()

@@ -1,4 +1,4 @@
-"""What a run tells: events into its folder, views and output to whoever watches."""
+"""Writes a run's event log and forwards metrics and output to observers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 OUTPUT_BYTES_MAX: Final = 16 << 20
-"""Of what a process writes to a stream, so much stands in the events; the rest is counted there."""
+"""Limit on logged output per process and stream. Further bytes are only counted."""
 
 _Decoder: Final = getincrementaldecoder("utf-8")
 
@@ -32,19 +32,19 @@ _log = logging.getLogger(__name__)
 
 
 class Journal:
-    """Writes events and calls observers; an observer that raises ends the run cleanly.
+    """Writes events and calls observers. An exception in an observer ends the run cleanly.
 
     Args:
-        out: the run's folder; None keeps no events.
-        on_view: called once an epoch.
-        on_output: called with process, stream, data and bytes lost before it.
-        on_compile: called before the start for each module that takes time to compile.
-        on_measure: called before the start when measuring this machine takes time.
-        on_start: called when nothing can refuse the run any more, before its first event.
+        out: the run directory; None disables the event log.
+        on_view: called once per epoch.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        on_compile: called during startup for each module that is slow to compile.
+        on_measure: called during startup if calibration is slow.
+        on_start: called after all validation has passed, before the first event.
 
     Attributes:
-        receipts: what signs receipts into the folder; None without one.
-        warnings: what the report must say.
+        receipts: the receipt signer; None without a run directory.
+        warnings: warnings for the run report.
 
     Raises:
         ConfigError: the node's key cannot be read.
@@ -79,11 +79,10 @@ class Journal:
         self._decoders: dict[tuple[str, str], IncrementalDecoder] = {}
 
     def start(self) -> None:
-        """Begins the run's files; call once, before the first event.
+        """Creates the run's output files. Call once, before the first event.
 
         Raises:
-            ConfigError: MX1020 when a file of somebody's own is in their place; they cannot be
-                created.
+            ConfigError: the files cannot be created, or would overwrite unrelated files (MX1020).
         """
         if self._on_start is not None:
             self._on_start()
@@ -102,33 +101,33 @@ class Journal:
             self._log.write(name, t_ns, **fields)
 
     def flush(self) -> None:
-        """Writes what is buffered, so that a killed run leaves it."""
+        """Flushes buffered events so that they survive if the run is killed."""
         if self._log is not None:
             self._log.flush()
 
     def compiling(self, module: Compiling) -> None:
-        """Tells of a compilation that the run waits for."""
+        """Notifies the observer of a slow compilation."""
         if self._on_compile is not None:
             self._on_compile(module)
 
     def measuring(self) -> None:
-        """Tells that the run waits for this machine to be measured, which is done once."""
+        """Notifies the observer that the one-time calibration is running."""
         if self._on_measure is not None:
             self._on_measure()
 
     def warn(self, t_ns: int, text: str) -> None:
-        """Notes a warning for the report; names of files in it may be any bytes."""
+        """Records a warning for the report, escaping file names that are not UTF-8."""
         text = os.fsencode(text).decode("utf-8", "backslashreplace")
         self.warnings.append(text)
         self.event("warning", t_ns, text=text)
 
     def view(self, view: NodeView) -> None:
-        """Shows an epoch."""
+        """Passes a metrics snapshot to the observer."""
         if self._on_view is not None:
             self._on_view(view)
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
-        """Passes output on and notes it."""
+        """Forwards process output to the observer and logs it."""
         if self._on_output is not None:
             self._on_output(process, stream, data, 0)
         if self._log is not None:
@@ -138,7 +137,7 @@ class Journal:
             self._note(t_ns, key, kept, lost_bytes=len(data) - len(kept))
 
     def end_output(self, t_ns: int, process: str) -> None:
-        """Notes a character that a process began and did not end, before the event of its end."""
+        """Flushes any incomplete UTF-8 sequence before a process's exit is logged."""
         for stream in ("stdout", "stderr"):
             if (process, stream) in self._decoders:
                 self._note(t_ns, (process, stream), b"", is_last=True)
@@ -153,7 +152,7 @@ class Journal:
         lost_bytes: int = 0,
         is_last: bool = False,
     ) -> None:
-        # A character may begin in one piece and end in the next.
+        # A UTF-8 sequence can span two chunks.
         decoder = self._decoders.setdefault(key, _Decoder("replace"))
         text = decoder.decode(data, is_last)
         if text or lost_bytes:
@@ -174,17 +173,10 @@ class Journal:
         conserved: bool,
         interrupted: bool,
     ) -> None:
-        """Writes how a run was settled, signs its last receipts, and closes the files.
+        """Logs the final totals, signs the last receipts and closes the files.
 
-        Args:
-            t_ns: the run's clock.
-            credits: where all credits are.
-            income: basic income that was paid.
-            energy: where the joules went.
-            uncollected_uj: joules that nobody could pay.
-            reading: the last one of the node's meter.
-            conserved: whether credits and joules add up.
-            interrupted: whether the run was.
+        `income` is the basic income paid, and `uncollected_uj` is energy that processes could not
+        pay for. `conserved` indicates whether the credit and energy totals balance.
         """
         settled = {"credits": asdict(credits), "energy_uj": asdict(energy)}
         self.event("settled", t_ns, **settled)

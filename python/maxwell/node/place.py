@@ -1,6 +1,6 @@
-"""Where a run lives: its private folders, and the environment of its child processes.
+"""A run's private temporary directories and the environment of its subprocesses.
 
-Compiled code is on disk and the meters are in shared memory, both in folders of mode 0700.
+Compiled code is stored on disk and meter slots in shared memory, in directories with mode 0700.
 """
 
 from __future__ import annotations
@@ -19,32 +19,32 @@ import msgspec
 
 SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - a folder of our own is made in it
 MARK_VARIABLE: Final = "MAXWELL_NODE_MARK"
-"""Whoever has it in its environment belongs to a node that stays up, and ends with it."""
+"""Environment variable that marks a daemon's descendants, which must exit with it."""
 _PREFIX: Final = "maxwell-"
 _MARK: Final = ".made-by-a-run"
-"""A file that tells the folder of a run from a folder of the user's with such a name. The run
-holds a lock on it: its number says little where containers share a folder and count apart."""
+"""Marker file that distinguishes a run's directory from a user's with a similar name. The run holds
+a lock on it, because pids are ambiguous when containers share a directory.
+"""
 
 
 def child_environment() -> dict[str, str]:
-    """Returns the environment of cells and helpers: this one's, with the path of this package."""
+    """Returns the environment for cells and helpers, with this package on PYTHONPATH."""
     import maxwell
 
     environ = dict(os.environ)
     package = os.path.dirname(os.path.dirname(os.path.abspath(maxwell.__file__)))
     known = environ.get("PYTHONPATH")
     environ["PYTHONPATH"] = package if not known else f"{package}{os.pathsep}{known}"
-    # Nobody runs what lies in the working folder under the name of a module.
+    # Prevent imports from the working directory.
     environ["PYTHONSAFEPATH"] = "1"
     return environ
 
 
 class Workplace:
-    """Makes the folders of one run and removes them; clears what killed runs left behind.
+    """Manages a run's temporary directories and removes those left by killed runs.
 
     Args:
-        meters: where the meters are mapped from, when they must outlive this process; the caller
-            sees to that folder.
+        meters: a caller-managed path for the meter slots, if they must outlive this process.
     """
 
     def __init__(self, *, meters: Path | None = None) -> None:
@@ -59,10 +59,10 @@ class Workplace:
         self._shared = Path(tempfile.mkdtemp(prefix=prefix, dir=shared))
         self._marks = [_mark(folder) for folder in (self.folder, self._shared)]
         self.slots: Final = self._shared / "slots" if meters is None else meters
-        """Where the meters are mapped from."""
+        """The memory-mapped file that holds the meter slots."""
 
     def text_of(self, path: Path) -> str:
-        """Returns the name of a file as messages hold it: where it is no text, that of a link."""
+        """Returns a UTF-8 path for use in messages, creating a symlink if `path` is not UTF-8."""
         if _is_text(path):
             return str(path)
         link = self.folder / f"link-{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}"
@@ -71,7 +71,7 @@ class Workplace:
         return str(link)
 
     def close(self) -> None:
-        """Removes the folders and all that is in them."""
+        """Removes the temporary directories."""
         for folder in (self.folder, self._shared):
             shutil.rmtree(folder, ignore_errors=True)
         while self._marks:
@@ -85,7 +85,7 @@ class Workplace:
 
 
 def encode_names(data: object) -> bytes:
-    """Returns JSON with sorted keys; paths and texts in it may be names of files, so any bytes."""
+    """Encodes JSON with sorted keys, tolerating file names that are not UTF-8."""
     try:
         return msgspec.json.encode(data, enc_hook=str, order="sorted")
     except UnicodeEncodeError:
@@ -93,7 +93,7 @@ def encode_names(data: object) -> bytes:
 
 
 def _is_text(path: Path) -> bool:
-    """Tells whether a file's name is UTF-8; the system takes any bytes."""
+    """Returns whether a path is valid UTF-8."""
     try:
         str(path).encode()
     except UnicodeEncodeError:
@@ -102,7 +102,7 @@ def _is_text(path: Path) -> bool:
 
 
 def _mark(folder: Path) -> int:
-    """Makes and locks the mark of a run's folder; returns its descriptor."""
+    """Creates and locks a run directory's marker file; returns its descriptor."""
     draft = folder / f"{_MARK}.draft"
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     with suppress(OSError):  # a file system without locks
@@ -112,7 +112,7 @@ def _mark(folder: Path) -> int:
 
 
 def _is_locked(mark: Path) -> bool:
-    """Tells whether the run that made a mark still lives, wherever that is."""
+    """Returns whether a live run, in any pid namespace, holds the marker's lock."""
     with mark.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -122,7 +122,7 @@ def _is_locked(mark: Path) -> bool:
 
 
 def _clear_dead(parent: Path) -> None:
-    """Removes folders of runs whose parent process was killed."""
+    """Removes the temporary directories of runs that were killed."""
     for folder in parent.glob(f"{_PREFIX}[0-9]*-*"):
         pid = folder.name.removeprefix(_PREFIX).partition("-")[0]
         if not pid.isdigit() or _is_alive(int(pid)):

@@ -21,13 +21,9 @@ if TYPE_CHECKING:
 def record_of(
     engine: Engine, config: NodeConfig, *, started_at: str | None, interrupted: bool
 ) -> RunRecord:
-    """Closes the run's files and returns its record.
+    """Closes the run's files and returns its record. The engine must be stopped.
 
-    Args:
-        engine: has stopped.
-        config: of the node.
-        started_at: in UTC, ISO 8601; None in deterministic mode.
-        interrupted: whether the user ended it.
+    `started_at` is an ISO 8601 UTC timestamp, or None in deterministic mode.
     """
     energy, journal, clock = engine.energy, engine.journal, engine.clock
     reading = energy.read()
@@ -82,7 +78,7 @@ def record_of(
         uncollected_uj=uncollected,
         credits=credits,
         market_overhead_ratio=max(0.0, (cpu_ns - slice_ns) / cpu_ns) if cpu_ns else 0.0,
-        # Deterministic mode reads no real time, and timed guests count nothing.
+        # Deterministic runs measure no real time, and timed guests are not instrumented.
         metering_overhead_ratio=0.0
         if clock.is_virtual or config.metering == "timed"
         else _metering_overhead(entries),
@@ -106,7 +102,7 @@ def _process_warnings(entries: Iterable[Entry]) -> list[str]:
 
 
 def _metering_overhead(entries: Iterable[Entry]) -> float:
-    """Returns what metering costs these programs."""
+    """Returns the metering overhead ratio of the processes' modules."""
     worked_ns: dict[str, int] = {}
     distinct: dict[str, Entry] = {}
     for entry in entries:

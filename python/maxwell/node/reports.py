@@ -1,6 +1,7 @@
-"""What a command hands in with `maxwell guest report`: a socket for each that works for a reward.
+"""Receives the results that commands submit with `maxwell guest report`.
 
-A module calls `maxwell.report`; a command has no such import, and any program can start another.
+Wasm modules call the `maxwell.report` import. Commands cannot, so each command with rewards gets a
+socket.
 """
 
 from __future__ import annotations
@@ -20,18 +21,13 @@ if TYPE_CHECKING:
     from maxwell.node.part import Host
 
 VARIABLE: Final = "MAXWELL_GUEST"
-"""Names the socket to a command."""
+"""Environment variable that holds the path of a command's report socket."""
 LINES_A_TURN: Final = 256
-"""Of one command, so that it cannot keep the node busy."""
+"""Read limit per command and iteration, so that one command cannot starve the event loop."""
 
 
 class Reports(Part):
-    """Hears commands.
-
-    Args:
-        host: the engine.
-        folder: a private folder of the node.
-    """
+    """Manages the commands' report sockets, created in the private directory `folder`."""
 
     def __init__(self, host: Host, folder: Path) -> None:
         self._host = host
@@ -41,11 +37,11 @@ class Reports(Part):
 
     @property
     def source(self) -> int:
-        """Readable when a command says something."""
+        """Readable when a command has reported a result."""
         return self._epoll.fileno()
 
     def open(self, entry: Entry) -> dict[str, str]:
-        """Returns the variables that lead a command here; none if nobody pays it for results."""
+        """Opens a report socket if the command has rewards; returns the variables to set."""
         if not entry.config.rewards:
             return {}
         path = self._folder / f"guest-{entry.pid}"
@@ -57,7 +53,7 @@ class Reports(Part):
         return {VARIABLE: str(path)}
 
     def turn(self) -> None:
-        """Takes what was handed in."""
+        """Reads pending reports."""
         for descriptor, _ in self._epoll.poll(0):
             self._read(descriptor, LINES_A_TURN)
 
@@ -71,10 +67,10 @@ class Reports(Part):
             self._host.hear(entry, Reported(pid=entry.pid, line=line, staked=0))
 
     def let_go(self, entry: Entry) -> None:
-        """Takes the last of it from a command that ends."""
+        """Drains and closes an exiting command's report socket."""
         for descriptor, (sender, heard, path) in list(self._open.items()):
             if sender is entry:
-                # More than it can have sent: a socket holds a few hundred.
+                # This drains the socket, which buffers only a few hundred messages.
                 self._read(descriptor, 1 << 16)
                 self._epoll.unregister(descriptor)
                 del self._open[descriptor]
@@ -82,7 +78,7 @@ class Reports(Part):
                 path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Ends all of it."""
+        """Closes and removes all report sockets."""
         for _, heard, path in self._open.values():
             heard.close()
             path.unlink(missing_ok=True)

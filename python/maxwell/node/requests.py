@@ -1,4 +1,4 @@
-"""Outbound requests in a run: money set apart, the broker, and what is told of them."""
+"""Reserves credits for guests' outbound HTTP requests, sends them and bills them."""
 
 from __future__ import annotations
 
@@ -20,28 +20,27 @@ if TYPE_CHECKING:
 
 
 class _Open:
-    """A request that is not answered."""
+    """An outbound request that is awaiting its response."""
 
     def __init__(self, entry: Entry, event: Requested, price_unanswered: int) -> None:
         self.entry = entry
         self.event = event
         self.price_unanswered = price_unanswered
-        """What it costs when nobody waits for its answer any more."""
+        """The price if the process exits before the response arrives."""
         self.asked: Asked | None = None
-        """The broker's, once it may leave."""
+        """The broker's handle, or None until the request is sent."""
 
 
 class Requests(Part):
-    """The outbound requests of a node.
+    """Sends and bills the node's outbound requests.
 
     Args:
         host: the engine.
-        fleet: checked; when it has processes, and none of them may make requests, nothing is
-            started.
-        environ: where the values of secret headers come from.
+        fleet: the validated configuration. No broker starts if no process can make requests.
+        environ: the source of secret header values.
 
     Raises:
-        ConfigError: MX1016 when a secret header's variable is not set.
+        ConfigError: MX1016 if a secret header's variable is unset or invalid.
     """
 
     hears = (Requested,)
@@ -52,12 +51,12 @@ class Requests(Part):
         self._host = host
         self._rules = {rule.name: rule for rule in fleet.requests}
         self._open: dict[int, dict[int, _Open]] = {}
-        """By process, and by the number that it gave the request."""
+        """Pending requests by pid and request ID."""
         self._unsent: list[_Open] = []
-        """Of these, whose price may not be on disk yet."""
+        """Pending requests whose reservation may not be persisted yet."""
         self._broker: Broker | None = None
         granted = {name for process in fleet.processes for name in process.requests}
-        if not fleet.processes:  # they come later
+        if not fleet.processes:  # processes are submitted later
             granted = set(self._rules)
         if granted:
             from maxwell.outbound.broker import Broker
@@ -66,11 +65,11 @@ class Requests(Part):
 
     @property
     def source(self) -> int | None:
-        """The broker's descriptor, if anything may be asked."""
+        """The broker's descriptor, or None if outbound requests are disabled."""
         return None if self._broker is None else self._broker.fileno()
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what the process's cell takes in advance."""
+        """Returns the request prices that the cell charges in advance."""
         granted = self._granted(entry)
         if not granted:
             return {"request_terms": None}
@@ -79,7 +78,7 @@ class Requests(Part):
         return {"request_terms": terms(granted)}
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Sets the price in advance apart; the request leaves with this turn."""
+        """Reserves a request's prepayment and queues it for sending."""
         if not isinstance(event, Requested) or self._broker is None:
             raise InternalError(f"requests hear {event!r}")
         from maxwell.outbound.rules import terms
@@ -96,10 +95,10 @@ class Requests(Part):
         self._unsent.append(is_open)
 
     def turn(self) -> None:
-        """Sends what was asked, and books and hands on what the broker brought."""
+        """Sends queued requests, then bills and delivers completed responses."""
         if self._broker is None:
             return
-        # Whoever answers may want to be paid, also when this node is killed meanwhile.
+        # Persist reservations first: the remote service may charge even if this node crashes.
         if self._unsent and self._host.secure():
             for is_open in self._unsent:
                 entry, event = is_open.entry, is_open.event
@@ -110,7 +109,7 @@ class Requests(Part):
             of_process = self._open.get(answer.pid, {})
             is_open = of_process.pop(answer.id, None)
             if is_open is None:
-                continue  # Its process is no more.
+                continue  # The process has exited.
             if not of_process:
                 del self._open[answer.pid]
             price = min(answer.credits, is_open.event.credits)
@@ -135,15 +134,15 @@ class Requests(Part):
         )
         if not entry.is_alive:
             return
-        # The money first: the guest may spend it as soon as it runs.
+        # Refund first, since the guest may spend the credits as soon as it resumes.
         self._host.fund(entry, refund_credits)
         fields: Message = {"id": answer.id, "errno": answer.errno, "data": answer.data}
         self._host.tell(entry, {"op": "answer", "pid": entry.pid, **fields})
 
     def let_go(self, entry: Entry) -> None:
-        """Settles what a process that ends still waited for, before its lease is closed.
+        """Settles an exiting process's pending requests before its lease is closed.
 
-        What has left costs what it would have cost with an empty answer.
+        A request that was already sent is billed as if its response were empty.
         """
         for is_open in self._open.pop(entry.pid, {}).values():
             if is_open.asked is None:

@@ -1,9 +1,8 @@
-"""The standard streams of a run's only guest: read and written by threads, which may wait.
+"""Relays the standard streams of a single-guest run on background threads.
 
-A terminal or a pipe stands still for as long as it likes. The node's loop goes on meanwhile, so
-that rent, deadlines and Ctrl-C do not depend on it: the cells are told to keep what their guest
-prints, and the guest sleeps when that is much. Input is read when the guest asks for it and not
-before, so that whoever comes after the guest finds the rest.
+A terminal or pipe can block indefinitely, which must not delay rent, deadlines or Ctrl-C. Under
+backpressure, cells buffer the guest's output and eventually block the guest. Input is read only on
+demand, so unread input remains for the next program.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ if TYPE_CHECKING:
     from maxwell.node.wire import Message
 
 RELAY_BYTES: Final = 64 << 10
-"""Read at once; `RELAY_BYTES_MAX` of the kernel's `wasi/input.rs`."""
+"""Input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
 HELD_BYTES: Final = 1 << 20
-"""Output that waits for its reader before cells are told to keep what comes."""
+"""High watermark of pending output, at which cells stop forwarding it."""
 RESUMED_BYTES: Final = 256 << 10
-"""Output that still waits when cells are told to go on."""
+"""Low watermark of pending output, below which cells resume forwarding it."""
 
 _STREAMS: Final = {"stdout": 1, "stderr": 2}
 
@@ -67,30 +66,30 @@ class GuestStreams:
         self._ours, self.relay = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         """`relay` becomes the standard input of the cells."""
         self.failures: dict[str, OSError] = {}
-        """Why a stream could not be written to any more."""
+        """Write errors by stream name."""
         self.read_failure: OSError | None = None
-        """Why the input ended before its end."""
+        """The error that interrupted standard input, if any."""
 
     def input(self) -> Message:
-        """Says to a cell what its guest reads, and begins to listen for what it asks."""
+        """Starts the input thread and returns the stdin settings for the spawn message."""
         self._start("stdin", self._answer)
         return {"relay": {"terminal": _is_terminal(self._stdin)}}
 
     def write(self, stream: str, data: bytes) -> None:
-        """Takes what the guest printed; returns at once."""
+        """Queues guest output without blocking."""
         self._start("output", self._write_all)
         with self._lock:
             self._waiting_bytes += len(data)
         self._queue.put((stream, data))
 
-    # What the node asks.
+    # Interface for the event loop.
 
     def fileno(self) -> int:
         """Descriptor that wakes the node when there is `news`."""
         return self._awake.fileno()
 
     def news(self) -> list[Message]:
-        """Returns what the cells must know since the last call."""
+        """Returns pending flow-control and closed-stream messages for the cells."""
         with suppress(BlockingIOError):
             self._awake.recv(4096)
         with self._lock:
@@ -104,7 +103,7 @@ class GuestStreams:
         return messages
 
     def await_reader(self, *, give_up: Callable[[], bool]) -> None:
-        """Waits until there is room; time stands still meanwhile in a deterministic run."""
+        """Blocks until pending output is below the high watermark. Virtual time is paused."""
         while self._waiting_bytes >= HELD_BYTES and not give_up():
             waiting.wait(self._awake.fileno(), select.POLLIN, timeout_ms=100)
             with suppress(BlockingIOError):
@@ -116,10 +115,10 @@ class GuestStreams:
             self._ours.shutdown(socket.SHUT_RDWR)
 
     def close(self, *, patience_s: float | None = None) -> int:
-        """Waits until everything is written; returns how many bytes were not.
+        """Drains pending output and returns the number of bytes left unwritten.
 
         Args:
-            patience_s: for how long; None waits for as long as the reader takes, or until Ctrl-C.
+            patience_s: the timeout; None waits indefinitely or until Ctrl-C.
         """
         self.hang_up()
         self._queue.put(None)
@@ -134,7 +133,7 @@ class GuestStreams:
             end_of_pair.close()
         return self._waiting_bytes
 
-    # What the threads do. They are daemons: one that waits for ever ends with the program.
+    # I/O threads. They are daemon threads, so a blocked one does not prevent exit.
 
     def _start(self, name: str, work: Callable[[], None]) -> None:
         if name not in self._threads:
@@ -148,7 +147,7 @@ class GuestStreams:
                     data = waiting.read(self._stdin, RELAY_BYTES)
                 except OSError as error:
                     data = b""
-                    # A closed one has nothing to be read.
+                    # Treat a closed stdin as empty.
                     if error.errno != errno.EBADF:
                         self.read_failure = error
                 if not data:
@@ -173,10 +172,10 @@ class GuestStreams:
                 self._waiting_bytes -= len(data)
                 is_news = self._waiting_bytes < RESUMED_BYTES <= before or bool(self._unread)
             if is_news:
-                with suppress(OSError):  # It is full, or the run is over.
+                with suppress(OSError):  # The socket is full or closed.
                     self._alarm.send(b"!")
         if unended in self._terminals:
-            # What follows on the screen is not the guest's.
+            # Start subsequent terminal output on a new line.
             with suppress(OSError):
                 self._targets[unended](b"\n")
 
@@ -184,12 +183,9 @@ class GuestStreams:
 def standard_input(
     process: ProcessConfig, streams: GuestStreams | None, place: Workplace
 ) -> Message | None:
-    """Says to a cell what a process reads; None is nothing.
+    """Returns the stdin settings for a spawn message, or None for no input.
 
-    Args:
-        process: the process.
-        streams: the program's own, for the guest that has them.
-        place: where bytes that a program gave are kept while the run lasts.
+    Inline input data is written to a temporary file in `place`.
     """
     path = process.stdin
     if process.stdin_data is not None:
@@ -208,7 +204,7 @@ def _is_terminal(descriptor: int) -> bool:
 
 
 def _writer(stream: TextIO | None) -> Callable[[bytes], object]:
-    """Returns what writes to a stream: without Python's buffer, which a thread may not share."""
+    """Returns a write function that bypasses Python's buffer, which threads must not share."""
     if stream is None:
         return len
     stream.flush()

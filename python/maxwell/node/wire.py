@@ -1,7 +1,7 @@
-"""Messages between the parent and its cells: MessagePack in frames with a length in front.
+"""The engine-to-cell protocol: length-prefixed MessagePack frames.
 
-The Rust side is `crates/kernel/src/control.rs`; the fields are described there. Outgoing messages
-are plain maps with an `op`; incoming ones are typed here.
+The fields are documented on the Rust side, in `crates/kernel/src/control.rs`. Outgoing messages are
+plain maps with an `op` key; incoming ones are typed here.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ class Output(msgspec.Struct, frozen=True, tag_field="event", tag="output"):
 
 
 class Reported(msgspec.Struct, frozen=True, tag_field="event", tag="report"):
-    """A guest handed a result in."""
+    """A guest reported a result."""
 
     pid: int
     line: bytes
     staked: int
-    """Credits that left the purse with it."""
+    """Credits deducted from the purse as a stake on the result."""
 
 
 class Beliefs(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
-    """A block of a stream in which a process believed something."""
+    """A process's scored predictions for one block of a data stream."""
 
     pid: int
     question: int
@@ -60,7 +60,7 @@ class Beliefs(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
 
 
 class Disbelieved(msgspec.Struct, frozen=True, tag_field="event", tag="disbelieved"):
-    """Beliefs or observations that were refused since the last epoch."""
+    """Predictions or observations rejected since the last epoch."""
 
     pid: int
     question: int | None
@@ -85,7 +85,7 @@ class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn")
 
 
 class Requested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
-    """A guest asks for an outbound request; its price in advance has left the purse."""
+    """A guest made an outbound request, prepaid from its purse."""
 
     pid: int
     id: int
@@ -94,7 +94,7 @@ class Requested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
 
 
 class Inferred(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
-    """A guest asks for an order, a run or a payment; its price in advance has left the purse."""
+    """A guest made an inference call (order, infer or deliver), prepaid from its purse."""
 
     pid: int
     id: int
@@ -102,7 +102,7 @@ class Inferred(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
     price_ppm: int
     call: Literal["order", "infer", "deliver"]
     number: int
-    """Of the reward, or of the order; -1: none."""
+    """The reward or order number, or -1 for none."""
     tier: int
     model: str
     """Digest of the model to be run, or empty."""
@@ -110,7 +110,7 @@ class Inferred(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
 
 
 class Died(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
-    """A process ended; its slot holds the figures."""
+    """A process exited. Its meter slot holds the final usage."""
 
     pid: int
     t_ns: int
@@ -121,7 +121,7 @@ class Died(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
 
 
 class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
-    """A process that had not run was given back."""
+    """A cell released an unstarted process for migration."""
 
     pid: int
 
@@ -150,9 +150,9 @@ CellEvent: TypeAlias = (
 
 
 class EpochReport(msgspec.Struct, frozen=True):
-    """What a cell says once an epoch, and when a guest printed much.
+    """A cell's status report, sent each epoch and after heavy guest output.
 
-    Figures are cumulative except the price and `rate_sum`.
+    Counters are cumulative, except the price and `rate_sum`.
     """
 
     cell: int
@@ -188,16 +188,16 @@ def encode_frame(data: object) -> bytes:
 
 
 class FrameReader:
-    """Cuts a byte stream into reports. Feed it what the socket gives."""
+    """Incrementally decodes a socket's byte stream into epoch reports."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[EpochReport]:
-        """Returns the reports that `data` completes.
+        """Consumes `data` and returns the reports that are now complete.
 
         Raises:
-            ValueError: the stream is no stream of reports.
+            ValueError: a frame is oversized or malformed.
         """
         self._buffer += data
         reports: list[EpochReport] = []
