@@ -28,7 +28,7 @@ exclude_patterns = ["_build", "_ext", "images", "**/README.md", "**/table.md"]
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
 toc_object_entries_show_parents = "hide"
-default_role = "code"  # of what stands in single backticks in docstrings
+default_role = "code"  # for single backticks in docstrings
 napoleon_google_docstring = True
 napoleon_numpy_docstring = False
 

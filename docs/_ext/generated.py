@@ -36,10 +36,10 @@ class Generated(SphinxDirective):
 def show_examples(
     app: Sphinx, what: str, name: str, item: object, options: object, lines: list[str]
 ) -> None:
-    """Makes the indented lines of a docstring a code block, as they are meant, not a quotation."""
+    """Renders indented docstring lines as a code block instead of a block quote."""
     del app, what, name, item, options
     marked: list[str] = []
-    text = ""  # the last line that says something
+    text = ""  # the last non-empty line
     for line in lines:
         example = line[:1].isspace() and not text[:1].isspace() and not text.endswith("::")
         if line and example and marked and not marked[-1]:

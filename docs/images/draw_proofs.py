@@ -30,12 +30,12 @@ SERIES: Final = (("plain", "Maxwell, plain", "C0"), ("zk", "Maxwell, zero-knowle
 
 
 def shown(key: str, figures: dict[str, Any]) -> float:
-    """Returns a figure in the unit of its panel."""
+    """Converts a metric to the unit of its panel."""
     return figures[key] / (2**20 if key == "rss_bytes" else 1)
 
 
 def draw(results: list[dict[str, Any]], picture: Path) -> None:
-    """Draws one panel a figure: cases downwards, figures on a logarithmic axis."""
+    """Draws one panel per metric, with a row per case and a logarithmic x-axis."""
     import matplotlib as mpl
 
     mpl.use("Agg")
@@ -71,7 +71,7 @@ def draw(results: list[dict[str, Any]], picture: Path) -> None:
 
 
 def table(results: list[dict[str, Any]], machine: dict[str, Any]) -> str:
-    """Returns proving and verifying as Markdown; what EZKL cannot do has no cells of it."""
+    """Returns the results as a Markdown table, with blanks where EZKL has no result."""
     head = (
         "", "prove", "prove, hiding", "prove, EZKL", "times quicker, hiding",
         "verify", "verify, hiding", "verify, EZKL", "proof, hiding", "proof, EZKL",
@@ -93,7 +93,7 @@ def table(results: list[dict[str, Any]], machine: dict[str, Any]) -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Draws the result file of the one argument; returns the exit code."""
+    """Plots the given result file and returns the exit code."""
     if len(arguments) != 1:
         sys.stderr.write(f"usage: {Path(__file__).name} RESULT.json\n")
         return 2

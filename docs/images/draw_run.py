@@ -15,7 +15,7 @@ PICTURE = Path(__file__).resolve().parent / "run.svg"
 
 
 def main(arguments: list[str]) -> int:
-    """Draws the run of the one argument; returns the exit code."""
+    """Plots the given run directory and returns the exit code."""
     if len(arguments) != 1:
         sys.stderr.write(f"usage: {Path(__file__).name} RUN_FOLDER\n")
         return 2

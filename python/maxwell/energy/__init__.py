@@ -1,10 +1,10 @@
-"""Energy: a calibrated model for slices, a meter for the node, and the split between them.
+"""Energy accounting: a calibrated slice model, a node meter and attribution.
 
-Every figure carries its provenance (`wall`, `silicon`, `host`, `modelled` or `simulated`) and an
-interval. Nothing here needs root or a sensor; with readable RAPL counters the node's energy is
-measured, without them it is modelled and says so.
+Every value carries its provenance (`wall`, `silicon`, `host`, `modelled` or `simulated`) and an
+uncertainty interval. Neither root nor a sensor is required: energy is measured if RAPL counters are
+readable, and modelled otherwise.
 
-Names are loaded when they are first used, but for `calibrate`, whose module has the same name.
+Names are imported lazily, except `calibrate`, which shares its module's name.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Splitting a node's metered energy: processes, idle, system, and what nobody explains.
+"""Splits a node's metered energy into process, idle, system and unattributed energy.
 
-The meter and the sum of the slices are two separate paths, so that their difference
-is information. It is reported as `unattributed`, signed, and is never spread over the processes
-to make the table look exact.
+The meter and the sum of the slices are measured independently. Their signed difference is reported
+as `unattributed` and is never spread over the processes.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
     system: int
     """Control plane, compilation, ledger: CPU time of the parent and its helpers."""
     unattributed: int
-    """What the meter saw and no part explains; negative when the parts exceed the meter."""
+    """Metered energy minus the other components; may be negative."""
 
     @property
     def active_uj(self) -> int:

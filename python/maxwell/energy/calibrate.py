@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 KERNELS: Final = ("spin", "sieve", "leech", "hostcalls")
 """Kernels of the fit; `switch` is measured apart."""
 SPEED_KERNELS: Final = ("spin", "sieve", "leech")
-"""Kernels whose median speed is that of fuel; a host call's time is not its guest's."""
+"""Kernels whose median gives the time per fuel. Host call time is not guest time."""
 PROBE_FUEL: Final = 4_000_000
 """About 0.1 ms at 50 fuel a nanosecond, and as much again for starting a guest."""
 ROUGH_FACTOR: Final = 8
@@ -57,7 +57,7 @@ FUEL_MAX: Final = 8_000_000_000
 IDLE_NS: Final = 50_000_000
 """Length of the idle measurement with RAPL."""
 IDLE_PAUSES: Final = 6
-"""Pauses of a second look at idle power: 0.3 s."""
+"""Number of samples when re-measuring idle power: 0.3 s in total."""
 _INTERVAL_PPM_MAX: Final = 1_000_000
 _LOADS: Final = (Fraction(1, 2), Fraction(1))
 _LOADS_SPEED: Final = (Fraction(1, 6),)
@@ -65,7 +65,7 @@ _LOADS_SPEED: Final = (Fraction(1, 6),)
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
-    """What one run of a kernel did."""
+    """Resource usage of one run of a calibration kernel."""
 
     fuel: int
     wall_ns: int
@@ -82,29 +82,29 @@ class Measure(Protocol):
     """Runs a kernel for at most `fuel_limit` fuel."""
 
     def __call__(self, kernel_name: str, fuel_limit: int, /) -> Measurement:
-        """Returns what it did."""
+        """Runs the kernel and returns its resource usage."""
         ...
 
 
 class Calibration(msgspec.Struct, frozen=True, kw_only=True):
-    """What was measured on a machine; nothing that a user gave is in it."""
+    """A machine's calibration results, without user overrides."""
 
     switch_ns: int
     picoseconds_per_fuel: int
     fitted: EnergyModel | None = None
     """The model fitted to counters; None without readable ones."""
     measured_s: int = 0
-    """When, in seconds of Unix time."""
+    """Unix time of the measurement, in seconds."""
     disturbed: bool = False
-    """Whether others worked on the machine meanwhile."""
+    """Whether other processes loaded the machine during calibration."""
 
     def model(
         self, core_power_mw: int | None = None, idle_power_mw: int | None = None, *, cells: int = 1
     ) -> EnergyModel:
-        """Returns the energy model of a node of this machine; what is given comes first.
+        """Builds the energy model. Explicit powers override measured ones.
 
         Args:
-            core_power_mw: power of a busy core above idle; what is given is not fitted.
+            core_power_mw: power of a busy core above idle; setting it discards the fit.
             idle_power_mw: idle power of the node.
             cells: number of cells, for the default of `idle_power_mw`.
         """
@@ -193,7 +193,7 @@ def measure_machine(
     picoseconds = max(1, round(sorted(speeds)[len(speeds) // 2]))
     measured = [row for row in rows if row.energy_uj is not None]
     fitted = None
-    # A fit needs every kernel at least once; with gaps in the counters there is the model.
+    # The fit needs a counter reading for every kernel; otherwise use the default model.
     if rapl is not None and {row.kernel for row in measured} == set(KERNELS):
         fitted = _fitted(measured, idle_pj_per_ns, switch_ns, picoseconds, rapl)
     return Calibration(switch_ns=switch_ns, picoseconds_per_fuel=picoseconds, fitted=fitted)
@@ -244,10 +244,10 @@ def _run_kernels(
 
 
 def _speed(short: Measurement, long: Measurement) -> Fraction:
-    """Returns picoseconds per fuel, without what starting a guest takes.
+    """Returns picoseconds per fuel, excluding guest startup time.
 
-    The slope between two runs; where they are too alike for one (a kernel that ended by itself, a
-    disturbed run), the mean of the longer.
+    Uses the slope between two runs. If they are too similar (an early exit or a noisy run), uses
+    the mean of the longer run.
     """
     fuel, ns = long.fuel - short.fuel, long.cpu_ns - short.cpu_ns
     if fuel * 4 >= short.fuel and ns > 0:
@@ -295,10 +295,10 @@ def _fitted(
     picoseconds: int,
     rapl: RaplSource,
 ) -> EnergyModel | None:
-    """Returns the model fitted to counters.
+    """Fits an energy model to the counter readings.
 
-    None when they showed nothing above idle, or when what one kernel draws says nothing of another:
-    others worked at the same time, and an assumption is worth more.
+    Returns None if no energy above idle was measured, or if cross-validation fails. That indicates
+    background load, in which case the default model is more reliable.
     """
     active = [_active_pj(row, idle_pj_per_ns) for row in rows]
     inputs = [_inputs(row) for row in rows]

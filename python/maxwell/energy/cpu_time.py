@@ -37,17 +37,11 @@ class CpuTimes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProcessCpuClock:
-    """The CPU time of another process, which survives its death.
+    """Reads another process's CPU time and retains the last value after it exits.
 
-    The value never decreases. Once the process cannot be read any more, its last value stands, so
-    that at most what it used since the last `read` is lost: read a dying process before it is
-    waited for, while it is a zombie. After the first failure the clock never looks again, since
-    the pid may belong to someone else by then.
-
-    Args:
-        pid: of a process that lives.
-        host: where procfs is.
-        clock_gettime_ns: for tests.
+    The value never decreases. Time used since the last `read` is lost when the process is reaped,
+    so read it while it is a zombie. A failed read is never retried, because the PID may have been
+    reused. The process must be alive at construction.
     """
 
     def __init__(
@@ -127,7 +121,7 @@ class CpuMeter:
         self._living_ns = living_ns
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
-        """Counts process trees that cells run beside themselves, dead ones included."""
+        """Includes the CPU time of the cells' command process trees, even after they exit."""
         self._trees_ns = trees_ns
 
     def add_cell(self, pid: int, clock: ProcessCpuClock | None = None) -> None:

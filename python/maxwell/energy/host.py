@@ -1,4 +1,4 @@
-"""The folders of the host that sensors live in, injectable so that tests bring fake trees."""
+"""Locations of sysfs and procfs, injectable so that tests can use fake trees."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ class HostPaths(msgspec.Struct, frozen=True, kw_only=True):
         return self.sysfs / "class" / "powercap"
 
     def boot_id(self) -> str:
-        """Returns the identity of this boot, or an empty text when it cannot be read."""
+        """Returns the kernel's boot ID, or an empty string if it is unreadable."""
         try:
             return (self.procfs / "sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         except (OSError, UnicodeDecodeError):
             return ""
 
     def busy_ns(self) -> int | None:
-        """Returns the CPU time of all processes of this machine since its boot, in ticks of 10 ms.
+        """Returns the machine's busy CPU time since boot, or None if it is unreadable.
 
-        Time that a host took from a virtual machine counts as well. None when it cannot be read.
+        The value includes steal time and has a resolution of 10 ms.
         """
         try:
             line = (self.procfs / "stat").read_text(encoding="ascii").partition("\n")[0]

@@ -1,7 +1,7 @@
-"""In which hours a node's counters had gaps.
+"""Tracks the hours in which a node's energy counters had gaps.
 
-A run is one account of joules, and one gap makes all of it `modelled`. A node that stays up goes by
-the hour: a gap marks the hours that it touched, and no other.
+One gap marks a whole standalone run as `modelled`. On a daemon, a gap marks only the hours that it
+overlaps.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ HOUR_NS: Final = 3_600_000_000_000
 
 
 class Hours:
-    """Counts them from the meter's start on.
+    """Counts the hours since the meter started, and those with counter gaps.
 
     Args:
-        each: whether hours are told apart; a run is one, however long it takes.
+        each: whether to track hours separately; otherwise the whole run is one period.
 
     Attributes:
-        begun: how many have begun.
-        modelled: how many of them had a gap.
+        begun: number of hours started.
+        modelled: number of hours with a gap.
     """
 
     def __init__(self, *, each: bool) -> None:
@@ -29,7 +29,7 @@ class Hours:
         self.modelled = 0
 
     def note(self, since_ns: int, now_ns: int, *, has_gap: bool) -> None:
-        """Takes the time between two readings, in nanoseconds since the start."""
+        """Records the interval between two readings, in nanoseconds since the start."""
         if self._each:
             self.begun = 1 + now_ns // HOUR_NS
         if not has_gap:
@@ -42,8 +42,8 @@ class Hours:
 
     @property
     def is_measured(self) -> bool:
-        """Whether the present hour has no gap so far, and the one before had none.
+        """Whether neither the current hour nor the previous one had a gap.
 
-        With the hour before, the word holds for whatever was settled in the last hour.
+        Including the previous hour covers everything settled in the last 60 minutes.
         """
         return self._last_gap is None or self._last_gap + 2 <= self.begun - 1

@@ -1,16 +1,15 @@
-"""The node's meter: all joules of the node, by a path of its own beside the sum of the slices.
+"""Meters a node's total energy, independently of per-slice accounting.
 
-With readable RAPL counters the node's energy is what they counted. Otherwise it is modelled: CPU
-time of all cells, the parent and its helpers times core power, plus idle power times wall time.
-A gap in the counters (see `maxwell.energy.sources.delta`) is filled by the model, counted, and
-turns the provenance into `modelled`, for a run as a whole and on a node that stays up for its hour
-(see `maxwell.energy.hours`): the weaker word wins.
+Uses RAPL counters if they are readable. Otherwise energy is modelled: CPU time of the cells, the
+parent and its helpers times core power, plus idle power times wall time. The model also fills
+counter gaps (see `maxwell.energy.sources.delta`). Each gap is counted and downgrades the provenance
+to `modelled`, for a whole run or for a daemon's affected hour (see `maxwell.energy.hours`).
 
-Idle power was measured once, maybe while others worked. Where counters show, over half a second,
-less than that besides our own work, it falls to what they show, and never rises again.
+Background load may have inflated the calibrated idle power. If the counters show a lower value over
+half a second, net of the node's own work, the estimate is lowered. It never rises.
 
-In deterministic mode no sensor and no real clock is read: `clock_ns` is virtual time and
-`cpu_ns` the virtual busy time, so that the same run gives the same joules on any machine.
+Deterministic mode reads no sensor or real clock. `clock_ns` and `cpu_ns` are virtual, so results
+are identical on every machine.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ if TYPE_CHECKING:
 
 _PJ_PER_UJ: Final = 1_000_000
 IDLE_WINDOW_NS: Final = 500_000_000
-"""What idle power is learnt from: 500 ticks of a RAPL counter, of which one is nothing."""
+"""Window for estimating idle power: 500 RAPL ticks, so a one-tick error is negligible."""
 
 
 class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +46,7 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
     interval_uj: int
     """Half-width of the interval around `metered_uj`."""
     provenance: Provenance
-    """Of all of it; by the hour, that of the present one and the one before."""
+    """Provenance of the whole run or, with hourly tracking, of this hour and the previous one."""
     elapsed_ns: int = 0
     system_uj: int = 0
     """`system_cpu_ns` times core power."""
@@ -56,11 +55,11 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
     filled_uj: int = 0
     """Energy that the model filled in."""
     counted_uj: int = 0
-    """Energy that counters showed; with neither, `metered_uj` is the model's."""
+    """Energy measured by counters. If this and `filled_uj` are 0, `metered_uj` is modelled."""
     hours: int = 1
-    """How many have begun; always one where they are not told apart."""
+    """Number of hours started; always 1 without hourly tracking."""
     modelled_hours: int = 0
-    """Those of them in which the model stood in, be it for a moment."""
+    """Number of hours in which any energy was modelled."""
 
 
 class NodeMeter:
@@ -108,14 +107,14 @@ class NodeMeter:
 
     @property
     def source(self) -> str:
-        """Where the joules come from, in words."""
+        """Human-readable description of the measurement source."""
         if self._rapl is None:
             return self._model.source
         return "RAPL: " + ", ".join(zone.domain for zone in self._rapl.zones)
 
     @property
     def idle_power_mw(self) -> int:
-        """What the node draws without work, as far as is known by now."""
+        """Current estimate of the node's idle power."""
         return self._idle_mw
 
     @property
@@ -168,21 +167,21 @@ class NodeMeter:
         )
 
     def _learn_idle(self, elapsed_ns: int, busy_ns: int, idle_pj: int, metered_uj: int) -> None:
-        """Lowers idle power to what the counters leave of it."""
+        """Lowers the idle power estimate if the counters show a lower value."""
         since_ns, busy_before_ns, counted_uj, gaps = self._window
         passed_ns = elapsed_ns - since_ns
         if passed_ns < IDLE_WINDOW_NS:
             return
         self._window = (elapsed_ns, busy_ns, self._counted_uj, self._gaps)
         if gaps != self._gaps:
-            return  # what a gap hid would pass for rest
+            return  # a gap would look like low idle power
         drawn_pj = (self._counted_uj - counted_uj) * _PJ_PER_UJ
-        # Only what our work drew for certain is taken off: the figure errs towards more.
+        # Subtract only the lower bound of the node's own work, so the estimate errs high.
         work_pj = self._model.core_power_mw * (busy_ns - busy_before_ns)
         work_pj -= work_pj * self._model.relative_interval_ppm // 1_000_000
         idle_mw = -(-(drawn_pj - work_pj) // passed_ns)
         if 0 < idle_mw < self._idle_mw:
-            # Until now idling took no more than all did, however high its power was thought.
+            # Past idle energy cannot exceed the total metered energy.
             past_pj = min(idle_pj, metered_uj * _PJ_PER_UJ)
             self._model_pj -= idle_pj - past_pj
             self._idle_mw, self._idle_since_ns, self._idle_past_pj = idle_mw, elapsed_ns, past_pj
@@ -192,7 +191,7 @@ class NodeMeter:
         if self._rapl is None:
             return self._model_pj // _PJ_PER_UJ
         reading = self._rapl.read()
-        # What the model says since the counters last moved: they may turn out to stand still.
+        # Accumulate modelled energy since the counters last advanced, in case they are stuck.
         self._unseen_pj += step_pj
         if reading.energy_uj is None:
             self._gaps += 1
@@ -223,5 +222,5 @@ def _rapl(host: HostPaths, model: EnergyModel, clock_ns: Callable[[], int]) -> R
     try:
         return RaplSource(host, clock_ns)
     except EnergyError:
-        # No counter is the common case, and every figure says `modelled` then.
+        # Most machines have no counters; readings are then labelled `modelled`.
         return None

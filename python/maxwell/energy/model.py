@@ -44,16 +44,16 @@ PICOSECONDS_PER_FUEL_DETERMINISTIC: Final = 20
 """50 fuel a nanosecond."""
 
 MODELLED_INTERVAL_PPM: Final = 400_000
-"""±40 %: what a power per core that was not measured on this machine is good for."""
+"""±40 %: uncertainty of a core power that was not measured on this machine."""
 INTERVAL_PPM_MIN: Final = 200_000
-"""±20 %: no model claims less, however well it fits its own calibration."""
+"""±20 %: minimum uncertainty of any model, however good its fit."""
 
 POWER_MW_MAX: Final = 10_000_000
-"""10 kW a node: beyond it a figure is a mistake of unit, not a machine."""
+"""10 kW per node; larger values are assumed to be unit errors."""
 
 
 class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
-    """What work costs on this node. All integers; see the module for their meaning."""
+    """A node's integer energy coefficients; the module docstring gives the formula."""
 
     alpha_pj_per_fuel: int
     beta_pj_per_ns: int
@@ -74,7 +74,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     """Half-width of the interval around any energy this model gives, relative to it."""
     provenance: Provenance
     source: str
-    """One sentence: where the figures come from."""
+    """One-sentence description of the coefficients' origin."""
 
     def __post_init__(self) -> None:
         """Checks the ranges.
@@ -205,10 +205,10 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def tariff(self) -> str:
-        """All that the charges of a process follow from, as one short text.
+        """The coefficients that determine charges, as a cache key for earlier measurements.
 
-        A key for what is kept of earlier runs: equal tariffs charge equal work alike. Idle power,
-        the interval and the source are no part of it.
+        Equal tariffs charge the same for the same work. Idle power, the interval and the source are
+        excluded.
         """
         return (
             f"alpha={self.alpha_pj_per_fuel} beta={self.beta_pj_per_ns} "
