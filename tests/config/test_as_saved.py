@@ -1,5 +1,4 @@
-"""Goal: fleet files as people, editors and Windows save them are read, or refused with the line and
-the cause. Method: one small file, saved and typed in many ways."""
+"""Fleet files with editor artefacts or typos load, or fail with a line and a cause."""
 
 from __future__ import annotations
 

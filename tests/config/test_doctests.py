@@ -1,4 +1,4 @@
-"""The examples in the docstrings of configuration, money and energy are true."""
+"""Runs the doctests of the configuration, market and energy modules."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_examples(name: str) -> None:
     ],
 )
 def test_each_module_imports_first(name: str) -> None:
-    """Goal: configuration and rewards know each other, and either may be imported first."""
+    """The interdependent config and reward modules can be imported in any order."""
     result = subprocess.run(
         [sys.executable, "-c", f"import {name}"],
         capture_output=True,

@@ -25,7 +25,7 @@ def all_classes() -> list[type[MaxwellError]]:
 
 
 def test_every_code_in_the_sources_is_explained() -> None:
-    """Goal: `maxwell explain` never fails on a code that Maxwell prints. Method: read sources."""
+    """`maxwell explain` covers every error code in the source."""
     used: set[str] = set()
     folders = [SOURCES, *(p for p in (ROOT / "crates").glob("*/src") if p.is_dir())]
     for folder in folders:

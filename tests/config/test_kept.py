@@ -1,5 +1,4 @@
-"""Goal: what was measured once is found again, and nothing damaged or foreign ever is.
-Method: real files in a cache folder of the test."""
+"""The measurement cache returns stored entries and ignores corrupt or foreign ones."""
 
 import os
 

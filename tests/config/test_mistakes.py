@@ -1,5 +1,4 @@
-"""Goal: all mistakes of a fleet file are told at once, each with its line, and large files are read
-in a time that grows with their size. Method: one file with a mistake a line; calls are counted."""
+"""Fleet file errors are reported together with line numbers; parsing scales linearly."""
 
 from __future__ import annotations
 
@@ -71,7 +70,7 @@ def test_every_mistake_is_told_with_its_line(tmp_path: Path) -> None:
 
 
 def test_sums_come_after_the_figures_are_right(tmp_path: Path) -> None:
-    """A budget is not called too small because of a stand-in for funds that were mistyped."""
+    """A placeholder for invalid funds does not cause a spurious budget error."""
     text = '[node]\nbudget = "5 J"\n[[process]]\nname = "p"\nmodule = "x"\nfunds = "5j"\n'
     (tmp_path / "f.toml").write_text(text)
     with pytest.raises(ConfigError, match="'j' is not a unit") as caught:
@@ -113,7 +112,7 @@ def test_a_number_without_end_is_refused(tmp_path: Path, value: str) -> None:
 
 
 def text_of(count: int) -> str:
-    """A file of so many accounts, rewards, sponsors and processes, each with quantities."""
+    """Returns a fleet file with `count` accounts, rewards, sponsors and processes."""
     return "[node]\ncells = 1\n" + "".join(
         f'[[account]]\nname = "a{i}"\nfunds = "5 J"\n'
         f'[[sponsor]]\nname = "s{i}"\n'
@@ -176,7 +175,7 @@ def test_keys_of_many_parts_are_refused_before_they_are_parsed(tmp_path: Path) -
     (tmp_path / "f.toml").write_text("[node]\n" + "a." * 60_000 + "a = 1\n")
     with pytest.raises(ConfigError, match=r"f\.toml:2: a key of more than 8 parts"):
         load_fleet(tmp_path / "f.toml")
-    # In a text it is nobody's key.
+    # Dots inside a string do not form a key.
     text = f'[[process]]\nname = "p"\nmodule = "x"\nargs = ["{"1." * 100}"] # {"a." * 100}\n'
     (tmp_path / "f.toml").write_text(text)
     assert load_fleet(tmp_path / "f.toml").processes

@@ -1,4 +1,4 @@
-"""Fleet files that are right: every key, every default, every expansion."""
+"""Tests keys, defaults and expansion in valid fleet files."""
 
 from __future__ import annotations
 
@@ -313,7 +313,7 @@ TABLE = st.dictionaries(st.sampled_from(KEYS), JSON, max_size=6)
     )
 )
 def test_any_data_parses_or_is_a_config_error(data: dict[str, object]) -> None:
-    """Goal: no data whatever raises anything but ConfigError. Method: random tables."""
+    """Random tables either parse or raise `ConfigError`."""
     from maxwell.errors import EXPLANATIONS
 
     caught: ConfigError | None = None
@@ -342,7 +342,7 @@ def test_funds_that_nobody_asked_for_fit_into_the_budget(base: Path) -> None:
 
 
 def test_a_program_need_not_say_funds(base: Path) -> None:
-    """Goal: `Hypervisor(budget="2 J").spawn(x)` runs, though 5 J are the usual purse."""
+    """`Hypervisor(budget="2 J").spawn(x)` runs although the default purse is 5 J."""
     for budget, count, funds_uj in (("2 J", 1, 2_000_000), ("60 J", 2, 5_000_000)):
         hypervisor = Hypervisor(budget=budget, cells=1)
         for _ in range(count):

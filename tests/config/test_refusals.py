@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - a table with one case a line
-"""Fleet files that are wrong: each is refused with code, place, value and hint."""
+"""Invalid fleet files are rejected with a code, location, value and hint."""
 
 from __future__ import annotations
 

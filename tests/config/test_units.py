@@ -1,4 +1,4 @@
-"""Units: exact in, three digits out; every refusal is a ConfigError that quotes the input."""
+"""Quantities parse exactly and format to three digits; errors quote the input."""
 
 from __future__ import annotations
 
@@ -136,7 +136,6 @@ def test_refusals(
 @pytest.mark.parametrize("kind", PARSERS)
 @given(data=st.data())
 def test_exact_format_round_trips(kind: str, data: st.DataObject) -> None:
-    """Goal: nothing is lost between the exact text of a quantity and its integer."""
     parse, write, most = PARSERS[kind]
     value = data.draw(st.integers(0, most))
     text = write(value, exact=True)
@@ -164,7 +163,6 @@ def test_short_format_is_within_half_a_percent(kind: str, data: st.DataObject) -
 
 @given(st.text(max_size=80))
 def test_any_text_parses_or_is_a_config_error(text: str) -> None:
-    """Goal: no text whatever raises anything but ConfigError."""
     for parse, _, most in PARSERS.values():
         code = "MX1005"
         try:

@@ -61,7 +61,7 @@ def test_more_than_five_per_cent_is_explained(
 
 @given(total=st.integers(0, 10**12), weights=st.lists(st.integers(0, 10**9), min_size=1))
 def test_apportionment(total: int, weights: list[int]) -> None:
-    """Goal: parts sum to the whole and are within one unit of the quota; monotone in weight."""
+    """Parts sum to the total, are within one unit of quota and are monotone in weight."""
     parts = apportion(total, weights)
     assert sum(parts) == total
     shares = weights if sum(weights) else [1] * len(weights)

@@ -139,7 +139,7 @@ def test_a_kernel_that_did_nothing_is_an_error(bad: dict[str, int]) -> None:
 
 
 def test_least_squares_on_modelled_energy_finds_core_power_alone() -> None:
-    """Goal: the claim of the module. Method: E = 5 W x cpu time over kernels, fitted."""
+    """Fitting E = 5 W x CPU time yields only the time coefficient."""
     rows = [
         (fuel, fuel * ps // 1_000, fuel * bytes_per // 10**6, calls_per * fuel)
         for ps, bytes_per, calls_per in PLANT.values()
@@ -160,7 +160,7 @@ VECTORS = st.integers(1, 4).flatmap(
 @settings(max_examples=50)
 @given(VECTORS)
 def test_least_squares_is_optimal(data: list[tuple[list[int], int]]) -> None:
-    """Goal: the answer is a minimum. Method: Karush–Kuhn–Tucker conditions, exactly."""
+    """The solution satisfies the Karush–Kuhn–Tucker conditions exactly."""
     rows, targets = [row for row, _ in data], [target for _, target in data]
     x = nnls(rows, targets)
     residual = [

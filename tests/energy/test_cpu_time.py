@@ -33,7 +33,7 @@ def test_our_own_clock() -> None:
 
 
 def test_a_child_keeps_its_time_after_death() -> None:
-    """Goal: a zombie can still be read; once it is waited for, its last value stands."""
+    """A zombie's CPU time is readable, and is retained after the process is reaped."""
     child = subprocess.Popen(
         [sys.executable, "-c", "sum(range(10**5)); print('x'); input()"],
         stdin=subprocess.PIPE,
@@ -87,7 +87,7 @@ def test_the_clock_id_is_the_kernels() -> None:
 
 
 def test_a_node() -> None:
-    """Goal: a cell that was waited for counts once, as a cell and not as a helper."""
+    """A reaped cell is not also counted as a helper."""
     now = {"parent": 100, "children": 1_000, "cell": 0}
     meter = CpuMeter(parent_ns=lambda: now["parent"], children_ns=lambda: now["children"])
     clock = ProcessCpuClock(77, clock_gettime_ns=lambda _: now["cell"])

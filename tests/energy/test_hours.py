@@ -1,5 +1,4 @@
-"""Goal: joules of a node that stays up for months stay exact, and a gap in the counters marks its
-hour alone. Method: virtual clocks, counters in files, and sums that the test keeps itself."""
+"""Energy stays exact over months of virtual time; a counter gap marks only its hour."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ MONTH_H = 30 * 24
 
 
 class Month:
-    """A node of 100 W that is looked at once an hour; its counter never turns over."""
+    """A 100 W node, sampled hourly, whose counter never wraps."""
 
     def __init__(self, folder: Path, *, by_hour: bool, range_uj: int | None = None) -> None:
         self.machine, self.clock, self.cpu = Machine(folder), Clock(), Cpu()
@@ -39,7 +38,7 @@ class Month:
             self.last = self.meter.read()
 
     def fail(self) -> None:
-        """Cannot be read for a minute."""
+        """Makes the counter unreadable for a minute."""
         self.machine.set("intel-rapl:0", "nonsense")
         for _ in range(2):
             self.clock.advance(30 * S)
@@ -101,7 +100,7 @@ def test_a_gap_marks_all_hours_that_it_touches(each: bool, modelled: int) -> Non
 
 
 def test_dies_that_part_after_hours_owe_an_hour_at_most(tmp_path: Path) -> None:
-    """Goal: a driver that splits one counter into two does not bill all of the past again."""
+    """A driver that splits a shared counter does not cause all history to be billed again."""
     machine, clock = Machine(tmp_path), Clock()
     for number in range(2):
         machine.zone(f"intel-rapl:{number}", f"package-{number}", 0)
@@ -120,7 +119,7 @@ def test_dies_that_part_after_hours_owe_an_hour_at_most(tmp_path: Path) -> None:
 
 
 def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) -> None:
-    """Nobody lives there for two hours, and no epoch ends."""
+    """The node has no processes, and so ends no epoch, for two hours."""
     node = Month(tmp_path, by_hour=True, range_uj=RANGE_UJ)
     clock = SimpleNamespace(is_virtual=False, elapsed_ns=0)
     living = SimpleNamespace(current={})

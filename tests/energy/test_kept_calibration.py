@@ -1,6 +1,4 @@
-"""Goal: a machine is measured once, no bad measurement stays, what a user gives is not kept.
-Method: the simulated plant of `test_calibrate` for the kernels, real files in a cache folder
-of the test, and a powercap tree that the test writes."""
+"""Calibration is cached, bad results are replaced, and user overrides are not stored."""
 
 import time
 from types import SimpleNamespace
@@ -43,7 +41,7 @@ def plant(monkeypatch, tmp_path):
 
 
 def age(seconds):
-    """Makes what is kept older."""
+    """Backdates the cached calibration."""
     old = kept.recall(kept.KIND, kept._key(counters=True), Calibration)
     changed = msgspec.structs.replace(old, measured_s=old.measured_s - seconds)
     kept.keep(kept.KIND, kept._key(counters=True), changed)
@@ -110,7 +108,7 @@ def test_what_was_measured_beside_others_is_looked_at_again(plant):
     runs = len(plant.runs)
     assert kept.calibration() == first
     age(2 * HOUR)
-    # Others still work: figures that agree stay, so that what was kept by their tariff holds.
+    # Still under load: consistent results are retained, so caches keyed by tariff stay valid.
     assert kept.calibration().switch_ns == first.switch_ns
     assert len(plant.runs) == 2 * runs
     LOAD[0] = 0.0
@@ -180,7 +178,7 @@ def test_idle_power_falls_when_the_load_has_gone(tmp_path):
 
     epochs(10, 70)
     assert meter.idle_power_mw == 70_000
-    # Our own work is no idle power; what the model is unsure of stays with idling.
+    # The node's own work is subtracted from idle power, except for the model's uncertainty.
     epochs(10, 15, cpu=S // 10)
     assert meter.idle_power_mw == 12_000
     before = epochs(10, 10).idle_uj

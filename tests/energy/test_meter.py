@@ -52,7 +52,7 @@ def test_modelled() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 10**9)), max_size=20))
 def test_reading_often_loses_nothing(steps: list[tuple[int, int]]) -> None:
-    """Goal: readings are cumulative, so that no remainder is dropped between epochs."""
+    """Readings are cumulative, so no remainder is dropped between epochs."""
     clock, cpu = Clock(), Cpu()
     meter = NodeMeter(MODEL, clock, cpu, NOWHERE)
     elapsed = busy = last = 0
@@ -110,7 +110,7 @@ def test_a_gap_is_filled_by_the_model_and_said_so(tmp_path: Path) -> None:
 
 
 def test_counters_that_stand_still_are_no_measurement(tmp_path: Path) -> None:
-    """Goal: a virtual machine with dead counters pays by the model, for all of its time."""
+    """A virtual machine with stuck counters is billed by the model throughout."""
     machine, clock, cpu = Machine(tmp_path), Clock(), Cpu()
     machine.zone("intel-rapl:0", "package-0", 0)
     meter = NodeMeter(MODEL, clock, cpu, machine.host)

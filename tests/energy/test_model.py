@@ -1,4 +1,4 @@
-"""The model: integers, a documented constant where the machine must not matter, honest words."""
+"""Tests the energy model's coefficients, deterministic mode and provenance."""
 
 from __future__ import annotations
 

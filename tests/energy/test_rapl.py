@@ -58,7 +58,7 @@ def test_delta_rules(
     elapsed_ns=st.integers(1, 130 * S),
 )
 def test_a_true_step_is_never_wrong(start: int, power_mw: int, elapsed_ns: int) -> None:
-    """Goal: for any plausible draw below half the range, wrapped or not, the delta is exact."""
+    """The delta is exact for any plausible draw below half the range, even across a wrap."""
     drawn = power_mw * elapsed_ns // 10**6
     end = (start + drawn) % RANGE_UJ
     step = delta(sample(start, 0), sample(end, elapsed_ns), power_max_mw=1_000 * W)
@@ -114,7 +114,7 @@ def test_mirrored_packages_count_once(machine: Machine) -> None:
 def readings(
     machine: Machine, steps: list[dict[str, int]], *, every_ns: int = S // 10
 ) -> tuple[list[int | None], RaplSource]:
-    """Reads after each step, which says by how much zones have risen."""
+    """Applies each step's counter increments and takes a reading."""
     clock = Clock()
     source = RaplSource(machine.host, clock)
     seen: list[int | None] = []
@@ -128,7 +128,7 @@ def readings(
 
 @pytest.mark.parametrize("start", [0, 3 * J, 5_000 * J, RANGE_UJ - 12 * J])
 def test_dies_that_show_one_counter_count_once(machine: Machine, start: int) -> None:
-    """Goal: at any height, also just after a boot or across a wrap, and read a tick apart."""
+    """Duplicates are detected at any value, across a wrap and when read a tick apart."""
     machine.zone("intel-rapl:0", "package-0-die-0", start)
     machine.zone("intel-rapl:1", "package-0-die-1", start)
     both = {"intel-rapl:0": 5 * J, "intel-rapl:1": 5 * J}
@@ -139,7 +139,7 @@ def test_dies_that_show_one_counter_count_once(machine: Machine, start: int) -> 
 
 
 def test_dies_read_far_apart_stay_one(machine: Machine) -> None:
-    """Goal: whoever is interrupted between two files does not take one counter for two."""
+    """Preemption between two reads does not split a shared counter."""
     machine.zone("intel-rapl:0", "package-0-die-0", 900 * J)
     machine.zone("intel-rapl:1", "package-0-die-1", 900 * J)
     clock = Clock()
@@ -165,7 +165,7 @@ def test_sockets_that_start_alike_lose_nothing(
     drawn: list[tuple[int, int]],
     every_ns: int,
 ) -> None:
-    """Goal: two counters that part were two all along; until then they differ by a tick."""
+    """Counters that diverge by more than a tick are counted separately from the start."""
     machine = Machine(tmp_path_factory.mktemp("sockets"))
     machine.zone("intel-rapl:0", "package-0", 0)
     machine.zone("intel-rapl:1", "package-1", apart)
@@ -188,7 +188,7 @@ def test_sockets_that_start_alike_lose_nothing(
 def test_a_whole_is_no_less_than_its_parts(
     machine: Machine, psys: int, energy: int, domain: str
 ) -> None:
-    """Goal: `psys` counts where the board feeds it; standing still or crawling it does not."""
+    """`psys` is used unless it is stuck or under-reports."""
     machine.zone("intel-rapl:0", "package-0", 50 * J)
     machine.zone("intel-rapl:1", "psys", 5 * J)
     seen, source = readings(machine, [{"intel-rapl:0": 5 * J, "intel-rapl:1": psys}] * 25)
@@ -216,7 +216,7 @@ def test_a_psys_that_shows_nonsense_is_no_gap(machine: Machine) -> None:
 def test_readings_between_two_ticks_lose_nothing(
     machine: Machine, watts: int, every_us: int
 ) -> None:
-    """Goal: a tick shows a whole millisecond's energy, however short ago the last reading was."""
+    """A tick may report a full millisecond's energy right after the previous reading."""
     machine.zone("intel-rapl:0", "package-0", 50 * J)
     ticks = [(i + 1) * every_us // 1_000 - i * every_us // 1_000 for i in range(200)]
     steps = [{"intel-rapl:0": watts * 1_000 * count} for count in ticks]

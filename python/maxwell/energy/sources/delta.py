@@ -13,9 +13,9 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 GapReason: TypeAlias = Literal["reboot", "clock", "gap", "reset", "implausible"]
-"""Why a difference is unknown: another boot; time that did not pass or went backwards; so much
-time that the counter may have wrapped unseen; a fall that no single wrap explains; more energy
-than the domain can draw."""
+"""Why a delta is unknown, in order: a reboot; a stalled or reversed clock; an interval long enough
+to hide a wrap; a decrease that one wrap cannot explain; more energy than the domain can draw.
+"""
 
 COUNTER_UJ_MAX: Final = 2**63
 """Sentinels such as 2^63 have been seen in counters of virtual machines; they are no energy."""

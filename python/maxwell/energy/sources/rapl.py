@@ -1,19 +1,18 @@
-"""RAPL: which of the counters of `maxwell.energy.sources.zones` add up to the machine's energy.
+"""Sums RAPL counters into the machine's energy without double counting.
 
-Zones overlap, and only what they count tells how (rule (e)):
+Zones overlap in ways that only their readings reveal.
 
-- Packages whose counters show the same figure are one counter that shows up once a die (EPYC and
-  Threadripper of Zen and Zen 2). They are taken for one as long as every reading agrees. Two that
-  part were two all along, and what the second had drawn is made up for, an hour's at most: two
-  processors do not draw the same for so long, and a driver may part what is one.
-- `psys` covers packages, DRAM and the rest of the board, where the board feeds it. On others it
-  stands still or shows a fraction. A whole is no less than its parts: within each window of a
-  second the larger of the two sums counts.
-- Counters that all stand still, as in some virtual machines, measure nothing and are a gap.
+Packages with matching values are treated as one counter exposed per die (Zen and Zen 2 EPYC and
+Threadripper). If they diverge, the omitted energy is added back, for at most an hour: distinct
+processors would not match for longer, and a driver may split a shared counter.
 
-What RAPL is worth: it covers processor and memory, not the power supply or the disks; the vendors
-publish no error. We state ±10 %. Where Intel filters energy reporting (SGX in use) it can be far
-worse. `energy_uj` is readable by root only since 2020 (CVE-2020-8694).
+`psys` covers packages, DRAM and the board, but is stuck or partial on some boards. Each one-second
+window uses the larger of `psys` and the package sum. If all counters are stuck, as in some virtual
+machines, the reading is a gap.
+
+RAPL excludes the power supply and disks. Vendors publish no error bound; we assume ±10 %, though
+Intel's energy filtering (with SGX) can make it far worse. Since 2020 only root can read `energy_uj`
+(CVE-2020-8694).
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ if TYPE_CHECKING:
 RAPL_INTERVAL_PPM: Final = 100_000
 """±10 %, an assumption of ours; see the module."""
 TICK_NS: Final = 2_000_000
-"""Counters move once a millisecond, and show then what was drawn since the last time."""
+"""Maximum lag of a counter, which updates about once per millisecond."""
 STILL_NS: Final = 50_000_000
-"""A processor that runs this program draws something within fifty ticks."""
+"""Counters that do not advance for 50 ticks are considered stuck."""
 WINDOW_NS: Final = 1_000_000_000
-"""Over which `psys` is compared with the packages: a tick is a thousandth of it."""
+"""Window for comparing `psys` with the packages: 1,000 ticks."""
 
 _Cover: TypeAlias = Literal["psys", "package"]
 _COVERS: Final[tuple[_Cover, ...]] = ("psys", "package")
@@ -62,10 +61,10 @@ class _Counter:
         self.last: Sample | None = None
         self.window_uj = 0
         self.past_uj = 0
-        """Drawn in the windows of this hour that are over and went by the packages."""
+        """Energy in this hour's completed windows that were metered by package counters."""
 
     def shows(self, sample: Sample | None, late_ns: int) -> str | None:
-        """Takes a new sample; returns why what was drawn is unknown."""
+        """Records a sample; returns the gap reason if the delta is unknown."""
         previous, self.last = self.last, sample
         if previous is None or sample is None:
             return "unreadable"
@@ -74,7 +73,7 @@ class _Counter:
         return step.reason
 
     def mirrors(self, other: _Counter, late_ns: int) -> bool:
-        """Whether both show what one counter would, read twice within `late_ns`."""
+        """Whether both values could come from one counter read twice within `late_ns`."""
         if self.last is None or other.last is None or self.zone.kind != other.zone.kind:
             return False
         apart = abs(self.last.counter_uj - other.last.counter_uj)
@@ -166,7 +165,7 @@ class RaplSource:
         self._shown_uj, self._window_ns = 0, now_ns
 
     def _is_twin(self, counter: _Counter, late_ns: int) -> bool:
-        """Whether an earlier package shows the same."""
+        """Whether the counter duplicates that of an earlier package."""
         if counter.zone.kind == "dram":
             return False
         earlier = self._counters[: self._counters.index(counter)]
@@ -175,7 +174,7 @@ class RaplSource:
         )
 
     def _part_twins(self, late_ns: int) -> int:
-        """Tells apart what no longer agrees; returns what it had drawn before this window, µJ."""
+        """Separates diverged duplicates; returns their omitted µJ from earlier windows."""
         owed_uj = 0
         if any(counter.last is None for counter in self._counters):
             return owed_uj
@@ -186,11 +185,7 @@ class RaplSource:
         return owed_uj
 
     def _samples(self) -> tuple[list[Sample | None], int]:
-        """Reads all counters.
-
-        Returns:
-            A sample of each, or None; and by how much time their figures may be apart.
-        """
+        """Returns a sample per counter (None if unreadable) and their maximum skew in ns."""
         start_ns, boot_id = self._clock_ns(), self._host.boot_id()
         figures = [counter.zone.read() for counter in self._counters]
         samples = [

@@ -1,7 +1,7 @@
-"""The zones of the kernel's powercap folder, `/sys/class/powercap/intel-rapl:*` (AMD's too).
+"""Discovers RAPL zones under `/sys/class/powercap/intel-rapl:*`, on Intel and AMD.
 
-Cores and uncore are inside their package and are left out, and so are the `intel-rapl-mmio` twins
-of a zone. What remains still overlaps: `maxwell.energy.sources.rapl` says which of it counts.
+Skips core and uncore zones, which their package includes, and `intel-rapl-mmio` duplicates.
+`maxwell.energy.sources.rapl` resolves the remaining overlap.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Zone(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def power_max_mw(self) -> int:
-        """The most that it can draw, in milliwatts."""
+        """Maximum plausible power of the zone."""
         return _POWER_MW_MAX[self.kind]
 
     def read(self) -> int | None:
