@@ -1,9 +1,9 @@
-"""Takes what a process changed in its copy of a folder to the folder itself.
+"""Writes changes from a process's private copy of a directory back to the original.
 
-Only what changed is written: a file that nobody touched costs a look at its status. What somebody
-else changed meanwhile, the user or a process that ended earlier, is neither overwritten nor
-removed: the process's version is put beside it, with the process's name at the end of its own. What
-cannot be written stays in a folder that outlives the run. Either is a warning that names the files.
+Unchanged files cost only a `stat`. A file that the user or another process changed in the meantime
+is never overwritten or removed; the process's version is saved next to it, suffixed with the
+process name. Files that cannot be written go to a recovery directory that outlives the run. Both
+cases produce a warning that names the files.
 """
 
 from __future__ import annotations
@@ -24,38 +24,40 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 LISTED_MAX: Final = 5
-"""Files that a warning names; of more it tells the number."""
+"""Maximum number of files named in a warning; the rest are counted."""
 
 UNTOUCHED_NS: Final = 1
-"""When a copied file says that it was changed last: writing to it gives it another time. Guests of
-a deterministic run see no times of files."""
+"""Sentinel mtime of copied files, which any write changes. Guests in a deterministic run cannot see
+file timestamps.
+"""
 
 Mark = tuple[int | str, ...]
-"""What tells whether a file is still the one that was seen: its kind, and for a regular file inode,
-size and time, for a link where it leads."""
+"""A fingerprint for change detection: the file type, plus the inode, size and mtime of a regular
+file or the target of a symlink.
+"""
 
 
 class Pair(NamedTuple):
-    """A file when it was copied, and its copy."""
+    """Fingerprints of an original file and its copy, taken at copy time."""
 
     host: Mark
     copy: Mark
 
 
 class Copy(NamedTuple):
-    """A process's copy of one folder."""
+    """A process's private copy of one directory."""
 
     process: str
     shown: str
-    """The folder's name in warnings."""
+    """The directory name to display in warnings."""
     host: Path
     folder: Path
     seen: dict[str, Pair]
-    """What was copied, by its path in the folder."""
+    """Fingerprints of the copied files, by relative path."""
 
 
 def mark(path: Path) -> Mark | None:
-    """Returns what a file looks like; None when there is none."""
+    """Returns a file's fingerprint, or None if it does not exist."""
     try:
         status = path.lstat()
         kind = stat.S_IFMT(status.st_mode)
@@ -69,18 +71,18 @@ def mark(path: Path) -> Mark | None:
 
 
 def listed(paths: list[str]) -> str:
-    """Writes the first of many files and the number of the others."""
+    """Formats a list of paths, truncated after `LISTED_MAX` entries."""
     more = f" and {len(paths) - LISTED_MAX:,} more" if len(paths) > LISTED_MAX else ""
     return ", ".join(paths[:LISTED_MAX]) + more
 
 
 class Return:
-    """The way back of one copy.
+    """Writes one private directory copy back to its original.
 
     Args:
-        copy: of a process that has ended.
-        place: the run's folder, beside which what cannot be written is kept.
-        writers: who changed a file last, by its path; shared by all copies of a run.
+        copy: the copy of an exited process.
+        place: the run's directory; the recovery directory is created next to it.
+        writers: the last process to write each path, shared by all copies of a run.
     """
 
     def __init__(self, copy: Copy, place: Path, writers: dict[Path, str]) -> None:
@@ -91,11 +93,11 @@ class Return:
         self._notes: defaultdict[str, list[str]] = defaultdict(list)
 
     def run(self) -> list[str]:
-        """Makes the process's changes in the folder; returns what must be told of them."""
+        """Applies the process's changes to the original directory and returns warnings."""
         now, seen = self._walk(), self._copy.seen
         gone = [path for path in seen if path not in now or now[path][0] != seen[path].copy[0]]
-        # What has another kind now makes room first. All else goes last, so that a file that was
-        # moved is at its new place before it leaves the old one.
+        # Remove entries whose type changed first. Other removals come last, so a moved file exists
+        # at its new path before the old one is deleted.
         no_folders = {path for path, state in now.items() if state[0] != stat.S_IFDIR}
         first = {path for path in gone if path in now or _is_below(path, no_folders)}
         self._remove_all(first)
@@ -108,13 +110,13 @@ class Return:
         ]
 
     def _walk(self) -> dict[str, Mark]:
-        """Returns all that is in the copy now, folders before what is in them."""
+        """Fingerprints every entry in the copy, listing directories before their contents."""
         found: dict[str, Mark] = {}
         folders = [""]
         while folders:
             inside = folders.pop()
             folder = self._copy.folder / inside
-            # A folder that was closed to its owner is closed in the copy too, which must go.
+            # Grant the owner access so that the copy can be read and deleted.
             folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_IRWXU)
             for name in sorted(os.listdir(folder)):
                 path = os.path.join(inside, name)
@@ -126,7 +128,7 @@ class Return:
         return found
 
     def _remove_all(self, paths: Iterable[str]) -> None:
-        """Removes what the process removed, if it is still what the process saw."""
+        """Applies the process's deletions, skipping originals that have since changed."""
         process = self._copy.process
         for path in sorted(paths, reverse=True):
             target = self._copy.host / path
@@ -148,11 +150,11 @@ class Return:
                 self._notes[f"not removed, though {process!r} removed it: {why}"] += [path]
 
     def _write(self, path: str, state: Mark) -> None:
-        """Makes a new or changed file, link or folder, or keeps it elsewhere."""
+        """Writes back one new or changed entry, handling conflicts and errors."""
         source, target = self._copy.folder / path, self._copy.host / path
         known = self._copy.seen.get(path)
         if mark(source) is None:
-            return  # It was kept with its folder.
+            return  # Already moved to the recovery directory with its parent.
         try:
             there = mark(target)
             if not self._is_inside(target):
@@ -179,7 +181,7 @@ class Return:
                 os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
 
     def _put_beside(self, path: str, source: Path, target: Path, state: Mark) -> None:
-        """Leaves a file that somebody else changed too, and puts the process's beside it."""
+        """Resolves a conflict by saving the process's version under a suffixed name."""
         process = self._copy.process
         stem = name = f"{target.name}.{file_name(process)}"
         number = 1
@@ -193,7 +195,7 @@ class Return:
         self._notes[text] += [f"{path} ({name})"]
 
     def _keep(self, path: str, why: str) -> None:
-        """Saves from removal what cannot be put in its place."""
+        """Moves an entry that cannot be written back to the recovery directory."""
         process = self._copy.process
         try:
             if self._kept is None:
@@ -207,7 +209,7 @@ class Return:
         self._notes[text] += [path]
 
     def _is_inside(self, target: Path) -> bool:
-        """Tells whether no link leads out of the folder on the way to a file."""
+        """Returns whether the target's parent path is free of symlinks."""
         return os.path.realpath(target.parent) == str(target.parent)
 
 
@@ -216,7 +218,7 @@ def _is_below(path: str, others: set[str]) -> bool:
 
 
 def _is_same(source: Path, state: Mark, target: Path, there: Mark) -> bool:
-    """Tells whether two files have the same content."""
+    """Returns whether two files have the same content."""
     if state[0] == there[0] == stat.S_IFREG:
         return filecmp.cmp(source, target, shallow=False)
     return state == there

@@ -1,12 +1,11 @@
-"""The calibration of this machine: measured once, kept, and measured again when in doubt.
+"""Measures and caches this machine's energy calibration.
 
-What is kept holds for a month; what was taken while others worked is looked at again after an
-hour. What a user gives (`core_power`, `idle_power`) is put on top for the run in hand and never
-kept, and deterministic runs neither read nor write any of it.
+A calibration expires after a month, or after an hour if it was taken under background load. User
+overrides (`core_power`, `idle_power`) apply to one run and are never cached. Deterministic runs do
+not use the cache.
 
-Idle power is the one figure that another's work makes wrong by a multiple. A run under a power cap
-that it leaves nothing of measures it again first, and a run whose counters show less
-(`maxwell.energy.meter`) keeps that.
+Background load can inflate idle power severalfold. It is measured again if it would consume a run's
+entire power cap, and the cached value is lowered whenever a run observes less.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ KIND: Final = "calibration"
 AGE_S_MAX: Final = 30 * 86_400
 AGE_DISTURBED_S_MAX: Final = 3_600
 DISTURBED: Final = 0.1
-"""Others used more than this share of one core: frequencies, caches and idle power are not ours."""
+"""Background load, in cores, above which CPU frequency, caches and idle power are skewed."""
 PATIENCE_S: Final = 1.0
-"""Who waits longer is told what for."""
+"""Delay before the user is notified that calibration is running."""
 _SWITCH_CALLS: Final = 2_000
 
 
@@ -49,12 +48,12 @@ def energy_model(
     cells: int = 1,
     on_measure: Callable[[], None] | None = None,
 ) -> EnergyModel:
-    """Returns this machine's energy model, or that of deterministic mode.
+    """Returns this machine's energy model, or the fixed one for deterministic mode.
 
     Args:
-        node: what its user gives; nothing when None.
-        cells: how many the node has.
-        on_measure: told, by another thread, when measuring takes longer than a second.
+        node: the configuration with the user's power overrides, if any.
+        cells: the number of cells.
+        on_measure: called from another thread if calibration takes over a second.
     """
     core = node.core_power_mw if node else None
     idle = node.idle_power_mw if node else None
@@ -67,12 +66,11 @@ def energy_model(
 def calibration(
     *, counters: bool = True, anew: bool = False, on_measure: Callable[[], None] | None = None
 ) -> Calibration:
-    """Returns what was measured on this machine, measuring it when nothing kept holds.
+    """Returns the cached calibration, measuring again if it is missing or expired.
 
     Args:
-        counters: whether the joules come from counters where there are any; not when the power of
-            a core is given.
-        anew: whether to measure in any case.
+        counters: use hardware energy counters if available; False if core power is configured.
+        anew: ignore the cache.
         on_measure: see `energy_model`.
     """
     key = _key(counters=counters)
@@ -85,18 +83,18 @@ def calibration(
     with _told_when_slow(on_measure):
         with _watched(host) as watch:
             found = measure_machine(measure_kernel, counters=counters, host=host)
-        # Counters that nothing could be fitted to had others' work in them.
+        # A failed fit indicates that the counters included background load.
         disturbed = watch.disturbed or (counters and not found.fitted and bool(find_zones(host)))
         found = msgspec.structs.replace(found, measured_s=int(time.time()), disturbed=disturbed)
     if kept is not None and found.disturbed and _agree(kept, found):
-        # No better than what it would replace, whose charges others have kept figures by.
+        # The new result is no better, and other cached values depend on the old one.
         found = msgspec.structs.replace(kept, measured_s=found.measured_s)
     keep(KIND, key, found)
     return found
 
 
 def _agree(kept: Calibration, found: Calibration) -> bool:
-    """Whether both put work at the same price, as far as a calibration can tell."""
+    """Returns whether two calibrations agree within measurement uncertainty."""
     before, now = kept.model(), found.model()
     pairs = (
         (before.core_power_mw, now.core_power_mw),
@@ -108,7 +106,7 @@ def _agree(kept: Calibration, found: Calibration) -> bool:
 
 
 def calibrate_anew(*, on_measure: Callable[[], None] | None = None) -> Calibration:
-    """Measures this machine, whatever was kept of it, and keeps that; so will the next trials."""
+    """Clears cached calibrations and pricing trials, then recalibrates."""
     from maxwell.node.trial import KIND as TRIALS
 
     forget(TRIALS)
@@ -117,16 +115,16 @@ def calibrate_anew(*, on_measure: Callable[[], None] | None = None) -> Calibrati
 
 
 def is_kept(found: Calibration) -> bool:
-    """Returns whether runs will find what was measured: not in a cache that cannot be written."""
+    """Returns whether a calibration was successfully stored in the cache."""
     return recall(KIND, _key(counters=True), Calibration) == found
 
 
 def idle_again(model: EnergyModel) -> tuple[EnergyModel, bool]:
-    """Measures idle power again, for a run that the kept figure leaves nothing to mint.
+    """Measures idle power again when the cached value leaves nothing to mint.
 
     Returns:
-        The model with the lower figure, which is kept; and whether nobody else worked meanwhile, so
-        that the machine does draw so much.
+        The model with the lower value, which is also cached, and whether the measurement was free
+            of background load.
     """
     host = HostPaths()
     with _watched(host) as watch:
@@ -138,7 +136,7 @@ def idle_again(model: EnergyModel) -> tuple[EnergyModel, bool]:
 
 
 def keep_idle(idle_power_mw: int) -> None:
-    """Lowers the kept idle power to what a run has seen."""
+    """Lowers the cached idle power to a value observed during a run."""
     key = _key(counters=True)
     kept = recall(KIND, key, Calibration)
     if kept is None or kept.fitted is None or kept.fitted.idle_power_mw <= idle_power_mw:
@@ -148,10 +146,11 @@ def keep_idle(idle_power_mw: int) -> None:
 
 
 def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
-    """Returns the energy model of a node that begins.
+    """Selects the energy model at node startup.
 
     Returns:
-        The model, whether its idle power may refuse a cap, and whether that may fall.
+        The model, whether its idle power is reliable enough to reject a power cap, and whether the
+            idle power may be revised downward.
     """
     model = energy_model(config, cells=config.cells, on_measure=journal.measuring)
     learns_idle = model.provenance == "silicon" and config.idle_power_mw is None
@@ -169,13 +168,13 @@ def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, 
 
 
 def _key(*, counters: bool) -> str:
-    """Names the counters that take part: who may read none has figures of another kind."""
+    """Returns a cache key naming the readable energy counters, which affect the result."""
     zones = find_zones(HostPaths()) if counters else ()
     return " ".join(("counters", *(zone.domain for zone in zones)))
 
 
 class _Watch:
-    """Whether others worked on this machine while something was measured."""
+    """Records whether background load disturbed a measurement."""
 
     disturbed = False
 
@@ -227,7 +226,7 @@ def measure_kernel(kernel: str, fuel_limit: int, /) -> Measurement:
         return _measure_switch(fuel_limit)
     repeat = 1
     if kernel == "hostcalls":
-        # The greeter makes a handful of calls and ends; its runs are added up.
+        # The hello sample makes only a few host calls, so sum several runs.
         repeat = max(1, min(200, fuel_limit // 100_000))
     before_ns = time.process_time_ns()
     runs = measure(

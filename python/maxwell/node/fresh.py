@@ -1,8 +1,8 @@
-"""Fresh copies of folders for deterministic runs.
+"""Private directory copies for deterministic runs.
 
-Equal runs give equal results only if no guest sees what another one, or the user, writes meanwhile.
-So a process works on a copy of each folder that it may write to, made when it is placed. When it
-has ended, however it ended, its changes go to the folder; who is placed later finds them there.
+A run is reproducible only if guests cannot see concurrent writes. Each process therefore gets a
+copy of its writable directories at placement. When it exits for any reason, its changes are written
+back and become visible to processes placed later.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ _log = logging.getLogger(__name__)
 
 
 class FreshFolders:
-    """Makes the copies of a run and brings them back.
+    """Creates private directory copies and writes their changes back.
 
     Args:
-        place: a folder of the run, which is removed at its end.
-        base: of the fleet; warnings name what is below it without it, so that equal runs in two
-            places say the same.
-        warn: takes what the report must say.
-        give_up: whether the user wants the run to end, though a folder is still being copied.
+        place: the run's temporary directory.
+        base: the fleet directory. Warnings use paths relative to it, so they are reproducible.
+        warn: receives warnings for the run report.
+        give_up: returns whether the user has cancelled, to abort a copy.
     """
 
     def __init__(
@@ -53,10 +52,10 @@ class FreshFolders:
         self._writers: dict[Path, str] = {}
 
     def copy_of(self, process: str, host: Path) -> Path:
-        """Returns a process's copy of a folder, made when it is first asked for.
+        """Returns a process's copy of a directory, creating it on first use.
 
         Raises:
-            MaxwellError: MX1902 when there is no room for it, or the folder cannot be read.
+            MaxwellError: MX1902 if the disk is full or the directory cannot be read.
         """
         host = host.resolve()
         known = self._copies.get((process, host))
@@ -78,7 +77,7 @@ class FreshFolders:
         return folder
 
     def bring_back(self, process: str) -> None:
-        """Takes what an ended process changed to the folders themselves."""
+        """Writes an exited process's changes back to the original directories."""
         for key in [key for key in self._copies if key[0] == process]:
             copy = self._copies.pop(key)
             for text in Return(copy, self._place, self._writers).run():
@@ -86,13 +85,13 @@ class FreshFolders:
             shutil.rmtree(copy.folder, ignore_errors=True)
 
     def close(self) -> None:
-        """Brings back what a failed run leaves; nobody reads its report, so the log warns."""
+        """Writes back the copies left by a failed run, logging warnings as there is no report."""
         self._warn = _log.warning
         for process in {process: None for process, _ in self._copies}:
             self.bring_back(process)
 
     def _copy(self, host: Path, shown: str, copy: Path) -> dict[str, Pair]:
-        """Copies a folder; what is neither file, folder nor link, or closed to us, is left out."""
+        """Copies a directory, skipping special and unreadable files."""
         seen: dict[str, Pair] = {}
         left_out: list[str] = []
         rights: list[tuple[Path, int]] = []
@@ -105,7 +104,7 @@ class FreshFolders:
                 source, target = host / path, copy / path
                 before = mark(source)
                 if before is None or source == self._place:
-                    continue  # It vanished, or would hold its own copy.
+                    continue  # The entry was deleted, or contains the copy itself.
                 try:
                     if before[0] == stat.S_IFDIR:
                         os.listdir(source)
@@ -126,7 +125,7 @@ class FreshFolders:
                 made = mark(target)
                 assert made is not None, f"BUG: the copy of {path} vanished; please report"
                 seen[path] = Pair(before, made)
-        # From the inside out, and last: a closed folder takes no files.
+        # Set modes last, deepest first, since a read-only directory cannot be populated.
         for target, mode in reversed(rights):
             target.chmod(mode)
         if left_out:

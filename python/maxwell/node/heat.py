@@ -1,15 +1,15 @@
-"""The node's own heat: its sensor's price as the auctions' reserve, its guard as the mint's cap.
+"""Thermal control for one node: sets the auction reserve price and the minting cap.
 
-Once an epoch of 100 ms the guard looks three seconds ahead and cuts the share of the power cap that
-is minted; twice a second the price law turns the predicted temperature into a reserve. A single
-node has nobody to compare itself with, so that only the absolute term of the price is left.
+Every 100 ms epoch, the guard predicts the temperature three seconds ahead and limits the minted
+share of the power cap. Twice a second, the price law converts the predicted temperature to a
+reserve price. A single node has no peers, so only the absolute price term applies.
 
-A sensor that says nothing usable for two seconds, or the same for a minute while the power changed
-by half, is *blind*: the cap falls to 30 %, the price is at least that of h = 0.8, and the run says
-so in an event. The node is not trusted again before five good seconds.
+A sensor has failed (`blind`) after two seconds without a valid reading, or a minute of constant
+readings while power changed by 50%. The cap then falls to 30%, the price is at least that of h =
+0.8, and an event is logged. Recovery requires five seconds of valid readings.
 
-With `sensor = "simulated"` there is no sensor: a two-node RC model is heated by the metered power
-of each epoch. Everything else is the same, and says that it is simulated.
+With `sensor = "simulated"`, the metered power drives a two-node RC model, and the output is
+labelled as simulated.
 """
 
 from __future__ import annotations
@@ -39,45 +39,45 @@ EPOCHS_PER_READING: Final = 5
 BLIND_MS: Final = 2_000
 STUCK_MS: Final = 60_000
 STUCK_POWER_RATIO: Final = 1.5
-"""A part whose power changed by half within a minute does not stay at one temperature."""
+"""A change in power by this factor within a minute must change a working sensor's reading."""
 SIGHT_MS: Final = 5_000
 BLIND_CAP_PPM: Final = 300_000
 BLIND_FALL_PPM: Final = 20_000
-"""A fifth of the cap each second."""
+"""Cap reduction per epoch after a sensor failure, equal to 20% per second."""
 BLIND_H: Final = 0.8
 CAP_STEP_PPM: Final = 50_000
 """Smaller changes of the cap are not worth an event."""
 RESISTANCE_K_PER_W: Final = 0.02
-"""First guess: small, so that the model never claims more heat than the sensor of a small part."""
+"""Initial thermal resistance, set low so the model never overestimates a small chip's heat."""
 
 
 class HeatChange(NamedTuple):
-    """What an epoch changed."""
+    """The output of one epoch of thermal control."""
 
     reserve_ppm: int | None
-    """New reserve, or None when it stays."""
+    """The new reserve price, or None if unchanged."""
     cap_ppm: int
     """Share of the power cap that is minted."""
     temperature_mc: int | None
     """Predicted temperature in thousandths of a degree; None without a sensor."""
     warning: str | None
     notable: bool
-    """Whether reserve, cap or sight changed enough for an event, or a sensor speaks first."""
+    """Whether to log an event: the first reading, or a change in reserve, cap or sensor health."""
 
 
 class NodeHeat:
-    """Follows one sensor.
+    """Derives the reserve price and power cap from one temperature sensor.
 
     Args:
-        config: which sensor, and its limits.
-        base_ppm: the configured reserve.
-        cap_mw: the power cap above idle; None under a budget, which no cap can shrink.
-        full_mw: what the node draws at most, for a simulated part.
-        idle_mw: what it draws at rest, for a simulated part.
-        read: returns the temperature in °C; the configured sensor when None.
+        config: the sensor and its temperature limits.
+        base_ppm: the configured reserve price.
+        cap_mw: the power cap above idle; None under a fixed budget, which is not throttled.
+        full_mw: the node's peak power, for simulation.
+        idle_mw: the node's idle power, for simulation.
+        read: returns the temperature in °C; defaults to the configured sensor.
 
     Raises:
-        EnergyError: MX1402 when the configured sensor shows nothing.
+        EnergyError: MX1402 if the configured sensor provides no reading.
     """
 
     def __init__(
@@ -91,12 +91,12 @@ class NodeHeat:
         read: Callable[[], float] | None = None,
     ) -> None:
         self.simulated = config.simulated
-        """Whether the temperature is a model's."""
+        """Whether the temperature is simulated."""
         if not config.simulated:
             read = read or sensor_reader(config.sensor)
         self._part = PartSensor(config, read, idle_mw=idle_mw, full_mw=full_mw)
         self.sensor = self._part.name
-        """Which sensor that is; None when no real one is read."""
+        """The hardware sensor's name, or None if there is none."""
         self._inlet_c = float(config.inlet_c)
         self._settings = msgspec.structs.replace(
             HeatSettings(),
@@ -120,7 +120,7 @@ class NodeHeat:
         self._told_cap_ppm = PPM
 
     def view(self) -> HeatView:
-        """Returns what the live table and Prometheus show."""
+        """Returns the thermal metrics for the live table and Prometheus."""
         return HeatView(
             temperature_mc=None if self.blind else round(self._estimate.t_c * 1_000),
             predicted_mc=None if self.blind else round(self._estimate.t_hat_c * 1_000),
@@ -132,23 +132,18 @@ class NodeHeat:
 
     @property
     def reserve_ppm(self) -> int:
-        """The reserve that holds now."""
+        """The current reserve price."""
         return self._reserve.ppm
 
     def epoch(self, now_ms: int, power_mw: int) -> HeatChange:
-        """Reads the sensor and returns what follows.
-
-        Args:
-            now_ms: time of the run.
-            power_mw: what the node draws now.
-        """
+        """Reads the sensor and updates the reserve and cap, given the current power draw."""
         power_w = max(0, power_mw) / 1_000
         t_c = self._part.read(now_ms, power_w)
         warning = self._sight(now_ms, t_c, power_w)
         if self.blind:
             self.cap_ppm = max(min(self.cap_ppm, BLIND_CAP_PPM), self.cap_ppm - BLIND_FALL_PPM)
         elif usable(t_c):
-            # The guard starts from what is drawn, which a small part's cap may far exceed.
+            # The guard starts from actual power, which may be far below the configured cap.
             cap_w = self._guard.step(now_ms, t_c, min(power_w, self._max_w))
             self.cap_ppm = min(PPM, int(cap_w / self._max_w * PPM))
         reserve = None
@@ -166,11 +161,11 @@ class NodeHeat:
         return HeatChange(reserve, self.cap_ppm, shown, warning, notable)
 
     def _price(self, now_ms: int, t_c: float, power_w: float) -> float:
-        """Moves the price on and returns its logarithm."""
+        """Advances the price law and returns the logarithm of the price."""
         settings = self._settings
         dt_s = EPOCHS_PER_READING / 10
         if self.blind:
-            # The last slope says nothing any more.
+            # The temperature trend is stale, so use the last estimate.
             h = max(BLIND_H, min(self._heat(self._estimate.t_c), 1.0))
         elif usable(t_c):
             self._estimate.update(now_ms, t_c, power_w, self._inlet_c)
@@ -186,7 +181,7 @@ class NodeHeat:
         return min(max(h, 0.0), 2.0)
 
     def _sight(self, now_ms: int, t_c: float, power_w: float) -> str | None:
-        """Judges the sensor; returns a warning when the judgement changes."""
+        """Checks sensor health and returns a warning if it changed."""
         if not usable(t_c):
             self._good_ms = None
             if not self.blind and now_ms - self._bad_ms >= BLIND_MS:
@@ -207,7 +202,7 @@ class NodeHeat:
             self._good_ms = now_ms
         if self.blind and now_ms - self._good_ms >= SIGHT_MS:
             self.blind = False
-            # The cap comes back at the guard's pace, not at once.
+            # Let the guard restore the cap gradually.
             self._guard.cap_w = self.cap_ppm * self._max_w / PPM
             return "the temperature sensor is usable again"
         return None

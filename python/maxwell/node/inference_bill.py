@@ -1,4 +1,4 @@
-"""What the host's work on inferences costs, who pays it, and what is told of it."""
+"""Billing for the inferences and proofs that the host runs for processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Call(msgspec.Struct, kw_only=True):
-    """Something a process asked that is not answered."""
+    """The state of a pending inference call."""
 
     entry: Entry
     event: Inferred
@@ -33,35 +33,31 @@ class Call(msgspec.Struct, kw_only=True):
     issued: Issued | None = None
     stage: str = "run"
     epoch: int = 0
-    """In which it was asked."""
+    """The epoch in which the call was made."""
     cpu_ns: int = 0
     run_uj: int = 0
     proof_uj: int = 0
     fee_credits: int = 0
-    """Of a delivery that the node refused by itself; to the commons."""
+    """Fee paid to the commons for a delivery rejected without involving the prover."""
     output: bytes = b""
     signed: SignedClaim | None = None
     claim: Claim | None = None
 
 
 class _Strangers(msgspec.Struct, kw_only=True):
-    """Deliveries of a process for orders that it does not have."""
+    """Counts a process's deliveries for unknown orders."""
 
     count: int = 0
     untold: int = 0
-    """Those since the last event: it is written at the first, second, fourth, eighth, … only."""
+    """Deliveries not yet logged. An event is written when the count reaches a power of two."""
     untold_credits: int = 0
 
 
 class InferenceBill:
-    """Meters, charges and tells.
-
-    Args:
-        host: the engine.
-        energy: prices CPU time.
+    """Meters, charges and logs inference calls.
 
     Attributes:
-        charged_uj: of the prover's joules, those that processes answer for.
+        charged_uj: the prover energy attributed to processes.
     """
 
     def __init__(self, host: Host, energy: EnergyModel) -> None:
@@ -82,11 +78,10 @@ class InferenceBill:
         return energy_uj
 
     def cpu_ns(self, call: Call, code: str = "") -> int:
-        """Returns what the job that it waits for takes by its model's shapes.
+        """Estimates the CPU time of a call's current stage from the model's tensor shapes.
 
-        Args:
-            call: what it is for.
-            code: what it was refused for: wrong sums spend the secret, right ones do not.
+        `code` is the rejection code, if any. Incorrect sums consume the audit secret; correct ones
+        do not.
         """
         shapes, batch = call.model.shapes, call.batch
         is_refused = code == "MX1706"
@@ -98,9 +93,9 @@ class InferenceBill:
         }[call.stage]
 
     def fee(self, event: Inferred) -> int:
-        """Returns what the node takes for a delivery that it refuses by itself.
+        """Returns the fee for a delivery rejected without involving the prover.
 
-        The work is the node's own, `system` among the joules, so it goes to the commons.
+        The work counts as system energy, so the fee goes to the commons.
         """
         energy_uj = self._energy.cpu_energy_uj(REFUSAL_NS)
         fee = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
@@ -120,7 +115,7 @@ class InferenceBill:
         return fee
 
     def let_go(self, entry: Entry) -> None:
-        """Tells what is not told of a process that ends."""
+        """Logs an exiting process's remaining rejected deliveries."""
         strangers = self._strangers.pop(entry.pid, None)
         if strangers is not None and strangers.untold:
             self._tell_strangers(entry, strangers, -1)
@@ -148,7 +143,7 @@ class InferenceBill:
         count: int = 1,
         charged: int = 0,
     ) -> None:
-        """Tells of deliveries that were refused."""
+        """Logs a `refused_claim` event."""
         self._host.journal.event(
             "refused_claim",
             self._host.clock.elapsed_ns,
@@ -162,7 +157,7 @@ class InferenceBill:
         )
 
     def charge(self, call: Call) -> tuple[int, int]:
-        """Books the joules of something asked; returns what was charged and what nobody pays."""
+        """Settles a call and returns the credits charged and the uncollected energy in µJ."""
         entry, event = call.entry, call.event
         energy_uj = call.run_uj + call.proof_uj
         charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
@@ -179,7 +174,7 @@ class InferenceBill:
         return charged, energy_uj - burned
 
     def note(self, call: Call, errno: int, why: str, charged: int, uncollected_uj: int) -> None:
-        """Tells of a call that is over."""
+        """Logs a completed inference call."""
         self._host.journal.event(
             "inference",
             self._host.clock.elapsed_ns,

@@ -1,4 +1,4 @@
-"""What a process may have run on the host, and what its cell takes in advance for that."""
+"""Determines which models a process may run and the prepayment for each call."""
 
 from __future__ import annotations
 
@@ -26,17 +26,11 @@ if TYPE_CHECKING:
 
 TIMEOUT_NS: Final = 60_000_000_000
 CALL_NS_MAX: Final = 30_000_000_000
-"""CPU time of a call by its model's shapes; larger batches are refused to guests."""
+"""Limit on a call's estimated CPU time. Larger batches are rejected."""
 
 
 class InferenceTerms:
-    """Knows the terms of each process.
-
-    Args:
-        models: of the run, by name.
-        orders: what sponsors order.
-        energy: prices CPU time.
-    """
+    """Computes each process's inference limits and prepayments."""
 
     def __init__(
         self, models: Mapping[str, RunModel], orders: OrderBook, energy: EnergyModel
@@ -46,10 +40,10 @@ class InferenceTerms:
         self._energy = energy
 
     def of(self, entry: Entry) -> Message | None:
-        """Returns them as a cell takes them; None for who may have nothing run.
+        """Returns a process's inference terms for its cell, or None if it has no models.
 
         Raises:
-            ConfigError: MX1731 when an order is more than a call may carry.
+            ConfigError: MX1731 if an order exceeds the per-call limits.
         """
         models = [self._models[name] for name in entry.config.models]
         orders: list[Message] = []
@@ -95,7 +89,7 @@ class InferenceTerms:
                 {
                     "tier": TIER_NUMBERS[tier],
                     "fixed_uj": fixed_uj,
-                    # Rounded up, so that many inputs are covered as one is.
+                    # Round up so that the prepayment covers any batch size.
                     "item_uj": one_uj - fixed_uj + 1,
                 }
             )
@@ -112,7 +106,7 @@ class InferenceTerms:
 
 
 def batch_max(model: RunModel) -> int:
-    """Returns the largest batch of one call: as configured, or what pipes and the prover bear."""
+    """Returns a batch limit that satisfies the configured, size, time and memory limits."""
     shapes = model.shapes
     batch = min(
         model.batch_max, CALL_BYTES_MAX // (2 * max(shapes.input_cells, shapes.output_cells))

@@ -1,4 +1,4 @@
-"""What the node does when a cell speaks of beliefs: books them, pays, tells the journal, counts."""
+"""Scores, pays and logs processes' predictions, and tracks account quality."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 
 class Information(Part):
-    """Questions between the economy, the cells and the journal.
+    """Connects prediction rewards to the ledger, the cells and the event log.
 
     Args:
         host: the engine.
-        living: who is there.
-        results: tells who works for an empty escrow.
-        folder: a private folder of the run, where cells find the texts.
-        reference: bits per joule of quality one; None leaves all qualities at one.
+        living: the process table.
+        results: notifies processes when an escrow is exhausted.
+        folder: a private directory from which cells read the stream data.
+        reference: the bits per joule that give a quality of 1; None fixes all qualities at 1.
     """
 
     hears = (Output, Reported, Beliefs, Disbelieved)
@@ -53,21 +53,21 @@ class Information(Part):
         self._reference = reference
         self._qualities: dict[str, Quality] = {}
         self._empty: frozenset[str] = frozenset()
-        """Questions whose escrow was empty at the last look; who works for them was told."""
+        """Questions whose exhausted escrow has already been reported to processes."""
         self._said: dict[int, Novelty] = {}
-        """Of those who work for nobody, where bids are weighed."""
+        """Output novelty of unsponsored processes by pid, when bids are quality-weighted."""
         self._repeated: dict[int, int] = {}
         self._book = host.economy.questions
         self._journal = host.journal
         self._paths: dict[str, Path] = {}
         for number, stream in enumerate(self._book.streams):
-            # A copy, so that what cells feed is what was checked, whatever becomes of the file.
+            # Cells read a copy, so later edits to the file cannot bypass validation.
             path = folder / f"stream-{number}"
             path.write_bytes(stream.text)
             self._paths[stream.name] = path
 
     def announce(self) -> None:
-        """Tells of every question, with what a reader needs to recompute its bits."""
+        """Logs each question with the parameters needed to recompute its scores."""
         for stream in self._book.streams:
             options = stream.options
             self._journal.event(
@@ -98,7 +98,7 @@ class Information(Part):
             )
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what a cell must know of a process's questions."""
+        """Returns the quality, stake and question fields of a spawn message."""
         return {
             "quality_ppm": self.quality_ppm(entry.config.account),
             "report_stake": self._book.report_stake_credits(entry.pid),
@@ -145,7 +145,7 @@ class Information(Part):
                 self._host.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
 
     def _renew(self) -> None:
-        """Begins anew with accounts that work for nobody and have said something new."""
+        """Resets the quality of unsponsored accounts that have produced novel output."""
         sponsored = {e.config.account for e in self._living if e.config.rewards}
         for pid, said in self._said.items():
             entry, is_new = self._living.known[pid], said.look()
@@ -160,12 +160,12 @@ class Information(Part):
                 self._journal.event("repeated", now_ns, process=entry.name, times=times)
 
     def forget(self, entry: Entry) -> None:
-        """Drops what a process has said."""
+        """Discards a process's output novelty state."""
         self._said.pop(entry.pid, None)
         self._repeated.pop(entry.pid, None)
 
     def let_go(self, entry: Entry) -> None:
-        """Listens no more."""
+        """Stops tracking an exiting process's output."""
         self._said.pop(entry.pid, None)
 
     def _quality_of(self, account: str) -> Quality:
@@ -173,7 +173,7 @@ class Information(Part):
         return self._qualities.setdefault(account, Quality(self._reference))
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Books beliefs, claims, and what the kernel refused of them."""
+        """Handles output, staked claims, and accepted or rejected predictions."""
         now_ns = self._host.clock.elapsed_ns
         match event:
             case Output():
@@ -192,7 +192,7 @@ class Information(Part):
                 raise InternalError(f"information hears {event!r}")
 
     def _pay(self, entry: Entry, credits: int) -> None:
-        """Tells a purse what its beliefs earned, and closes what can pay no longer."""
+        """Credits prediction earnings to a purse and closes questions that are out of funds."""
         if credits and entry.is_alive:
             self._host.fund(entry, credits)
         empty = self._book.empty()
@@ -201,7 +201,7 @@ class Information(Part):
         self._empty = empty
 
     def _on_block(self, entry: Entry, event: Beliefs, now_ns: int) -> int:
-        """Books a block of a stream; returns the credits for the purse."""
+        """Settles the predictions for one stream block and returns the credits earned."""
         score = self._book.on_block(
             entry.pid, event.question, start=event.start, bits=event.bits_q32, lost=event.lost
         )
@@ -220,7 +220,7 @@ class Information(Part):
         return score.paid_credits
 
     def _on_report(self, entry: Entry, event: Reported, now_ns: int) -> int:
-        """Books the claims in a report; returns the credits for the purse."""
+        """Settles the claims in a report and returns the credits due to the purse."""
         results, credits = self._book.on_report(
             entry.pid, event.line, staked=event.staked, now_ns=now_ns
         )
@@ -242,7 +242,7 @@ class Information(Part):
         return credits
 
     def _on_refused(self, entry: Entry, event: Disbelieved, now_ns: int) -> None:
-        """Notes beliefs that the kernel refused."""
+        """Counts and logs predictions that the kernel rejected."""
         entry.beliefs_refused += event.count
         self._journal.event(
             "refused_belief",

@@ -1,7 +1,6 @@
-"""What metering costs a run's programs: time of metered over unmetered code, less one.
+"""Estimates metering overhead, defined as metered time / unmetered time - 1.
 
-It is sampled once for each module and kept by its digest. A module that did next to nothing in the
-run is not sampled: metering had nothing to cost.
+Each module is sampled once and cached by digest. Modules with negligible CPU time are skipped.
 """
 
 from __future__ import annotations
@@ -23,26 +22,26 @@ if TYPE_CHECKING:
 KIND: Final = "metering"
 AGE_S_MAX: Final = 30 * 86_400
 SAMPLE_NS: Final = 50_000_000
-"""Of each program, for the sample of what metering costs."""
+"""Sampling duration per program."""
 SAMPLE_NS_MIN: Final = 1_000_000
-"""Less unmetered work than this tells nothing."""
+"""Minimum unmetered CPU time for a meaningful sample."""
 SAMPLE_MODULE_BYTES_MAX: Final = 256 << 10
 """A larger module takes longer to compile than the sample is worth."""
 SAMPLE_S_MAX: Final = 5.0
-"""Time of all samples of a run: eight programs take seven short runs each, 2.8 s at worst."""
+"""Timeout for all sampling. Eight programs with seven runs each take at most 2.8 s."""
 SAMPLE_PROGRAMS_MAX: Final = 8
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """A program of a run."""
+    """A module whose metering overhead may be sampled."""
 
     digest: str
-    """Of its module."""
+    """The module's content digest."""
     path: Path
     args: tuple[str, ...]
-    """With the program's name first."""
+    """The arguments, starting with the program name."""
     cpu_ns: int
-    """What it computed in the run."""
+    """The CPU time that the module used in the run."""
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -51,16 +50,15 @@ class Sample(msgspec.Struct, frozen=True):
     metered_ns: int = 0
     unmetered_ns: int = 0
     args: tuple[str, ...] = ()
-    """Other arguments may find work where these found none."""
+    """The sampled arguments. An empty sample is retried if the arguments change."""
 
 
 def metering_overhead(programs: Iterable[Program]) -> float:
-    """Returns what metering costs these programs.
+    """Returns the combined metering overhead ratio of the programs.
 
-    Each small program that worked in the run and that is not known yet is run alone, without its
-    folders, for at most `SAMPLE_NS`, metered and then unmetered to the same end (its own, or the
-    same host call). Programs that are too large to compile twice here, or that make no host call in
-    that time and do not end, tell nothing; where none does, a sieve of primes stands in. `make
+    Each small, uncached program runs alone without mounts for at most `SAMPLE_NS`, metered and then
+    unmetered, until it exits or reaches the same host call. Programs that are too large, or that
+    neither exit nor make a host call, are skipped. If none remains, a prime sieve is used. `make
     bench` measures large programs.
     """
     samples: list[Sample] = []
@@ -75,7 +73,7 @@ def metering_overhead(programs: Iterable[Program]) -> float:
             unknown.append(program)
     if unknown:
         found = sample_programs([(str(program.path), program.args) for program in unknown])
-        # The first that is missing hung or exhausted its process, and would again.
+        # The first missing program hung or hit a limit. Cache an empty sample to avoid retries.
         found += [(0, 0)] if len(found) < len(unknown) else []
         for program, times in zip(unknown, found, strict=False):
             samples.append(Sample(*times, args=program.args[1:]))
@@ -103,10 +101,10 @@ def _sieve() -> Sample:
 
 
 def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple[int, int]]:
-    """Samples guests in a process of its own (`maxwell.node.sample`), as far as time allows.
+    """Samples guests in a subprocess and returns the results available by the timeout.
 
-    Code without a meter cannot be stopped from within, and a guest may notice that it runs without
-    one: it may hang or exhaust that process, and nothing else.
+    Unmetered code cannot be preempted, and a guest may detect that it is unmetered. The subprocess
+    contains any hang or resource exhaustion.
     """
     try:
         done = subprocess.run(

@@ -1,4 +1,4 @@
-"""The joules of a run: the model that cells charge by, and the meter that checks them."""
+"""Meters the node's total energy and attributes it to processes, idle and system use."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from maxwell.node.cells import Cell, CellTotals
 
 LITTLE_NS: Final = 20_000_000
-"""CPU time of a cell that nobody needs to explain: it starts and ends as a process."""
+"""Unattributed CPU time tolerated per cell, to cover process startup and exit."""
 
 
 class NodeEnergy:
-    """Splits the node's energy, now or at the end.
+    """Measures the node's energy and breaks it down by consumer.
 
     Args:
-        model: what cells charge by.
-        virtual_ns: virtual time in deterministic mode; None on a real clock.
-        learns_idle: whether the model's idle power was measured, and may fall.
-        by_hour: whether the provenance is that of the last hours; a run has one for all of it.
+        model: the energy model used for billing.
+        virtual_ns: returns virtual time in deterministic mode; None for real time.
+        learns_idle: whether the idle power was measured and may be revised downward.
+        by_hour: whether provenance covers recent hours instead of the whole run.
     """
 
     def __init__(
@@ -54,18 +54,18 @@ class NodeEnergy:
 
     @property
     def idle_power_mw(self) -> int:
-        """What the node draws without work, as far as is known by now."""
+        """The current estimate of the node's idle power."""
         return self._meter.idle_power_mw
 
     def _virtual_cpu(self) -> CpuTimes:
         return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))
 
     def watch_prover(self, living_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
-        """Counts the prover, and takes what processes answer for out of the system's energy.
+        """Meters the prover, excluding work billed to processes from system energy.
 
         Args:
-            living_ns: its CPU time while it lives.
-            charged_uj: the joules of its jobs.
+            living_ns: returns the running prover's CPU time.
+            charged_uj: returns the energy billed for its jobs.
         """
         self._cpu.watch_helper(living_ns)
         self._charged_uj = charged_uj
@@ -75,16 +75,16 @@ class NodeEnergy:
         self._cpu.watch_trees(trees_ns)
 
     def watch(self, cell: Cell) -> None:
-        """Counts a cell from its beginning."""
+        """Starts metering a new cell."""
         self._cells.append(cell)
         self._cpu.add_cell(cell.pid)
 
     def cell_ended(self, pid: int) -> None:
-        """Freezes the CPU time of a cell that ended and is not yet waited for."""
+        """Records the final CPU time of an exited cell. Call before reaping it."""
         self._cpu.remove_cell(pid)
 
     def cell_started(self, pid: int) -> None:
-        """Counts a new incarnation of a cell."""
+        """Starts metering a restarted cell."""
         self._cpu.add_cell(pid)
 
     def read(self) -> NodeReading:
@@ -92,11 +92,10 @@ class NodeEnergy:
         return self._meter.read()
 
     def system_uj(self, reading: NodeReading) -> int:
-        """Energy of the system: the parent, its helpers, and the cells outside slices.
+        """Returns the energy used by the engine, its helpers and the cells outside slices.
 
-        What cells spend around a slice is in part charged to processes as the energy of the
-        switch; only the rest is the system's. It is timed by the clock on the wall, and is never
-        more than what the cells' CPU time leaves.
+        Context-switch energy that was billed to processes is excluded. Cell overhead is measured in
+        wall-clock time and capped at the cell's CPU time outside slices.
         """
         if self._virtual_ns is not None:
             return 0
@@ -112,13 +111,13 @@ class NodeEnergy:
         return own_uj + outside_uj
 
     def warning(self, split: EnergySplit, *, provenance: str) -> str | None:
-        """Returns a warning when much is unattributed; what a cell's start and end take is not."""
+        """Returns a warning if much energy is unattributed, ignoring cell startup and exit."""
         if abs(split.unattributed) < self._model.cpu_energy_uj(LITTLE_NS * len(self._cells)):
             return None
         return unattributed_warning(split, provenance=provenance)
 
     def split(self, reading: NodeReading, processes_uj: int) -> EnergySplit:
-        """Splits a reading between processes, idle, system and what nobody explains."""
+        """Splits a reading into process, idle, system and unattributed energy."""
         system = self.system_uj(reading)
         if self._virtual_ns is not None:
             # Virtual time has no other meter than the slices themselves.

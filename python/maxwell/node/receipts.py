@@ -1,7 +1,7 @@
-"""The receipts of a run: what the ledger and the slots say of each process, signed.
+"""Produces signed usage receipts for the processes of a run.
 
-This is where the node meets `maxwell.token`: figures are read from the ledger's statement and the
-slot, never from the report.
+This module connects the engine to `maxwell.token`. Values come from the ledger statement and the
+meter slot, never from the report.
 """
 
 from __future__ import annotations
@@ -59,23 +59,23 @@ LATER_KEYS: Final = (
     "default_budget_uj",
     "has_unpaid_calls",
 )
-"""Keys of processes that earlier versions did not have: without them a hash is as it was."""
+"""Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LATER_NODE_KEYS: Final = {"metering": "counted", "slice_ns": None}
-"""Keys of the node that earlier versions did not have, and what they did."""
+"""Newer node keys and their legacy values, which are omitted from the fleet hash."""
 _NS: Final = 1_000_000_000
 
 
 class Accounting:
-    """What the engine tells of leases and settlements; what makes receipts of it defines these."""
+    """Hooks through which the engine reports leases and settlements to a receipt writer."""
 
     def open(self, fleet: FleetConfig) -> None:
-        """Begins, when nothing can refuse the run any more."""
+        """Starts recording, after the run has passed validation."""
 
     def placed(self, entry: Entry) -> None:
-        """Takes note of a lease that was opened."""
+        """Records a newly opened lease."""
 
     def turn(self) -> None:
-        """Does what is due between two epochs."""
+        """Performs pending work between epochs."""
 
     def epoch(
         self,
@@ -85,15 +85,7 @@ class Accounting:
         ledger: Ledger,
         reading: NodeReading,
     ) -> None:
-        """Makes the receipts of a settlement epoch when one is over; call after `settle`.
-
-        Args:
-            t_ns: the run's clock.
-            entries: those that live.
-            slots: theirs, as they were settled.
-            ledger: the run's.
-            reading: of the node's meter.
-        """
+        """Issues receipts for the live processes if they are due. Call after settlement."""
 
     def end(
         self,
@@ -117,16 +109,13 @@ class Accounting:
 
 
 class Receipts(Accounting):
-    """Writes the receipts of one run into its folder.
-
-    Args:
-        folder: of the run.
+    """Writes a run's receipts to its output directory.
 
     Attributes:
-        warning: what the report must say about the key; None for the node's own.
+        warning: a warning about the signing key, or None if the node's own key is used.
 
     Raises:
-        ConfigError: MX1601 when the node's key cannot be had.
+        ConfigError: MX1601 if the node's key is unavailable.
     """
 
     def __init__(self, folder: RunFolder) -> None:
@@ -165,7 +154,7 @@ class Receipts(Accounting):
         ledger: Ledger,
         reading: NodeReading,
     ) -> None:
-        """Makes the receipts of a settlement epoch when one is over; see `Accounting`."""
+        """Issues and signs receipts for the live processes if they are due."""
         book = self._book
         if book is None or not book.is_due(t_ns, len(entries)):
             return
@@ -233,13 +222,7 @@ class Receipts(Accounting):
 
 
 class Signing(Part):
-    """Has receipts made of what the engine settles.
-
-    Args:
-        host: the engine.
-        living: who is there.
-        receipts: what makes them.
-    """
+    """Forwards placement, settlement and exit events to the receipt writer."""
 
     def __init__(self, host: Host, living: Living, receipts: Accounting) -> None:
         self._host = host
@@ -247,12 +230,12 @@ class Signing(Part):
         self._receipts = receipts
 
     def terms(self, entry: Entry) -> Message:
-        """Takes note of who is placed."""
+        """Records a placement. Adds no fields to the spawn message."""
         self._receipts.placed(entry)
         return {}
 
     def turn(self) -> None:
-        """Has signed what waits for that."""
+        """Lets the receipt writer sign pending receipts."""
         self._receipts.turn()
 
     def settled(self, slots: Mapping[int, Slot]) -> None:
@@ -268,7 +251,7 @@ class Signing(Part):
 
 
 def identity_of(entry: Entry) -> Identity:
-    """Returns what never changes of a process."""
+    """Returns the immutable fields that identify a process in receipts."""
     return Identity(
         engine=ENGINE_VERSION,
         price_table=PRICE_TABLE_VERSION,
@@ -282,7 +265,7 @@ def identity_of(entry: Entry) -> Identity:
 def figures_of(
     slot: Slot, books: Statement, reading: NodeReading, entry: Entry
 ) -> dict[int, dict[int, int | str]]:
-    """Lays the figures out by `maxwell.token.registry`, whose order and keys these are."""
+    """Returns a receipt's values, keyed and ordered as in `maxwell.token.registry`."""
     metered = reading.metered_uj
     interval = (
         -(-(slot.energy_uj + entry.host_uj) * reading.interval_uj // metered) if metered else 0
@@ -318,7 +301,7 @@ def figures_of(
 
 
 def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
-    """Returns what a process has used."""
+    """Returns the resource usage section of a receipt."""
     return {
         1: slot.fuel,
         2: slot.cpu_ns,
@@ -333,7 +316,7 @@ def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
 
 
 def credits_of(slot: Slot | None, books: Statement) -> dict[int, int | str]:
-    """Returns where its credits came from and went; without a slot nothing is set apart or due."""
+    """Returns the credits section of a receipt. Without a slot, holds and debts are zero."""
     return {
         1: books.leased,
         2: books.rewards,
@@ -356,15 +339,14 @@ def credits_of(slot: Slot | None, books: Statement) -> dict[int, int | str]:
 
 
 def erasure_of(slot: Slot) -> dict[int, int | str]:
-    """Returns the bits that it has erased."""
+    """Returns the erased-bits section of a receipt."""
     return {0: slot.erased_bits, 1: 8 * slot.freed_bytes, 2: 8 * slot.discarded_bytes}
 
 
 def fleet_hash(fleet: FleetConfig) -> bytes:
-    """Returns the SHA-256 of a fleet as it was checked, without the places of its files.
+    """Returns a location-independent SHA-256 of a validated fleet configuration.
 
-    The JSON of the configuration with sorted keys, without `base_dir` and the host's side of
-    folders. Two copies of one fleet file in two folders have the same hash.
+    The input is JSON with sorted keys, excluding `base_dir` and the host paths of mounts.
     """
     plain = msgspec.to_builtins(fleet, enc_hook=str)
     del plain["base_dir"]

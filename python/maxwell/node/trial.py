@@ -1,10 +1,9 @@
-"""What a result costs on this machine: its worker runs alone for a moment, once, and is metered.
+"""Prices rewards by measuring the energy per result in a short trial run.
 
-A sponsor that writes `pays = "2x"` pays twice these joules. They come from a run of the worker by
-itself, on copies of the folders that it may write to, with a purse that it cannot empty. What it
-used (fuel, CPU time, bytes, calls) is kept for later runs of the same program on this machine and
-becomes joules by the energy model of the run, so that another `core_power` needs no new trial; in
-deterministic mode, where time costs nothing, it is the fuel alone that counts.
+A reward with `pays = "2x"` pays twice the measured energy. The worker runs alone, on copies of its
+writable directories, with effectively unlimited funds. Its raw usage (fuel, CPU time, bytes, calls)
+is cached per machine and converted by each run's energy model, so changing `core_power` needs no
+new trial. In deterministic mode only fuel counts.
 """
 
 from __future__ import annotations
@@ -38,18 +37,18 @@ if TYPE_CHECKING:
     from maxwell.records.view import NodeView, ProcessView
 
 TRIAL_CPU_NS_MAX: Final = 30_000_000_000
-"""A program that works longer is priced by what it found in half a minute of work."""
+"""CPU time after which a trial stops, once it has a result."""
 TRIAL_NS_MAX: Final = 120_000_000_000
-"""One that waits more than it works ends after two minutes."""
+"""Wall-clock timeout for a trial."""
 RESULTS_ENOUGH: Final = 256
-"""Results that cost the same each are priced by so many; the standard error is below 7 %."""
+"""Sample size for results of constant cost, giving a standard error below 7%."""
 CLAIMS_ENOUGH: Final = 16
-"""Inferences cost what their shapes say, and a proof takes a tenth of a second."""
+"""Sample size for inferences: their cost is predictable, and each proof takes 0.1 s."""
 FUNDS_UJ: Final = 10**12
-"""A megajoule: nobody spends it in half a minute."""
+"""One megajoule, more than any trial can spend."""
 ESCROW_UJ: Final = 10**15
 COPY_BYTES_MAX: Final = 1 << 30
-"""Of all folders that the worker may write to."""
+"""Limit on the total size of the writable directories copied for a trial."""
 KIND: Final = "trial"
 _log = logging.getLogger(__name__)
 _UNIT_Q32: Final = 1 << 32
@@ -57,24 +56,24 @@ _MACS_PER_UNIT: Final = 1_000_000
 
 
 class Alone(msgspec.Struct, frozen=True, kw_only=True):
-    """What a worker used and brought when it ran by itself."""
+    """A worker's resource usage and output in a trial run."""
 
     units_q32: int
     """Results, bits or millions of multiplications, in units of 2^-32."""
     fuel: int
     cpu_ns: int
     host_cpu_ns: int
-    """CPU time of the host on its behalf: models that were run for it."""
+    """Host CPU time spent running models for the worker."""
     host_bytes: int
     host_calls: int
     slices: int
     written: tuple[str, ...] = ()
-    """Of the files that its arguments name, those that it wrote to: no input of the next run."""
+    """Path hashes of argument files that the worker wrote, which are not treated as inputs."""
     inputs: str = ""
-    """What the others looked like (`maxwell.node.trial_key`)."""
+    """A fingerprint of the worker's input files."""
 
     def energy_uj(self, model: EnergyModel) -> int:
-        """Returns what that costs by an energy model, rounded up."""
+        """Returns the trial's energy under `model`, rounded up."""
         switches_pj = max(0, self.slices - 1) * model.switch_pj
         slices_pj = model.slice_pj(
             fuel=self.fuel, ns=self.cpu_ns, bytes_=self.host_bytes, calls=self.host_calls
@@ -87,7 +86,7 @@ class Alone(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Trying(msgspec.Struct, frozen=True, kw_only=True):
-    """A trial that a user waits for."""
+    """Progress information for a running trial."""
 
     reward: str
     worker: str
@@ -96,7 +95,7 @@ class Trying(msgspec.Struct, frozen=True, kw_only=True):
 RunAlone: TypeAlias = (
     "Callable[[FleetConfig, Mapping[str, Resolver], Callable[[NodeView], bool]], RunRecord]"
 )
-"""Runs a fleet with some judges until a condition holds, and returns its record."""
+"""Runs a fleet with the given resolvers until a condition holds; returns its record."""
 
 
 def price_fleet(
@@ -108,18 +107,18 @@ def price_fleet(
     resolvers: Mapping[str, Resolver] | None = None,
     on_trial: Callable[[Trying], None] | None = None,
 ) -> FleetConfig:
-    """Returns the fleet with every reward's price in credits.
+    """Returns the fleet with every reward priced in credits, running trials as needed.
 
     Args:
-        fleet: checked.
-        model: turns what was used into joules.
-        run: runs a fleet until a condition holds and returns its record.
-        folder: an empty one for copies of what workers may write to.
-        resolvers: resolvers by reward name that a program brought itself.
-        on_trial: told of each trial that is waited for.
+        fleet: the validated configuration.
+        model: converts usage to energy.
+        run: runs a trial fleet.
+        folder: an empty directory for copies of writable directories.
+        resolvers: custom resolvers by reward name.
+        on_trial: called before each trial.
 
     Raises:
-        ConfigError: MX1021 when a reward cannot be priced this way.
+        ConfigError: MX1021 if a reward cannot be priced by a trial.
     """
     costs: dict[str, int] = {}
     for reward in fleet.rewards:
@@ -127,7 +126,7 @@ def price_fleet(
             continue
         worker = _worker(fleet, reward)
         key, inputs = trial_key(fleet, reward, worker), Inputs(worker)
-        # What a function of the calling program accepts may change with anything in that program.
+        # A custom resolver can depend on any state of the caller, so skip the cache.
         is_kept = not any(name in (resolvers or {}) for name in worker.rewards)
         alone = kept.recall(KIND, key, Alone) if is_kept else None
         if alone is None or alone.units_q32 <= 0 or alone.inputs != inputs.stamp(alone.written):
@@ -150,7 +149,7 @@ def price_fleet(
 
 
 def _worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
-    """Returns the process whose work is tried."""
+    """Selects the process to run in a reward's trial."""
     is_command = False
     for process in fleet.processes:
         if reward.name in process.rewards and reward.trial in ("", process.name):
@@ -218,11 +217,11 @@ def _try(
 
 
 class _Enough:
-    """Tells when a trial has seen enough to say what a result costs."""
+    """Stop condition that ends a trial once the cost per result can be estimated."""
 
     def __init__(self, reward: RewardConfig, work_uj_max: int) -> None:
         self._work_uj_max = work_uj_max
-        # Only the search for an ever better number makes each result dearer than the one before.
+        # Only in a best-value search does each result cost more than the last.
         self._is_search = reward.resolver == "regex"
         self._enough = CLAIMS_ENOUGH if is_proof(reward.resolver) else RESULTS_ENOUGH
         self._expected = reward.results
@@ -233,7 +232,7 @@ class _Enough:
         if view.elapsed_ns >= TRIAL_NS_MAX:
             return True
         if not (seen.results or seen.bits_q32 > 0):
-            return False  # Whoever works long for its first result has a price too.
+            return False  # Wait for at least one result.
         first = self._first = self._first or seen
         if seen.energy_uj >= self._work_uj_max:
             return True
@@ -243,13 +242,13 @@ class _Enough:
 
 
 def _is_steady(first: ProcessView, seen: ProcessView) -> bool:
-    """Whether what went before the first result hardly shows in what each costs any more."""
+    """Returns whether startup adds at most 10% to the mean cost per result."""
     more, more_uj = seen.results - first.results, seen.energy_uj - first.energy_uj
     return more > 0 and 10 * seen.energy_uj * more <= 11 * more_uj * seen.results
 
 
 def _alone(fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...]) -> FleetConfig:
-    """Returns the fleet of one worker that cannot go broke, in folders of its own."""
+    """Builds a single-worker fleet with ample funds and private directories."""
     rewards = tuple(
         msgspec.structs.replace(
             reward, pays_credits=_MACS_PER_UNIT if is_proof(reward.resolver) else 100
@@ -286,7 +285,7 @@ def _alone(fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...
 
 
 def _copies(worker: ProcessConfig, folder: Path) -> tuple[DirConfig, ...]:
-    """Copies the folders that a worker may write to: a trial leaves nothing behind."""
+    """Copies a worker's writable directories so that the trial has no side effects."""
     dirs: list[DirConfig] = []
     left = COPY_BYTES_MAX
     copies = FreshFolders(folder, folder, _log.info)
@@ -296,7 +295,7 @@ def _copies(worker: ProcessConfig, folder: Path) -> tuple[DirConfig, ...]:
             continue
         for root, _, names in os.walk(given.host):
             for name in names:
-                with suppress(FileNotFoundError):  # others work in it
+                with suppress(FileNotFoundError):  # deleted concurrently
                     left -= os.lstat(os.path.join(root, name)).st_size
             if left < 0:
                 raise ConfigError(
@@ -314,7 +313,7 @@ def _copies(worker: ProcessConfig, folder: Path) -> tuple[DirConfig, ...]:
 def _fresh(
     reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
-    """Returns judges that have paid nothing yet, so that a trial takes no result from the run."""
+    """Returns resolvers with empty history, so trial results remain payable in the run."""
     fresh: dict[str, Resolver] = {}
     for name in worker.rewards:
         given = resolvers.get(name)

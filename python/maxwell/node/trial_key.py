@@ -1,9 +1,9 @@
-"""What a trial's price depends on besides this machine: when any of it changes, another is made.
+"""Computes the cache key of a pricing trial.
 
-Names do for what the fleet file says. A file counts by its size and the time of its last change:
-the module, texts and models of the rewards, functions that judge, folders that are only read, and
-the program or the data that an argument names. In a folder that the worker may write to, all else
-changes with every run; what the trial itself writes to counts as little.
+The key covers the configuration, the module digest, and the size and mtime of input files: reward
+data, models, resolver code, read-only directories and files named in arguments. Other files in
+writable directories, and files that the trial writes, are excluded because they change with every
+run.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
 
 STAMPED_FILES_MAX: Final = 4_096
-"""Of one folder."""
+"""Maximum number of files fingerprinted per directory."""
 _SCRIPTS: Final = frozenset({".js", ".lua", ".mjs", ".php", ".pl", ".py", ".rb"})
-"""Programs that import their neighbours."""
+"""Extensions of scripts, which may import sibling files."""
 _MONEY: Final = frozenset(
     {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
      "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj"}
@@ -39,7 +39,7 @@ _MONEY: Final = frozenset(
 
 
 def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -> str:
-    """Writes down what the fleet says of a worker and its rewards, and the files behind it."""
+    """Returns the cache key for a worker, its rewards and the files they depend on."""
     module = resolve_module(worker.module, fleet.base_dir)
     with module.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
@@ -63,10 +63,10 @@ def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -
 
 
 class Inputs:
-    """The files that a worker's arguments name in its folders; with a script others of its kind.
+    """Tracks the files named in a worker's arguments, including a script's siblings.
 
-    In a folder that it may write to, they may be its results too: what a trial wrote to is none of
-    its inputs. Names are kept as short marks, so that a record has room for thousands.
+    Files that the trial writes are outputs and are excluded. Paths are stored as short hashes so
+    that thousands fit in a cache record.
     """
 
     def __init__(self, worker: ProcessConfig) -> None:
@@ -74,11 +74,11 @@ class Inputs:
         self._looks = {_mark(file): (file, _look(file)) for file in _named(worker)}
 
     def stamp(self, written: Collection[str] = ()) -> str:
-        """Returns a text that changes when one of them does, except for those `written`."""
+        """Returns a fingerprint of the input files, excluding those in `written`."""
         return _digest(look for mark, (_, look) in self._looks.items() if mark not in written)
 
     def written(self, copies: Iterable[DirConfig]) -> tuple[str, ...]:
-        """Returns the marks of those that the worker changed in its copies of folders."""
+        """Returns the path hashes of the files that the worker changed in its copies."""
         where = dict(zip((d.host for d in self._dirs), (d.host for d in copies), strict=True))
         return tuple(
             mark
@@ -107,7 +107,7 @@ def _named(worker: ProcessConfig) -> dict[Path, None]:
 
 
 def _stamp(files: Iterable[Path]) -> str:
-    """Returns a text that changes when one of some files does."""
+    """Returns a fingerprint of the files' paths, sizes and mtimes."""
     return _digest(map(_look, files))
 
 
@@ -134,7 +134,7 @@ def _is_untouched(copy: Path) -> bool:
 
 
 def _judged_by(reward: RewardConfig, base_dir: Path) -> list[Path]:
-    """Returns what a resolver reads: a text, inputs, or a function's module and its neighbours."""
+    """Returns the data files or Python sources that a reward's resolver depends on."""
     if not reward.resolver.startswith("python:"):
         options = reward.options
         return _found((str(options.get(key, "")) for key in ("file", "inputs")), base_dir)
@@ -148,7 +148,7 @@ def _judged_by(reward: RewardConfig, base_dir: Path) -> list[Path]:
 def _found(names: Iterable[str], base_dir: Path) -> list[Path]:
     files: list[Path] = []
     for name in filter(None, names):
-        with suppress(ModuleError):  # the run says so
+        with suppress(ModuleError):  # reported when the run starts
             files.append(resolve_file(name, base_dir))
     return files
 
