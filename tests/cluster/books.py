@@ -1,4 +1,4 @@
-"""What the books of all nodes say together: each credit is paid once, each joule counted once."""
+"""Checks that every credit and joule is accounted for exactly once across nodes."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from support.program import await_true, maxwell
 
 
 def check_books(members: list[Member], folder: Path, homes: Mapping[str, Collection[str]]) -> None:
-    """Stops all nodes, whose jobs have ended, and compares what each has signed.
+    """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
 
     Args:
-        members: all nodes of the cluster; each without income, which would expire.
-        folder: any.
-        homes: names of the jobs that each node took, by its name.
+        members: all nodes. They must have no income, which would count as expired credits.
+        folder: any working directory.
+        homes: the names of the jobs submitted to each node, by node name.
     """
     supplies = {member.name: _settled(member) for member in members}
     ends: dict[str, list[Receipt]] = {}
@@ -43,7 +43,7 @@ def check_books(members: list[Member], folder: Path, homes: Mapping[str, Collect
 
 
 def _settled(member: Member) -> tuple[int, int]:
-    """Returns what a node has burned, and paid for jobs elsewhere, once nothing is set apart."""
+    """Waits for reservations to settle; returns credits burned and paid for remote jobs."""
     await_true(
         f"{member.name} has paid all",
         lambda: (found := member.client.supply()).granted_credits == found.leased_credits == 0,
@@ -53,7 +53,7 @@ def _settled(member: Member) -> tuple[int, int]:
 
 
 def _ends(state: Path) -> Iterator[Receipt]:
-    """Yields the last receipt of each life that a node has had."""
+    """Yields the final receipt of each attempt that ran on a node."""
     records = find_records(state)
     assert records is not None
     for path in segment_files(records):

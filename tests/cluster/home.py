@@ -1,5 +1,4 @@
-"""A job's home without a node: the product's core, the simulation's engine, and a clock that passes
-only while somebody waits."""
+"""A fake home node with the real reconciler, a simulated store and a virtual clock."""
 
 from __future__ import annotations
 
@@ -15,13 +14,13 @@ from maxwell.cluster.rows import JobRow, NodeRow
 
 
 class Home:
-    """What submits jobs sees of a node.
+    """A fake cluster member for job submission tests.
 
     Attributes:
-        late: writes that wait on their way while the engine is away; each arrives with its return.
-        returns_ms: when that is.
-        living: names of processes that are no jobs.
-        held: energy that is set apart, by grant.
+        late: writes delayed until the store recovers.
+        returns_ms: when the store recovers.
+        living: names of pinned processes.
+        held: IDs of outstanding grants.
     """
 
     name = "a"
@@ -84,7 +83,7 @@ class Home:
         return is_so()
 
     def arrive(self) -> None:
-        """Has all writes arrive that were on their way, and the rows be heard."""
+        """Applies delayed writes and delivers all rows to the reconciler."""
         for action in self.late:
             self.engine.write("job", action.row, action.last)
         self.late.clear()

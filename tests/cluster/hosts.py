@@ -1,8 +1,7 @@
-"""Machines of their own for nodes and servers: network namespaces that a test makes and removes.
+"""Simulates separate hosts with temporary network namespaces.
 
-Each machine has two cables: one to the switch of the NATS servers, one to the switch over which
-nodes speak with each other. Both switches stand in a namespace of their own, and no cable leaves
-them: nothing outside is reached, or reaches in.
+Each host links to two bridges: one for NATS traffic and one for node-to-node traffic. The bridges
+have their own namespace and no route to the outside.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from cluster.nodes import Member, cluster
 from maxwell.cluster.server import find_server
 
 NETWORK: Final = "192.0.2"
-"""For examples, says RFC 5737: it is nobody's."""
+"""Reserved for documentation by RFC 5737."""
 PORT: Final = 4222
 ROUTES: Final = 6222
 _numbers: Final = count()
@@ -31,7 +30,7 @@ Cable = Literal["engine", "nodes"]
 
 
 class Hosts:
-    """Machines on two switches."""
+    """Simulated hosts connected to two bridges."""
 
     def __init__(self) -> None:
         self._name = f"mx{os.getpid()}-{next(_numbers)}"
@@ -39,7 +38,7 @@ class Hosts:
         self.addresses: dict[str, str] = {}
 
     def plug(self) -> None:
-        """Sets the switches up; skips the test where that is not permitted."""
+        """Creates the bridges, or skips the test if that is not permitted."""
         try:
             _ip("netns", "add", self._switches)
         except (OSError, subprocess.CalledProcessError) as error:
@@ -65,7 +64,7 @@ class Hosts:
         _ip("-n", space, "address", "add", f"{own}/24", "dev", "engine")
 
     def know(self, *names: str) -> None:
-        """Has machines speak with each other over the switch of the nodes."""
+        """Routes traffic between the named hosts over the node-to-node bridge."""
         for name in names:
             for other in names:
                 if other != name:
@@ -73,12 +72,12 @@ class Hosts:
                     _ip("-n", self.space(name), "route", "add", to, "dev", "nodes", "src", own)
 
     def cut(self, name: str, *cables: Cable) -> None:
-        """Pulls cables of a machine out."""
+        """Takes a host's links down."""
         for cable in cables:
             self._in_net("link", "set", _end(name, cable), "down")
 
     def join(self, name: str, *cables: Cable) -> None:
-        """Puts them in again."""
+        """Brings a host's links back up."""
         for cable in cables:
             self._in_net("link", "set", _end(name, cable), "up")
 
@@ -87,11 +86,11 @@ class Hosts:
         return f"{self._name}-{name}"
 
     def on(self, name: str) -> tuple[str, ...]:
-        """Returns the words before a command that is to run on a machine."""
+        """Returns the command prefix that runs a program on a host."""
         return ("nsenter", f"--net=/run/netns/{self.space(name)}", "--")
 
     def remove(self) -> None:
-        """Removes all."""
+        """Deletes all of the namespaces."""
         for space in (*map(self.space, self.addresses), self._switches):
             with suppress(OSError, subprocess.CalledProcessError):
                 _ip("netns", "delete", space)
@@ -109,7 +108,7 @@ def _ip(*words: str) -> None:
 
 
 class Server:
-    """A NATS server on a machine of its own."""
+    """A NATS server in its own network namespace."""
 
     def __init__(self, hosts: Hosts, folder: Path, name: str, names: list[str]) -> None:
         self.name = name
@@ -131,13 +130,13 @@ class Server:
             self.process = subprocess.Popen(self._words, stdout=log, stderr=log, process_group=0)
 
     def kill(self) -> None:
-        """Ends it as a power cut would."""
+        """Kills the server to simulate a crash."""
         self.process.kill()
         self.process.wait(60)
 
 
 class World:
-    """Three servers and three nodes, each on a machine of its own."""
+    """Three servers and three nodes, each in its own network namespace."""
 
     def __init__(self, hosts: Hosts, servers: list[Server], members: list[Member]) -> None:
         self.hosts, self.servers, self.members = hosts, servers, members
@@ -145,7 +144,7 @@ class World:
 
 @contextmanager
 def world(folder: Path, *options: str) -> Iterator[World]:
-    """Starts the servers `s1` to `s3` and the nodes `a`, `b` and `c`; ends and removes all."""
+    """Runs servers `s1` to `s3` and nodes `a`, `b` and `c`, and cleans up on exit."""
     hosts = Hosts()
     with ExitStack() as stack:
         stack.callback(hosts.remove)

@@ -1,4 +1,4 @@
-"""Nodes of a cluster as processes of this machine, on a JetStream server of their own."""
+"""Runs test clusters as local processes with a private JetStream server."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from support.program import await_true
 
 
 class Member:
-    """A node that has joined.
+    """A cluster node subprocess.
 
     Args:
-        state: its folder, by whose name it is known.
-        url: of the cluster.
-        options: of `maxwell up`.
-        has_page: whether it serves HTTP, too.
-        inside: words before its command, which put it on a machine of its own.
+        state: the state directory, whose base name is the node name.
+        url: the NATS URL.
+        options: arguments for `maxwell up`.
+        has_page: whether to serve the web UI.
+        inside: a command prefix, for example to enter a namespace.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Member:
         return {node.name: node for node in self.client.ask(nodes())}
 
     def signal_all(self, number: int) -> None:
-        """Sends a signal to the node with all that it has started."""
+        """Sends a signal to the node and all of its descendants."""
         for pid in reversed(tree(self.process.pid)):
             os.kill(pid, number)
 
@@ -98,7 +98,7 @@ def cluster(
     has_page: bool = False,
     inside: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
 ) -> Iterator[list[Member]]:
-    """Starts nodes that know each other; ends them."""
+    """Starts nodes, waits until they discover each other, and stops them on exit."""
     with ExitStack() as stack:
         url = url or stack.enter_context(LocalServer(folder / "nats")).url
         members = [

@@ -1,9 +1,7 @@
-"""A cluster in one thread: the product's core on each node, with an engine, a clock and faults that
-a seed draws.
+"""A seeded, single-threaded cluster simulation that runs the real reconciler.
 
-The engine keeps rows with compare-and-set, and nothing else is certain: writes get lost on the way
-there or back, arrive late, and are told late; nodes stop, go on, die and are there again; their
-clocks run at different speeds.
+Only the store's compare-and-set is reliable. Requests and replies are lost or delayed, nodes pause,
+crash and restart, and clocks drift.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ END_MS = 600_000
 
 
 class Engine:
-    """Rows, by compare-and-set."""
+    """An in-memory compare-and-set store."""
 
     def __init__(self) -> None:
         self.rows: dict[tuple[str, str], tuple[NodeRow | JobRow, int]] = {}
@@ -37,13 +35,13 @@ class Engine:
 
 
 class Process:
-    """What runs on a node for a job."""
+    """A simulated job process."""
 
     def __init__(self, pid: int, lasts_ms: int, epoch: int) -> None:
         self.pid = pid
         self.left_ms = lasts_ms
         self.epoch = epoch
-        """Of its node's lease, under which its cell lets it run."""
+        """The lease epoch under which the process may run."""
         self.has_ended = False
         self.was_killed = False
 
@@ -55,7 +53,7 @@ class Node:
         self.offset = world.draw.randrange(10**9)
         self.processes: dict[tuple[str, int], Process] = {}
         self.lease = actions.Lease(0, 0)
-        """As the cells know it."""
+        """The last lease sent to the cells."""
         self.is_stopped = self.is_dead = self.is_cut = self.needs_rows = False
         self.begin()
 
@@ -127,7 +125,7 @@ class Node:
                 self.processes[name, self.core.guests[name].fence].epoch = epoch
 
     def running(self) -> Iterator[tuple[str, int, Process]]:
-        """Yields what its cells sell time to: a node that has just gone on is no exception."""
+        """Yields the processes allowed to run, checking the lease even just after a resume."""
         if self.is_dead or self.is_stopped or self.now >= self.lease.until_ms:
             return
         for (name, fence), process in self.processes.items():
@@ -145,7 +143,7 @@ class Node:
                 self.end(name, fence, process)
 
     def kill(self) -> None:
-        """Dies with all that runs on it."""
+        """Crashes the node and all of its processes."""
         self.is_dead = True
         for process in self.processes.values():
             if not process.has_ended:
@@ -156,7 +154,7 @@ class Node:
         self.begin()
 
     def restart_speaker(self) -> None:
-        """The part that speaks with the others dies, and is there again; what runs goes on."""
+        """Restarts the API process while jobs keep running."""
         if not self.is_dead:
             self.begin()
 
@@ -173,7 +171,7 @@ class World:
         self.refusals = 0.1
         self.loss = 0.02
         self.late = 0.02
-        """Of messages, when nothing bounds their delay."""
+        """The fraction of messages that get a long delay in `wild` mode."""
         self.began: list[tuple[str, int, str, str]] = []
         self.nodes = [Node(self, f"n{i}") for i in range(nodes)]
         self.jobs = [f"j{i}" for i in range(jobs)]
@@ -205,7 +203,7 @@ class World:
         return self.draw.randrange(1, 300)
 
     def send(self, node: Node, action: actions.WriteNode | actions.WriteJob) -> None:
-        """Writes, over a network that may lose the question or the answer."""
+        """Sends a write over a network that may lose the request or the reply."""
         life = node.life
 
         def answer(revision: int | None) -> None:
@@ -263,11 +261,11 @@ class World:
         self.at(20_000, lambda: self.submit_again(name))
 
     def submit_again(self, name: str) -> None:
-        """Whoever got no answer asks again."""
+        """Retries a submission that was never stored."""
         if ("job", name) not in self.engine.rows:
             self.submit(name)
 
-    # What must hold at any time.
+    # Invariants.
 
     def check(self) -> None:
         running: dict[str, str] = {}
@@ -290,7 +288,7 @@ class World:
     # Faults.
 
     def trouble(self, until_ms: int) -> None:
-        """Draws faults up to a time, each over a while later."""
+        """Schedules random temporary faults until `until_ms`."""
         at = 20_000
         while at < until_ms:
             lasts = self.draw.choice([1_000, 15_000, 25_000, 60_000])
@@ -317,14 +315,14 @@ class World:
             at += self.draw.randrange(2_000, 60_000)
 
     def come_and_go(self, until_ms: int) -> None:
-        """Cuts one node after the other off, for about as long as the others wait for it."""
+        """Partitions random nodes in turn, for about the failure detection timeout."""
         for at in range(130_000, until_ms, 35_000):
             node, lasts = self.draw.choice(self.nodes), self.draw.randrange(21_000, 34_000)
             self.at(at, lambda node=node: setattr(node, "is_cut", True))
             self.at(at + lasts, lambda node=node: setattr(node, "is_cut", False))
 
     def go_back(self, rows: dict, revision: int) -> None:
-        """The engine is restored from a backup; each node finds that out by itself."""
+        """Restores the store from a backup; each node detects the rollback independently."""
         self.engine.rows, self.engine.revision = dict(rows), revision
         for node in self.nodes:
             self.at(self.draw.randrange(100, 9_000), lambda node=node: self.find_back(node))
@@ -338,7 +336,7 @@ class World:
             node.hear(kind, name, row, revision)
 
     def go_on(self, node: Node) -> None:
-        """Who was stopped goes on, and nothing runs there whose lease has passed."""
+        """Resumes a paused node and checks that no job runs twice."""
         node.is_stopped = False
         self.check()
         if node.needs_rows:

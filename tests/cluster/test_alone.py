@@ -1,4 +1,4 @@
-"""Goal: without its cluster a node is a node. Method: it is told to join where nobody is."""
+"""A node works standalone when its cluster is unreachable."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from support.program import assert_refused, await_true, maxwell
 
 def test_it_takes_work_of_its_own_until_there_is_a_cluster(tmp_path: Path) -> None:
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and nobody listens
+        nobody.bind(("127.0.0.1", 0))  # Reserve a port without listening.
         url = f"nats://one:secret@127.0.0.1:{nobody.getsockname()[1]}"
         with LoneNode(tmp_path / "node", "--join", url) as node:
             assert node.client.submit("samples:hello.wasm").wait().outcome == "finished"
@@ -29,7 +29,7 @@ def test_what_is_no_cluster_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_node_alone_loads_nothing_of_it() -> None:
-    """Its HTTP child imports these."""
+    """A standalone API process imports neither NATS nor the cluster package."""
     import subprocess
 
     code = "import sys, maxwell.serve.web, maxwell.serve.server; print(*sys.modules)"

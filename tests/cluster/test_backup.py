@@ -1,6 +1,4 @@
-"""Goal: when the servers come back from yesterday's backup, or empty, no job that is over runs
-again, and those that live go on, once. Method: the stores of three servers are copied and put
-back."""
+"""Restoring or wiping the JetStream stores neither reruns nor duplicates jobs."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ from support.program import await_true
 pytestmark = pytest.mark.slow
 
 LATER_S = 30
-"""Then somebody could take what he thinks is nobody's."""
+"""Long enough for a mistaken takeover to occur."""
 
 
 @pytest.mark.parametrize("has_backup", [True, False])

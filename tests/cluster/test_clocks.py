@@ -1,6 +1,8 @@
-"""Goal: nodes agree though their clocks do not, and though one's begins anew or leaps. Method: time
-namespaces, in which the time since the machine began is another one, and a library that says
-another date. (No namespace has its first clock leap while it is in use: the simulation does.)"""
+"""The cluster tolerates clock skew, resets and jumps.
+
+The tests use time namespaces and libfaketime. A namespace's boot clock cannot jump while in use, so
+the simulation covers that case.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +22,11 @@ pytestmark = pytest.mark.slow
 
 DAY_S = 86_400
 LONGER_S = 25
-"""Than a lease."""
+"""Longer than a lease."""
 
 
 def later(by_s: int) -> tuple[str, ...]:
-    """Returns words before a command whose machine seems to have begun so much earlier."""
+    """Returns a command prefix that advances the boot and monotonic clocks."""
     return ("unshare", "--time", "--boottime", str(by_s), "--monotonic", str(by_s), "--")
 
 

@@ -1,5 +1,4 @@
-"""Goal: whoever speaks with one node of a cluster reaches the jobs of all. Method: three nodes and
-a JetStream server as processes of this machine, and their clients."""
+"""Clients can reach every job through any node of a three-node cluster."""
 
 from __future__ import annotations
 
@@ -67,9 +66,9 @@ def test_what_cannot_run_anywhere_is_refused_at_once(members: Members, tmp_path)
 
 
 def test_what_jobs_cost_is_paid_at_home_once(members: Members) -> None:
-    """Whatever node a job runs on, its home pays, and no other account is missing anything."""
+    """The home node pays exactly once for jobs that run on other nodes."""
     a = members[0].client
-    a.ask(drain("a", on=True))  # so that all go elsewhere
+    a.ask(drain("a", on=True))  # Force remote placement.
     before = a.supply()
     jobs = [a.submit("samples:leech.wasm", funds="0.1 J") for _ in range(6)]
     endings = [job.wait() for job in jobs]
@@ -87,7 +86,7 @@ def test_what_jobs_cost_is_paid_at_home_once(members: Members) -> None:
 
 def test_a_job_is_funded_from_anywhere(members: Members) -> None:
     a, b, c = (member.client for member in members)
-    a.ask(drain("a", on=True))  # so that it runs elsewhere
+    a.ask(drain("a", on=True))  # Force remote placement.
     before = a.supply()
     job = a.submit("samples:spin.wasm", funds="2 J")
     where = job.info().node
@@ -109,7 +108,7 @@ def test_a_job_is_funded_from_anywhere(members: Members) -> None:
 
 
 def test_a_commands_folder_goes_along_and_comes_back(members: Members, tmp_path: Path) -> None:
-    """It counts in a file; its node is drained, and another one goes on from there."""
+    """A job migrated by a drain continues with the files that it has written."""
     a, b, _ = members
     (tmp_path / "kept.txt").write_text("as it was")
     script = "while ! test -e over && sleep 0.05; do echo $$ >> count; echo; done"

@@ -1,7 +1,4 @@
-"""Goal: a node that a NATS server refuses leaves no socket open, however often it tries again.
-
-Method: a server of the test's own refuses the password, and waits for the end of the connection.
-"""
+"""The NATS client closes its socket when a mock server rejects its password."""
 
 from __future__ import annotations
 
@@ -33,7 +30,7 @@ def test_who_is_refused_hangs_up() -> None:
         try:
             await connect(f"nats://a:b@127.0.0.1:{port}", "x")
         except NodeError as error:
-            assert "does not take" in error.message  # noqa: PT017 - it holds the client
+            assert "does not take" in error.message  # noqa: PT017 - keeps the client alive
             await asyncio.wait_for(gone.wait(), HANG_S / 4)
         else:
             pytest.fail("it was let in")

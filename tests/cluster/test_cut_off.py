@@ -1,6 +1,7 @@
-"""Goal: a node that is cut off from the engine, from the other nodes, or from both, does what the
-manual says, and no job runs at two places. Method: machines of their own, whose cables are pulled
-out for longer than a lease."""
+"""No job runs twice when a node is partitioned from NATS, its peers, or both.
+
+Links between network namespaces are taken down for longer than a lease.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ def hosts(tmp_path: Path) -> Iterator[World]:
 
 
 def where(member: Member) -> dict[str, tuple[str, int]]:
-    """Returns which process of which node each job is."""
+    """Returns the node and PID of each job."""
     return {process.name: place(process) for process in member.client.processes()}
 
 
@@ -40,7 +41,7 @@ def place(process: Process) -> tuple[str, int]:
 
 
 def witnesses(member: Member, folder: Path, restart: str) -> dict[str, Witness]:
-    """Submits jobs until node b has some; returns those by their names."""
+    """Submits jobs until node b has at least one; returns all of them by name."""
     found: dict[str, Witness] = {}
     while len(found) < 4 or "b" not in {where(member)[name][0] for name in found}:
         assert len(found) < 40
@@ -102,7 +103,7 @@ def test_who_is_cut_off_from_the_other_nodes_works_on(hosts: World, tmp_path: Pa
 
 
 def test_a_server_may_fall_silent(hosts: World, tmp_path: Path) -> None:
-    """Its machine is gone, and no connection is closed; some nodes spoke with that one."""
+    """Nodes fail over when a server disappears without closing its connections."""
     a, _, _ = hosts.members
     jobs = witnesses(a, tmp_path, "lost")
     before = where(a)
@@ -111,7 +112,7 @@ def test_a_server_may_fall_silent(hosts: World, tmp_path: Path) -> None:
         time.sleep(2 * LEASE_S)
         assert where(a) == before
         hosts.hosts.join(server.name, "engine")
-        time.sleep(LEASE_S)  # it has to learn what it has missed before another one may go
+        time.sleep(LEASE_S)  # Let the server catch up before the next one fails.
     assert all(len(job.lives) == 1 for job in jobs.values())
     end(hosts.members, jobs, tmp_path)
 

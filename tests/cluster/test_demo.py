@@ -1,4 +1,4 @@
-"""Goal: `maxwell demo --nodes` shows how load leaves a hot node. Method: it is run."""
+"""`maxwell demo --nodes` migrates jobs off an overheating node."""
 
 from __future__ import annotations
 

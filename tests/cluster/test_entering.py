@@ -1,5 +1,4 @@
-"""Goal: who submits a job gets one, or an error. Method: rows whose writing nobody confirms, and
-which arrive later or never."""
+"""A submission creates exactly one job or fails, even if writes are delayed or lost."""
 
 from __future__ import annotations
 
@@ -70,14 +69,14 @@ def test_a_job_that_was_refused_does_not_run_when_its_row_comes() -> None:
 
 def test_a_name_that_somebody_else_got_first() -> None:
     home = Home()
-    home.engine.write("job", job("other"), 0)  # and nobody has heard it here
+    home.engine.write("job", job("other"), 0)  # Not yet seen by this node.
     with pytest.raises(NodeError, match="is named 'rep'"):
         enter(home, job())
     assert home.held == set()
 
 
 def test_a_full_store_is_said_at_once(tmp_path: Path) -> None:
-    """A node's terminal says it once; what is submitted and what is to end is refused."""
+    """A full store is logged once, and submissions and kills are rejected."""
     with (
         LocalServer(tmp_path / "nats", store="max_file_store: 200KB") as server,
         cluster(tmp_path, "a", url=server.url) as (a,),
@@ -96,7 +95,7 @@ def test_a_full_store_is_said_at_once(tmp_path: Path) -> None:
 
 
 async def fill(url: str) -> None:
-    """Has the engine keep what is no row, until it takes no more."""
+    """Fills JetStream with junk messages."""
     client = await connect(url, "x")
     for size in (50_000, 5_000, 500, 50):
         with suppress(APIError):

@@ -1,5 +1,4 @@
-"""Goal: a node may die or stand still at any time, and no job runs twice or is forgotten, and no
-credit is paid twice. Method: three nodes as processes, which get SIGKILL and SIGSTOP."""
+"""Crashes and pauses never lose a job, run it twice or bill it twice."""
 
 from __future__ import annotations
 
@@ -105,7 +104,7 @@ def test_a_node_that_is_stopped_hands_its_jobs_over(members: Members) -> None:
     assert moved
     b.stop()
     await_true("they live elsewhere", lambda: {n for n, p in where(a).items() if p.pid} >= {*kept})
-    assert a.nodes()["b"].state == "left"  # and nobody had to wait for its lease
+    assert a.nodes()["b"].state == "left"  # No lease expiry was needed.
     assert all(where(a)[name].node != "b" for name in moved)
 
 
@@ -122,7 +121,7 @@ def test_without_the_engine_jobs_stand_still_and_then_go_on(tmp_path) -> None:
         server.signal(signal.SIGSTOP)
 
         def energy() -> dict[str, int]:
-            """Returns what each node says of its own."""
+            """Returns each job's energy use as reported by its node."""
             own = (member.client.processes() for member in (a, b))
             return {p.name: p.energy_uj for found in own for p in found if p.name in names}
 
@@ -170,7 +169,7 @@ def command(pid: int) -> str:
 
 
 def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> None:
-    """Modules that compute, sleep and end, and commands; each node's records are as it signed."""
+    """A mixed workload survives a node crash, and all signed records reconcile."""
     a, b, c = members
     kinds = ["samples:spin.wasm", "samples:sleeper.wasm", "samples:looper.wasm"]
     jobs: list[SyncProcess] = []
@@ -198,7 +197,7 @@ def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> 
     b.start()
     b.await_joined()
     for name in names:
-        with suppress(MaxwellError):  # it has ended
+        with suppress(MaxwellError):  # The job has already ended.
             a.client.process(name).kill()
     for name in names:
         assert c.client.process(name).wait().outcome is not None

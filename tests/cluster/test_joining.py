@@ -1,4 +1,4 @@
-"""Goal: who cannot join hears why, and takes no part. Method: nodes that claim another's name."""
+"""A node with a duplicate name or bad credentials does not join, and logs the reason."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_second_node_of_a_name_takes_no_part(tmp_path: Path) -> None:
         own = [twin.client.submit("samples:sleeper.wasm", args=["1000"]) for _ in range(5)]
         assert {p.name for p in twin.client.processes()} == {job.name for job in own}
         assert {p.name for p in b.client.processes()} == {"shared"}
-        b.client.ask(drain("a", on=True))  # is heard by one of them
+        b.client.ask(drain("a", on=True))  # Only the original node receives this.
         await_true("a is drained", lambda: b.nodes()["a"].state == "draining")
         assert not any(node.is_here for node in twin.nodes().values())
         shared.kill()

@@ -1,6 +1,7 @@
-"""Goal: jobs stand still when their node's lease has passed, though nobody tells their cell, and go
-on when they are still the node's. Method: the meters of a node of this test, in which its engine
-writes until when the lease lasts."""
+"""Cells pause jobs when the lease expires and resume them when it is renewed.
+
+The test writes lease deadlines directly to its node's shared-memory slots.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ EVER_MS = 1 << 40
 
 
 def meters(node: LoneNode) -> Slots:
-    """Returns what the engine has mapped."""
+    """Opens the shared-memory slots that the engine has mapped."""
     maps = Path(f"/proc/{node.pid}/maps").read_text()
     (path,) = {found for found in re.findall(r"\S+$", maps, re.MULTILINE) if "slots" in found}
     return Slots.open(path)

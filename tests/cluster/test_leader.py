@@ -1,6 +1,4 @@
-"""Goal: the server through which all writes go may die while jobs are submitted, or while a node
-gives its jobs away: none is lost, runs twice, or is paid twice. Method: the leader of three servers
-gets SIGKILL, and comes back."""
+"""Killing the JetStream leader never loses, duplicates or double-bills a job."""
 
 from __future__ import annotations
 
@@ -30,7 +28,7 @@ def three(tmp_path: Path) -> Iterator[Trio]:
 
 
 class Flood:
-    """Jobs that a node is given one after the other, until it is over."""
+    """Submits jobs to a node continuously until stopped."""
 
     def __init__(self, member: Member) -> None:
         self.taken: list[str] = []
@@ -87,7 +85,7 @@ def await_growth(floods: list[Flood]) -> None:
 
 @pytest.mark.parametrize("is_hot", [False, True])
 def test_the_leader_dies_while_a_node_gives_its_jobs_away(tmp_path: Path, *, is_hot: bool) -> None:
-    """It is drained, or has lost its fan."""
+    """Migration is triggered by a drain or by a fan failure."""
     file = tmp_path / "node.toml"
     file.write_text(FILE)
     with trio(tmp_path, str(file)) as three:

@@ -1,5 +1,4 @@
-"""Goal: whatever happens, a job runs at one place at most, and in the end it has run.
-Method: the core that real nodes have, under faults that a seed draws."""
+"""Under simulated faults, every job finishes and runs on at most one node at a time."""
 
 from __future__ import annotations
 
@@ -42,7 +41,7 @@ def test_without_any_bound_on_delays_it_still_runs_at_one_place(seed):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_who_comes_back_takes_its_jobs_back_one_by_one(seed, monkeypatch):
-    """Somebody may have begun to take one while its node was silent, and be heard much later."""
+    """A peer's takeover write may arrive long after the partitioned node returns."""
     monkeypatch.setattr(World, "lasts_ms", lambda _: 10_000_000)
     world = World(seed, jobs=30, wild=True)
     world.late = 0.15
@@ -53,7 +52,7 @@ def test_who_comes_back_takes_its_jobs_back_one_by_one(seed, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(6))
 def test_an_old_backup_of_the_engine_makes_nothing_run_twice(seed):
-    """As long as the nodes live that know better."""
+    """A rollback is safe as long as the nodes with newer state stay up."""
     world = World(seed, jobs=30)
     backup: list = []
     world.at(60_000, lambda: backup.extend((dict(world.engine.rows), world.engine.revision)))

@@ -1,5 +1,4 @@
-"""Goal: what is set apart for a job's next life is never forgotten. Method: the product's money at
-a home whose engine goes back to an old copy."""
+"""The reservation for a job's next attempt survives a JetStream rollback."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from maxwell.serve.http.engine import Engine
 
 
 class Ledger:
-    """The node's, as far as grants go."""
+    """A fake engine that handles only grant requests."""
 
     def __init__(self, home: Home) -> None:
         self._home = home
@@ -33,7 +32,7 @@ class Ledger:
 
 
 def look(home: Home, money: Money) -> JobRow:
-    """Has the home look at its jobs; returns the row of the only one."""
+    """Runs one billing pass and returns the job's row."""
 
     async def once() -> None:
         await money.look()
@@ -54,7 +53,7 @@ def test_energy_is_set_apart_once_though_the_engine_forgets(*, is_paid: bool) ->
     home.arrive()
     assert look(home, money).grants == ("grant-1",)
     assert look(home, money).grants == ("grant-1",)
-    if is_paid:  # by a life that was over before anybody looked
+    if is_paid:  # An attempt used the grant between billing passes.
         asyncio.run(money.pay(Bill("grant-1", 5)))
     home.engine.rows["job", "rep"] = (row, 1)
     home.core.went_back(home.clock_ms)

@@ -1,4 +1,4 @@
-"""Goal: a name is given once, and no node is asked about it. Method: rows, one after the other."""
+"""Process names are kept unique by write order, without querying peers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_who_wrote_a_name_first_has_it(*, is_first: bool) -> None:
-    """A job, and a process that is bound to another node; each was entered unheard."""
+    """A job and a pinned process on another node claim the same name concurrently."""
     node = Core("a", "id-a", draw=Random(1))
     (beat,) = node.turn(1)
     assert isinstance(beat, actions.WriteNode)
@@ -64,7 +64,7 @@ def test_what_was_begun_is_known_to_the_next_life(tmp_path: Path) -> None:
     lives.forget("one")
     lives.forget("never")
     lives.close()
-    path.write_bytes(path.read_bytes() + b'["thr')  # and then the power went
+    path.write_bytes(path.read_bytes() + b'["thr')  # Simulate a torn write.
     for _ in range(2):
         lives = Lives(path)
         lives.close()

@@ -1,4 +1,4 @@
-"""Goal: a node's page shows how all nodes of its cluster stand. Method: a headless Chromium."""
+"""The web UI lists all cluster nodes in headless Chromium."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Goal: jobs that come at once are shared, though no node has measured the first ones yet. Method:
-the product's core, whose jobs begin as soon as they are written."""
+"""A burst of jobs is spread across nodes before their metrics are updated."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ def test_a_burst_of_jobs_is_shared() -> None:
         core.figures = NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=6_000, cells=1)
         core.saw_node(core.figures, 1, 0)
     for action in core.turn(0):
-        core.wrote(action, 2, 0)  # it begins its epoch, and has a lease
+        core.wrote(action, 2, 0)  # The first heartbeat acquires a lease.
     taken: Counter[str] = Counter()
     for number in range(24):
         job = JobRow(name=f"j{number}", id=f"j{number}", home="a", work="{}", grants=("grant",))

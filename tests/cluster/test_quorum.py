@@ -1,5 +1,4 @@
-"""Goal: when too few servers are left to decide anything, jobs stand still, and then go on where
-they were. Method: two of three servers get SIGKILL, and are away for a minute."""
+"""Jobs pause while NATS has no quorum, and resume in place when it recovers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Goal: a node's answer reaches the others as it was given. Method: two clients of a server."""
+"""The relay delivers a peer's response unchanged."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from maxwell.serve.http.answers import json_answer
 def test_an_answer_that_begins_late_is_no_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(relay, "WHOLE_S", 0)  # so that every answer begins later than that
+    monkeypatch.setattr(relay, "WHOLE_S", 0)  # Force streaming.
 
     async def app(scope, receive, send) -> None:
         for _ in range(100):
-            await asyncio.sleep(0)  # others have their turns
+            await asyncio.sleep(0)  # Yield to other tasks.
         await json_answer("late")(scope, receive, send)
 
     async def speak(url: str) -> tuple[int, bytes]:

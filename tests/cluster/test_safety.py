@@ -1,5 +1,4 @@
-"""Goal: a node's user may do what a node does, over TLS, and nothing else. Method: the server runs
-the configuration that the manual shows."""
+"""The manual's NATS configuration grants nodes only the access they need, over TLS."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ PAGE = REPOSITORY / "docs/how-to/run-a-cluster.md"
 
 
 def manual() -> str:
-    """Returns what the manual's configuration says beyond where the server is."""
+    """Returns the manual's NATS configuration, without the server setup lines."""
     found = re.search(
         r'```text\nlisten: "0.0.0.0:4222"\n.*?\n(SAY.*?)```', PAGE.read_text(), re.DOTALL
     )
@@ -54,10 +53,10 @@ async def speak(address: str) -> None:
     listening = asyncio.create_task(rows.listen())
     writing = Rows(one, lambda *_: None, lambda *_: None)
     junk = "$KV.maxwell.node.junk"
-    await one.jetstream(timeout=5).publish(junk, b'{"name": 7}')  # harms nobody
+    await one.jetstream(timeout=5).publish(junk, b'{"name": 7}')  # An invalid row is ignored.
     row = NodeRow(name="box-1", id="x", epoch=1)
     assert await writing.write(WriteNode(row, 0)) == 2
-    assert await writing.write(WriteNode(row, 0)) is None  # somebody was faster
+    assert await writing.write(WriteNode(row, 0)) is None  # Revision conflict.
     assert await heard.get() == "box-1"
 
     async def app(scope, receive, send) -> None:
@@ -69,7 +68,7 @@ async def speak(address: str) -> None:
     head, pieces = await Relay(one).stream("box-2", "/v1/node")
     assert (head.status, b"".join([piece async for piece in pieces])) == (200, head.body)
 
-    # What box-1 may not hear or do.
+    # Operations that box-1 must be denied.
     spied: list[bytes] = []
 
     async def spy(message) -> None:

@@ -1,5 +1,4 @@
-"""Goal: a job that its home has not written as running yet runs once, whatever becomes of its node.
-Method: a node is killed right after it took one, and is there again."""
+"""A job is not rerun if its node crashes before marking it as running."""
 
 from __future__ import annotations
 

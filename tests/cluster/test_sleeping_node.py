@@ -1,5 +1,4 @@
-"""Goal: a node that sleeps, since it got too hot, is empty, though a job draws next to nothing.
-Method: the product's core, on whose node one job runs on and another one stands still."""
+"""A node that sleeps to cool down also migrates jobs that draw little power."""
 
 from __future__ import annotations
 

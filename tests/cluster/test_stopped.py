@@ -1,5 +1,4 @@
-"""Goal: a node that stood still as a whole, as a machine that slept, finds itself fenced: what
-others have taken ends there, and what nobody may take goes on. Method: SIGSTOP for a minute."""
+"""A resumed node that was fenced stops reassigned jobs and continues the rest."""
 
 from __future__ import annotations
 
@@ -51,6 +50,6 @@ def test_a_node_that_stood_still_finds_itself_fenced(tmp_path: Path) -> None:
 
 
 def at(member: Member, node: str, names: Iterable[str]) -> list[str]:
-    """Returns which of some jobs run at a node, as a member says."""
+    """Returns the named jobs that run on `node`, according to `member`."""
     found = {process.name for process in member.client.processes() if process.node == node}
     return [name for name in names if name in found]

@@ -1,4 +1,4 @@
-"""Goal: a job whose node is gone is not said to run. Method: its row."""
+"""A job on a failed node is reported as unknown."""
 
 from __future__ import annotations
 

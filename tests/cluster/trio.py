@@ -1,4 +1,4 @@
-"""Three JetStream servers that keep the rows together, and three nodes, on this machine."""
+"""A local test cluster of three replicated JetStream servers and three nodes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Trio:
             server.close()
 
     def leader(self) -> LocalServer:
-        """Returns the server through which all writes go now."""
+        """Returns the current stream leader."""
         return self.servers[int(asyncio.run(self._leader()).removeprefix("s"))]
 
     async def _leader(self) -> str:
@@ -51,7 +51,7 @@ class Trio:
 
 @contextmanager
 def trio(folder: Path, *options: str) -> Iterator[Trio]:
-    """Starts the servers and the nodes `a`, `b` and `c`; ends them."""
+    """Starts the servers and nodes `a`, `b` and `c`, and stops them on exit."""
     found = Trio(folder)
     try:
         found.start()
@@ -62,7 +62,7 @@ def trio(folder: Path, *options: str) -> Iterator[Trio]:
 
 
 def takes(member: Member, name: str) -> bool:
-    """Returns whether a node takes a job now."""
+    """Returns whether a node currently accepts a job."""
     with suppress(MaxwellError):
         member.client.submit("samples:hello.wasm", name=name).wait()
         return True

@@ -1,4 +1,4 @@
-"""Commands that tell where they run: none may at two places at once."""
+"""A probe job that detects concurrent attempts."""
 
 from __future__ import annotations
 
@@ -11,14 +11,7 @@ LOOP = 'id=$(cat /proc/sys/kernel/random/uuid); while :; do echo "$id" >> "$0"; 
 
 
 class Witness:
-    """A job that writes into one file, wherever it lives: each of its lives with a word of its own.
-
-    Args:
-        member: takes it.
-        folder: where its file is; and the folder that it carries.
-        name: of the job.
-        restart: what becomes of it when its node dies.
-    """
+    """A job whose attempts each append a unique ID to one shared file."""
 
     def __init__(self, member: Member, folder: Path, name: str, *, restart: str) -> None:
         self.name = name
@@ -37,15 +30,15 @@ class Witness:
 
     @property
     def lives(self) -> list[str]:
-        """Which lives have written, in the order of their turns: one that comes back is twice."""
+        """Attempt IDs in write order. An ID repeats if attempts were interleaved."""
         return [life for life, _ in groupby(self._file.read_text().split())]
 
     @property
     def length(self) -> int:
-        """How much it has written."""
+        """The number of bytes that the job has written."""
         return self._file.stat().st_size
 
     def check(self) -> None:
-        """Sees whether one life was over before the next one began."""
+        """Asserts that no two attempts overlapped."""
         lives = self.lives
         assert len(lives) == len(set(lives)), f"{self.name} ran at two places: {lives}"

@@ -1,4 +1,4 @@
-"""What this machine can meter a command with."""
+"""Detects the CPU accounting backends available on this machine."""
 
 from __future__ import annotations
 
@@ -18,4 +18,4 @@ def _is_here(meter: str) -> bool:
 
 
 METERS_HERE: Final = tuple(filter(_is_here, METERS))
-"""The names for `MAXWELL_METER`; watching the process tree works everywhere."""
+"""Usable values of `MAXWELL_METER`. The process tree backend is always available."""

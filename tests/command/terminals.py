@@ -1,4 +1,4 @@
-"""A terminal with a shell in it, as a user sits in front of it."""
+"""Drives an interactive shell through a pseudo-terminal."""
 
 from __future__ import annotations
 
@@ -26,12 +26,7 @@ ROWS, COLUMNS = 37, 113
 
 
 class Terminal:
-    """Bash in a terminal of its own; `maxwell` is a command there.
-
-    Args:
-        folder: where it works.
-        variables: what its environment has besides.
-    """
+    """Bash in a pseudo-terminal, with `maxwell` defined and extra environment variables."""
 
     def __init__(self, folder: Path, variables: Mapping[str, str]) -> None:
         self._ours, theirs = os.openpty()
@@ -55,11 +50,11 @@ class Terminal:
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.close(self._ours)  # hangs up, as a closed window does
+        os.close(self._ours)  # Hang up, like closing the window.
         self._child.wait(HANG_S)
 
     def write(self, data: bytes) -> None:
-        """Types."""
+        """Sends keyboard input."""
         os.write(self._ours, data)
 
     def resize(self, rows: int, columns: int) -> None:
@@ -67,12 +62,12 @@ class Terminal:
         fcntl.ioctl(self._ours, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
     def run(self, line: str) -> str:
-        """Runs a line to its end; returns what was shown."""
+        """Runs a command line and returns its output."""
         self.write(line.encode() + b"\n")
         return self.read_until("ready> ")
 
     def read_until(self, end: str) -> str:
-        """Returns what is shown up to a text, without what was shown before."""
+        """Consumes and returns the output up to `end`."""
         deadline = time.monotonic() + HANG_S
         while end not in self._text:
             left_s = deadline - time.monotonic()

@@ -1,7 +1,6 @@
-"""What confined code must not do, tried from inside; the same program does it unconfined.
+"""The sandbox blocks access to host files, sockets and processes.
 
-Each attempt is a line of Python that raises where it fails. Without the walls it has to succeed, or
-it would prove nothing.
+Each probe is a line of Python that raises on failure. As a control, it must succeed unconfined.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ print(json.dumps(failed))
 
 
 def make_place(top: Path) -> Place:
-    """Makes a home folder with files that are nobody's business, and a repository in it."""
+    """Creates a home directory with private files and a git repository."""
     work = top / "home" / "work"
     (work / ".git" / "hooks").mkdir(parents=True)
     (work / ".git" / "config").touch()
@@ -79,8 +78,8 @@ def place(tmp_path: Path) -> Place:
 def tried(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Why attempts failed: of confined code, and of the same code without walls."""
-    place = make_place(tmp_path_factory.mktemp("c"))  # a socket's path is short
+    """The errors of failed probes, with and without the sandbox."""
+    place = make_place(tmp_path_factory.mktemp("c"))  # Socket paths have a length limit.
     with ExitStack() as stack:
         outside = str(place.home.parent / "s")
         abstract = f"maxwell-{os.getpid()}"
@@ -141,7 +140,7 @@ def test_of_the_real_home_folder_only_the_interpreter_is_there(place: Place) -> 
 
 
 def test_files_that_others_may_not_read_are_hidden_from_root_too(place: Place) -> None:
-    """A normal user cannot read them anyway."""
+    """This matters only for root, since other users cannot read these files anyway."""
     program = """
 import os
 for folder, _, names in os.walk('/etc'):
@@ -171,7 +170,7 @@ def test_a_folder_that_holds_too_much_is_refused(folder: str, place: Place) -> N
 
 
 def test_a_kernel_that_refuses_is_named(place: Place) -> None:
-    """A confinement without user namespaces is such a kernel, if this one is not."""
+    """An outer sandbox simulates a kernel without user namespaces."""
     words = ["bwrap", "--unshare-user", "--disable-userns", "--dev-bind", "/", "/"]
     done = subprocess.run(
         [
@@ -190,7 +189,7 @@ def test_a_kernel_that_refuses_is_named(place: Place) -> None:
 
 
 def test_an_ordinary_user_may_confine_to_a_folder_that_is_a_mount(place: Place) -> None:
-    """Root does it here as a user without its rights, in a namespace of its own."""
+    """When run as root, the test drops privileges in a user namespace."""
     skip_if_refused()
     user = os.getuid() or 1000
     (place.work / "mounted").mkdir()

@@ -1,4 +1,4 @@
-"""A confined command is metered, limited, told and ended as any other; walls are not counted."""
+"""A sandboxed command is metered, limited and terminated like any other."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_its_end_is_that_of_the_command(word: str, code: int, place: Place) -> N
 
 @pytest.mark.parametrize("tree", ["grandchildren", "daemon"])
 def test_all_cpu_time_of_its_tree_is_on_the_bill(tree: str, place: Place) -> None:
-    """That of the walls too; what the system counted for the tree is the least."""
+    """The tree's own CPU time is a lower bound, since sandbox overhead is billed too."""
     skip_if_refused()
     program = [sys.executable, "-S", "-c", BURN + TREES[tree]]
     done = maxwell.run(

@@ -1,4 +1,4 @@
-"""The filter of system calls, run here as the kernel does, for machines that are not this one."""
+"""Tests the seccomp filter for each architecture with a small BPF interpreter."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ALLOW, NO_SUCH_CALL = 0x7FFF0000, 0x00050026
 
 
 def verdict(rules: bytes, machine: int, number: int) -> int:
-    """Runs the four instructions that it is made of."""
+    """Evaluates a BPF filter for one system call."""
     lines = list(struct.iter_unpack("=HBBI", rules))
     held = at = 0
     while True:
@@ -44,7 +44,7 @@ def test_keys_and_what_opens_the_kernel_are_refused(
     rules = call_filter(name)
     assert {verdict(rules, machine, number) for number in refused} == {NO_SUCH_CALL}
     assert {verdict(rules, machine, number) for number in allowed} == {ALLOW}
-    # Under another machine's name the numbers would mean other calls.
+    # Other architectures number their calls differently, so they are denied.
     assert verdict(rules, I386, 1) == NO_SUCH_CALL
 
 

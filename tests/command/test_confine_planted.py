@@ -1,4 +1,4 @@
-"""What confined code leaves in a folder is not run by the next Maxwell there, whatever its name."""
+"""Maxwell never imports modules that sandboxed code left in the working directory."""
 
 from __future__ import annotations
 

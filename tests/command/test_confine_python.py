@@ -1,4 +1,4 @@
-"""Interpreters in the home folder: found as they find themselves, and nothing else is shown."""
+"""The sandbox exposes interpreters in the home directory, but no other files there."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def place(tmp_path: Path) -> Place:
 
 
 def test_an_environment_whose_interpreter_is_behind_links(place: Place) -> None:
-    """As uv makes them: the interpreter's own folder is a link to the version in use."""
+    """As with uv, the interpreter's directory is a symlink to the active version."""
     installed = place.home / "installed"
     installed.symlink_to(sys.base_prefix)
     (place.home / "secret").touch()

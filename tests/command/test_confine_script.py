@@ -1,4 +1,4 @@
-"""`maxwell run SCRIPT.py`: whose Python runs it, where it has to be, and `--wasm`."""
+"""`maxwell run SCRIPT.py`: interpreter selection, script location and `--wasm`."""
 
 from __future__ import annotations
 

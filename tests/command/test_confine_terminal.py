@@ -1,4 +1,4 @@
-"""Confined code in front of a terminal: it stops, goes on and ends as others, and cannot type."""
+"""Sandboxed commands support job control but cannot inject terminal input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How commands end, as a shell shows it, on each meter that this machine has."""
+"""Exit codes and outcomes of commands on each available metering backend."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""A loop of forks is bounded, pays, and ends, on each meter that this machine has.
-
-Its keeper is told what it may use and how many processes it may have, as Maxwell tells it with
-other figures; it says itself what there is.
-"""
+"""The supervisor limits and kills a fork bomb on each available metering backend."""
 
 from __future__ import annotations
 
@@ -51,6 +47,6 @@ def test_a_loop_of_forks_is_bounded_and_ends(meter: str) -> None:
                     pass
     keeping.close()
     assert status == -9
-    # Either the kernel gives it no more of them, or it is killed for having more.
+    # Either the kernel enforces the process limit, or the supervisor kills the tree.
     assert max(counts) <= PROCESSES_MAX or refused
     assert refused is None or refused > PROCESSES_MAX

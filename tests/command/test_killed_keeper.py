@@ -1,7 +1,7 @@
-"""Goal: what a command has used stays on its bill when its keeper is killed: a node's meter would
-run backwards otherwise.
+"""Billed CPU time never decreases when the supervisor is killed.
 
-Method: children of a program that will not hear of their ends, whom only the keeper has seen."""
+The workload ignores SIGCHLD, so only the supervisor has recorded its children's usage.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""All CPU time of a command's tree is on its bill, whatever counts it and whoever started whom.
+"""Every metering backend bills all CPU time of a process tree.
 
-The programs say themselves what the system counted for them; no time is measured here.
+Workloads report their own kernel-counted CPU time, so the tests measure no wall time.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from maxwell.command.groups import METERS
 
 SHARE = 0.02
 STARTED_S = 0.005
-"""Between what the program sees of itself and its end or beginning."""
+"""Tolerance for startup and exit time that a workload cannot observe."""
 
 
 @pytest.mark.parametrize("meter", METERS)
@@ -24,7 +24,7 @@ def test_a_tree_pays_for_all_its_cpu_time(
     tree: str, meter: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MAXWELL_METER", meter)
-    for name in ("MAKEFLAGS", "MAKELEVEL"):  # the tests may run in a make, which says where it is
+    for name in ("MAKEFLAGS", "MAKELEVEL"):  # A parent make would add output.
         monkeypatch.delenv(name, raising=False)
     program = [sys.executable, "-S", "-c", BURN + TREES[tree]]
     done = maxwell.run(program, budget="100 J", capture_output=True, text=True)

@@ -1,8 +1,7 @@
-"""Goal: an agent's CPU time, its helpers and its model calls are on one bill; no ceiling breaks.
+"""An agent's CPU time, subprocesses and model calls share one bill and its limits.
 
-Method: agents with the official clients, unchanged, under `maxwell.run`, and a provider of this
-test that follows the published formats. No other host is contacted. What is expected is the price
-that providers publish for the tokens that this provider reports.
+Unmodified official clients run under `maxwell.run` against a local mock provider. Expected costs
+are the published prices for the token counts that the mock reports.
 """
 
 from __future__ import annotations
@@ -138,7 +137,7 @@ def test_the_command_line_ends_with_the_bill(provider: Provider) -> None:
 
 
 def test_a_call_beyond_the_default_budget_says_what_to_type(provider: Provider) -> None:
-    # Without a client: to import one takes most of what 10 J pay for.
+    # Avoid the client library, whose import would use most of the 10 J budget.
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"
     done = run(provider, code)
     assert provider.seen == []
@@ -168,7 +167,7 @@ def test_fifty_calls_at_once_with_money_for_ten(provider: Provider) -> None:
     done = run(provider, code, budget="1 MJ", spend_max=f"{10 * CHAT_MICROUSD} uUSD")
     assert done.returncode == 0, done.stderr
     answered, refused = map(int, done.stdout.split())
-    # The last call cannot be reserved when only what it will cost is left.
+    # The last call may be rejected, because its reservation exceeds its actual cost.
     assert 9 <= answered <= 10
     assert answered + refused == 50
     (bill,) = done.bill.models
@@ -296,14 +295,14 @@ def test_a_helper_with_a_part(provider: Provider) -> None:
     done = run(provider, code + OPENAI + "ask('2+2?')", budget="100 kJ", spend_max="0.50 USD")
     assert (done.returncode, done.stdout) == (0, "4 402 True\n"), done.stderr
     assert models(done) == {"gpt-4o-mini": (5, 5 * CHAT_MICROUSD)}
-    # What the helper left came back, though nobody gave it back.
+    # The unused sub-budget was refunded automatically.
     assert done.bill.paid_credits + done.bill.returned_credits == 100_000_000_000
     assert done.report.conservation_ok
 
 
 def test_cpu_time_waits_for_joules_that_a_call_may_need(provider: Provider, tmp_path: Path) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
-    # 16,000 tokens are set aside, 500 come: for a while there are 1.25 s of CPU time and no more.
+    # The call reserves 16,000 tokens and uses 500, leaving 1.25 s of CPU time until it settles.
     token_uj = 15 * second_uj // 4 // 16_000
     tariff = tmp_path / "tariff.toml"
     terms = f'input = "0 USD", output = "0 USD", output_energy = "{token_uj} uJ"'
@@ -318,7 +317,7 @@ def test_cpu_time_waits_for_joules_that_a_call_may_need(provider: Provider, tmp_
                 pass
             print(b"[DONE]" in answer.read())
     """)
-    # The rest comes once the command stands still; where it does not yet, it need not wait.
+    # Finish the stream once the command should be paused. Finishing earlier is harmless.
     timer = threading.Timer(4, provider.steps.release, (100,))
     timer.start()
     budget = f"{5 * second_uj} uJ"
@@ -384,7 +383,7 @@ def test_an_address_that_no_gateway_can_use_stops_nobody_without_a_limit(
 
 
 def _wait(done: Any) -> None:
-    """Waits for a condition; ends with an error, never with a wrong result."""
+    """Waits for a condition, failing on timeout."""
     for _ in range(20_000):
         if done():
             return

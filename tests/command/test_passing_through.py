@@ -1,7 +1,4 @@
-"""What a command is given, it has under Maxwell as in a shell: files, folder, environment, limits.
-
-A program says what it finds; alone and under Maxwell it says the same.
-"""
+"""A command inherits the same files, environment and limits as it would from a shell."""
 
 from __future__ import annotations
 
@@ -44,7 +41,7 @@ def test_it_finds_what_it_would_find_alone(variables: dict[str, str], tmp_path: 
     words = [sys.executable, "-S", "-c", SAYS, str(descriptor), "two words", "--budget", ""]
 
     def said(before: tuple[str, ...]) -> list[str]:
-        # As `nohup nice` would start it, and with a file that the program knows by its number.
+        # Mimic `nohup nice`, and pass an extra file descriptor.
         start = ["sh", "-c", 'trap "" HUP; umask 027; exec nice -n 3 "$@"', "sh", *before, *words]
         done = subprocess.run(
             start,
@@ -164,9 +161,9 @@ ROUNDS = 20
 
 @pytest.mark.parametrize("whole_group", [False, True])
 def test_it_hears_a_signal_once(whole_group: bool, variables: dict[str, str]) -> None:
-    """Whether it was sent to Maxwell alone, or, as shells do, to all of the job.
+    """A signal arrives once, whether sent to Maxwell alone or to the process group.
 
-    Of two signals that wait the lower number comes first: its way is over when the other's is.
+    Pending signals are delivered lowest number first, so SIGTERM acts as a barrier for SIGHUP.
     """
     with subprocess.Popen(
         [*MAXWELL, sys.executable, "-S", "-c", HEARS],
@@ -181,7 +178,7 @@ def test_it_hears_a_signal_once(whole_group: bool, variables: dict[str, str]) ->
         for heard in range(1, ROUNDS + 1):
             (os.killpg if whole_group else os.kill)(child.pid, signal.SIGHUP)
             said = 0
-            while said < heard:  # it may be on its way
+            while said < heard:  # The signal may still be in flight.
                 os.kill(child.pid, signal.SIGTERM)
                 said = int(child.stdout.readline())
             if said != heard:

@@ -1,6 +1,7 @@
-"""Goal: a command that waits for hours on a node costs nearly nothing beside it.
+"""The supervisor polls an idle command less often.
 
-Method: its keeper's reports are counted while it sleeps; a slow machine only makes them fewer."""
+The test bounds the number of reports, which a slow machine can only reduce.
+"""
 
 from __future__ import annotations
 

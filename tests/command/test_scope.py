@@ -1,7 +1,6 @@
-"""Whose session belongs to root gets a group from the user's systemd.
+"""A user whose session cgroup is owned by root gets a delegated one from systemd.
 
-The whole way with a stand-in for `busctl`, which does what systemd does when it is asked: it moves
-the process into a group of its own, here one that the test has made for a user without rights.
+A fake `busctl` moves the process into a cgroup that the test made for an unprivileged user.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
 
 @pytest.fixture
 def session() -> Generator[Path]:
-    """A group as of a login: its parent lets the user make others, it does not itself."""
+    """A root-owned session cgroup inside a user-writable parent."""
     place = own_groups().get("")
     if os.geteuid() != 0 or place is None or not os.access(place.folder, os.W_OK):
         pytest.skip("only root can put a process into a session")
@@ -45,7 +44,7 @@ def session() -> Generator[Path]:
 
 @pytest.fixture
 def folder(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
-    """A folder that others may read, with the socket of a bus and first in PATH."""
+    """A world-accessible runtime directory with a fake bus socket, first on PATH."""
     with tempfile.TemporaryDirectory() as name:
         os.chmod(name, 0o777)
         Path(name, "bus").touch()
@@ -88,7 +87,7 @@ def test_a_session_of_roots_gets_a_group_from_systemd(folder: Path, session: Pat
 
 
 def test_without_an_answer_the_process_tree_is_watched(folder: Path, session: Path) -> None:
-    assert as_nobody(metered, session) is None  # no busctl that would do it
+    assert as_nobody(metered, session) is None  # No working busctl.
     stand_in(folder, session, refusal="exit 1")
     assert as_nobody(metered, session) is None
     assert (folder / "call").exists()

@@ -1,7 +1,6 @@
-"""Nothing of a command outlives its run, whoever is killed.
+"""No descendant of a command survives when Maxwell or its helpers are killed.
 
-Each program says who it is with all that it has started: children in sessions of their own, one of
-them without a parent, and one that ignores SIGTERM. Then somebody gets SIGKILL.
+The workload records its PIDs, including new sessions, an orphan and a child ignoring SIGTERM.
 """
 
 from __future__ import annotations
@@ -53,13 +52,13 @@ SIZE = 5
 
 
 def members(folder: Path) -> list[int]:
-    """Returns the family's processes once all have said who they are."""
+    """Returns the PIDs that the workload has recorded so far."""
     path = folder / "pids"
     return list(map(int, path.read_text().split())) if path.exists() else []
 
 
 def begin(child: subprocess.Popen[bytes], folder: Path) -> tuple[list[int], int, int]:
-    """Waits for the family; returns it, the guard and the keeper."""
+    """Waits for the workload; returns its PIDs and those of the watchdog and supervisor."""
     await_true("the family is there", lambda: len(members(folder)) == SIZE, while_runs=child)
     (guard,) = (pid for pid in children_of(child.pid) if pid not in members(folder))
     (keeper,) = children_of(guard)
@@ -133,7 +132,7 @@ def test_who_belongs_to_another_user_is_left_and_told() -> None:
         read, write = os.pipe()
         if os.fork() == 0:
             os.close(write)
-            os.read(read, 1)  # until its parent is gone
+            os.read(read, 1)  # Block until the parent exits.
             os._exit(0)
         os.close(read)
 

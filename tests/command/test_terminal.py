@@ -1,4 +1,4 @@
-"""A command has the terminal as under a shell: its size, its keys, its stops, and itself."""
+"""Terminal access, resizing and job control work as they do under a shell."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_ctrl_c_reaches_it_and_not_maxwell(terminal: Terminal) -> None:
     assert "interrupted" in shown
     assert "conservation ok" in shown
     assert "9" in terminal.run("echo $?").splitlines()
-    # Who does not take it ends by it, and so the shell is told.
+    # The shell sees that an unhandled SIGINT killed the command.
     terminal.write(b"maxwell run -- sleep 1000\n")
     terminal.read_until("not confined")
     terminal.write(CTRL_C)
@@ -99,7 +99,7 @@ def test_ctrl_z_stops_it_and_fg_lets_it_go_on(terminal: Terminal) -> None:
     assert "Stopped" in terminal.read_until("ready> ")
     assert "Stopped" in terminal.run("jobs")
     terminal.write(b"fg\n")
-    # A shell says what it continues before it does.
+    # The shell prints the job before resuming it, so wait for the program's output.
     terminal.read_until("it goes on")
     terminal.write(CTRL_C)
     assert "interrupted" in terminal.read_until("ready> ")
@@ -117,7 +117,7 @@ def test_a_shell_inside_has_jobs_of_its_own(terminal: Terminal) -> None:
     terminal.write(CTRL_Z)
     assert "Stopped" in terminal.read_until("inner> ")
     terminal.write(b"fg\n")
-    # A shell says what it continues before it does.
+    # The shell prints the job before resuming it, so wait for the program's output.
     terminal.read_until("it goes on")
     terminal.write(CTRL_C)
     assert "interrupted" in terminal.read_until("inner> ")

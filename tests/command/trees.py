@@ -1,4 +1,4 @@
-"""Programs that start others, and say what the system counted for all of them."""
+"""Workloads that spawn process trees and print their total CPU time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ while True:
         break
 say(counted())
 """
-"""Twenty children, most of which come and go between two looks."""
+"""Twenty children, most of which start and exit between two samples."""
 
 GRANDCHILDREN = """
 for _ in range(5):
@@ -67,7 +67,7 @@ if os.fork() == 0:
 os.wait()
 say(counted() + float(os.read(read, 100)))
 """
-"""Two forks and a session of its own; it would stay."""
+"""A double-forked daemon in its own session, which outlives its parent."""
 
 TERMINAL = """
 import pty

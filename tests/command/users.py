@@ -1,4 +1,4 @@
-"""What a user without rights may do; only root can find that out."""
+"""Runs test code as an unprivileged user. Requires root."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def as_nobody(
     group: Path | None = None,
     before: Callable[[], object] | None = None,
 ) -> Any:
-    """Returns what a process of a user without rights says.
+    """Runs a function as the `nobody` user in a child process and returns its result.
 
     Args:
-        work: returns what JSON can hold.
-        group: the control group that the process is put into first.
-        before: is done while it still has its rights.
+        work: returns a JSON-serializable value.
+        group: a cgroup to join first.
+        before: called before privileges are dropped.
     """
     read, write = os.pipe()
     child = os.fork()

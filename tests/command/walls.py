@@ -1,4 +1,4 @@
-"""Programs run confined, or not, by the command line; where this kernel refuses, it says so."""
+"""Helpers for running the CLI with or without the sandbox."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.program import HANG_S
 
 @cache
 def refusal() -> ConfigError | None:
-    """Returns why this system cannot confine anything; None where it can."""
+    """Returns the error if this system cannot create sandboxes, otherwise None."""
     try:
         with Attempt() as attempt:
             attempt.check()
@@ -28,14 +28,14 @@ def refusal() -> ConfigError | None:
 
 
 def skip_if_refused() -> None:
-    """Ends a test of confined code here; `Place.confined` checks that the refusal is named."""
+    """Skips the test if sandboxes are unavailable."""
     refused = refusal()
     if refused is not None:
         pytest.skip(f"refused by name: {refused.message}")
 
 
 class Place(NamedTuple):
-    """A home folder with a working folder in it."""
+    """A home directory that contains a working directory."""
 
     home: Path
     work: Path
@@ -44,10 +44,10 @@ class Place(NamedTuple):
         self,
         *words: str,
         env: dict[str, str] | None = None,
-        input: str | None = None,  # noqa: A002 - as subprocess calls it
+        input: str | None = None,  # noqa: A002 - matches subprocess.run
         pass_fds: tuple[int, ...] = (),
     ) -> subprocess.CompletedProcess[str]:
-        """Runs `maxwell` in the working folder."""
+        """Runs `maxwell` in the working directory."""
         return subprocess.run(
             [sys.executable, "-m", "maxwell", *words],
             cwd=self.work,
@@ -62,15 +62,11 @@ class Place(NamedTuple):
         )
 
     def confined(self, *words: str, **options: Any) -> subprocess.CompletedProcess[str]:
-        """Runs `maxwell run --confine`.
-
-        Where the kernel refuses, that is named, and the test ends here: there is no confined code
-        whose limits could be tried.
-        """
+        """Runs `maxwell run --confine`; if unsupported, checks the error and skips the test."""
         return _unless_refused(self.maxwell("run", "--confine", *words, **options))
 
     def script(self, *words: str, **options: Any) -> subprocess.CompletedProcess[str]:
-        """Runs `maxwell run` with a script, in the same way."""
+        """Runs a script with `maxwell run`, skipping the test if sandboxes are unavailable."""
         return _unless_refused(self.maxwell("run", *words, **options))
 
 
