@@ -1,9 +1,9 @@
-//! Decisions and bid changes of the auction, beside a `BTreeMap` race and the Fenwick sampler.
+//! Benchmarks auction decisions and bid changes against a `BTreeMap` race and a Fenwick sampler.
 //!
-//! Goal: compare data structures on this machine; not: predict a loaded node. What is promised is a
-//! share of what the ordered map takes in the same run. Rates are lognormal(1) at T = 1/4. The peers are given a cheaper, unaudited generator and f64 logarithms
-//! and roots, which favours them. Times are wall, the best of many short blocks; `cpu_value` is
-//! the thread's CPU time of its own best block. Output: one JSON object a line.
+//! This compares data structures; it does not predict a loaded node. Targets are relative to the
+//! `BTreeMap` time in the same run. Rates are lognormal(1) at T = 1/4. The baselines use a cheaper,
+//! non-auditable generator and f64 logarithms and roots, which favours them. Times are wall-clock
+//! minima over many short blocks; `cpu_value` is the minimum thread CPU time. Output is JSON Lines.
 //!
 //! `cargo bench -p maxwell-market --bench decision [-- --smoke]`
 #![allow(
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::Instant;
 
-/// Nanoseconds of one operation.
+/// Nanoseconds per operation.
 #[derive(Clone, Copy)]
 struct Cost {
     wall: f64,
@@ -38,7 +38,7 @@ struct Cost {
 
 struct Plan {
     blocks: u32,
-    /// Operations of one block.
+    /// Operations per block.
     operations: u32,
 }
 
@@ -63,14 +63,14 @@ fn measure(plan: &Plan, mut operation: impl FnMut()) -> Cost {
     best
 }
 
-/// What a line is about: its name, and row and column of the table that the manual makes of it.
+/// A measurement's name, and its row and column in the manual's table.
 struct Figure<'a> {
     bench: &'a str,
     row: &'a str,
     what: &'a str,
 }
 
-/// Prints a result; with `bound` it is to take at most so many times what the peer takes.
+/// Prints a result. `bound` is the maximum allowed ratio to the baseline time.
 fn print(figure: &Figure<'_>, ours: Cost, bound: Option<f64>, peer: &str, peer_cost: Option<Cost>) {
     let Figure { bench, row, what } = figure;
     let target = bound.zip(peer_cost).map(|(bound, peer)| bound * peer.wall);
@@ -235,8 +235,8 @@ fn hot_winner(count: usize, plan: &Plan) {
 fn changes(count: usize, bound: Option<f64>, plan: &Plan) {
     let mut random = Random(count as u64 + 1);
     let old = bids(count, &mut random);
-    // Bids are drawn beforehand; which bidder gets which is drawn in the loop (about 1 ns, which is
-    // counted), so that no long table of changes competes for the cache.
+    // Bids are pre-generated but assigned to bidders inside the loop (about 1 ns, included in the
+    // result), so that no large table of changes competes for the cache.
     let new = bids(1 << 10, &mut random);
     let (mut race, ids) = auction(&old);
     let mut next = || {
@@ -291,8 +291,8 @@ fn main() {
             Plan { blocks: 60, operations }
         }
     };
-    // A smoke run checks that the bench works: its times are of cold code, so it has no targets.
-    // Beyond 10^4 bidders both wait for memory, most of all where others use the caches.
+    // A smoke run only times cold code, so it has no targets. Above 10^4 bidders both
+    // implementations are memory-bound, especially when caches are shared.
     let all = [(100, 0.75), (1_000, 0.75), (10_000, 0.75), (100_000, 1.5), (1_000_000, 1.5)];
     let all = all.map(|(count, bound)| (count, Some(bound)));
     let sizes = if smoke { &all[..2] } else { &all[..] };

@@ -1,4 +1,4 @@
-//! The auction: who races, with which key, and what a change does to the keys.
+//! Auction state: bidder registration, bid updates and maintenance of race keys.
 
 mod decide;
 #[cfg(test)]
@@ -19,41 +19,42 @@ use crate::statistics::Statistics;
 
 /// Largest `temperature_log2`: T = 1/16.
 pub const TEMPERATURE_LOG2_MAX: u8 = 4;
-/// Largest reserve and rho, ppm: 256 times it is a bid that still has a level.
+/// Maximum reserve and rho, in ppm. A bid of 256 times this value still fits the grid.
 pub const RESERVE_PPM_MAX: u64 = 1 << 54;
 /// Smallest quality, ppm.
 pub const QUALITY_PPM_MIN: u64 = 125_000;
 /// Largest quality, ppm.
 pub const QUALITY_PPM_MAX: u64 = 8_000_000;
-/// Most bidders of one auction: 112 bytes each, 470 MB.
+/// Maximum bidders per auction (112 bytes each, 470 MB in total).
 pub const BIDDERS_MAX: u32 = 1 << 22;
 
-/// How an auction is set up.
+/// Configuration of an [`Auction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuctionConfig {
-    /// m, with temperature T = 2^-m in 1/16 ..= 1. T = 1 is a truthful lottery; the colder, the
-    /// closer to Vickrey and the longer a low bidder waits. Good value: 2.
+    /// The exponent m of the temperature T = 2^-m, in 1/16 ..= 1. T = 1 is a truthful lottery.
+    /// Lower temperatures approach a Vickrey auction and make low bidders wait longer. Recommended:
+    /// 2.
     pub temperature_log2: u8,
-    /// The least price of the cell, ppm; at least 1. The contract's reserve is 1,000,000 or more.
+    /// The cell's minimum price in ppm, at least 1. Cost price is 1,000,000.
     pub reserve_ppm: u64,
     /// The committed seed of all draws.
     pub seed: [u8; 16],
-    /// The cell: an account has independent clocks on different cells.
+    /// Cell ID. An account's clocks on different cells are independent.
     pub cell: u32,
-    /// Where virtual time starts. No decision depends on it.
+    /// Initial virtual time. It does not affect decisions.
     pub virtual_time_start: u64,
 }
 
 /// The exponential-race Vickrey auction of one cell.
 ///
 /// Every racing bidder has an exponential clock of rate lambda = (bid · quality)^(1/T), a *key*:
-/// the virtual time at which it rings. A decision takes the first key, charges the least bid that
+/// the virtual time at which it expires. A decision takes the first key, charges the least bid that
 /// would still have been first, moves virtual time there, and redraws only the winner's clock.
-/// Losers keep theirs: the exponential law has no memory, so each decision still has softmax
+/// Losers keep theirs: the exponential distribution is memoryless, so each decision still has softmax
 /// probabilities lambda_i / Σ lambda, independent of the past.
 ///
 /// Per decision the auction is truthful and individually rational for every realisation of the
-/// clocks. Over time it is truthful as long as bidders do not see clocks. It is not proof against
+/// clocks. Over time it is truthful as long as bidders do not see clocks. It does not resist
 /// collusion.
 ///
 /// ```
@@ -84,25 +85,25 @@ pub struct Auction {
     /// Virtual time in the upper 96 bits (64-bit ticks, 32-bit fraction), zero below.
     now: u128,
     scale: Scale,
-    /// Who rings before the horizon.
+    /// Bidders whose clocks expire before the horizon.
     heap: RaceHeap,
-    /// Who rings after it.
+    /// Bidders whose clocks expire after the horizon.
     far: Far,
-    /// When the far bidders' clocks were last looked at: the horizon is this and [`HORIZON`].
+    /// Virtual time of the last rescan of far bidders. The horizon is this plus [`HORIZON`].
     far_since: u128,
     census: Census,
     bidders: Vec<Bidder>,
-    /// What was asked for each bidder.
+    /// Each bidder's submitted bid and quality.
     requests: Vec<Request>,
     free: Vec<u32>,
-    /// Room for the one decision of a slow `decide`.
+    /// Reusable output buffer for the slow path of `decide`.
     scratch: Vec<Decision>,
     accounts: BTreeMap<u64, u32>,
     statistics: Statistics,
 }
 
 impl Auction {
-    /// An auction without bidders.
+    /// Creates an empty auction.
     ///
     /// # Errors
     /// [`AuctionError::TemperatureOutOfRange`], [`AuctionError::ReserveOutOfRange`].
@@ -132,8 +133,8 @@ impl Auction {
         })
     }
 
-    /// Adds an account, asleep, without a bid, of quality one, with its first clock. O(log n);
-    /// the only call that may allocate, apart from `add_with_residual`.
+    /// Adds an account and draws its first clock. It starts asleep, with no bid and quality one.
+    /// O(log n). Only this method and `add_with_residual` grow the auction's storage.
     ///
     /// # Errors
     /// [`AuctionError::AccountPresent`], [`AuctionError::Full`].
@@ -142,7 +143,7 @@ impl Auction {
         self.add_with_residual(Residual { account, e, wins: 0 })
     }
 
-    /// Adds an account that was here before, or comes from another cell, with its old clock.
+    /// Adds a returning or migrating account with its saved clock.
     ///
     /// # Errors
     /// As [`Auction::add`], and [`AuctionError::ResidualOutOfRange`].
@@ -170,7 +171,7 @@ impl Auction {
             self.requests.push(Request::NONE);
             self.heap.grow(self.bidders.len());
             self.far.grow(self.bidders.len());
-            // Room for every bidder to leave, so that `remove` does not allocate.
+            // Reserve a free-list entry per bidder so that `remove` does not allocate.
             self.free.reserve(self.bidders.len());
             index
         };
@@ -196,11 +197,12 @@ impl Auction {
         Ok(residual)
     }
 
-    /// Bids `bid_ppm` per microjoule from now on; returns the bid as entered: clamped to 256
-    /// reserves and rounded down to the grid of 64 levels an octave, but not below the floor; 0
-    /// when it is below the floor, and then the bidder does not race until it bids more or its
-    /// floor falls. The residual clock is kept in every case. Constant time while the level does
-    /// not change, else O(log n).
+    /// Sets the bid per microjoule and returns the effective bid.
+    ///
+    /// The effective bid is capped at 256 times the reserve and rounded down to the grid (64 levels
+    /// per octave), but not below the floor. A bid below the floor returns 0 and leaves the race
+    /// until the bid rises or the floor falls. The residual clock is always preserved. O(1) if the
+    /// grid level is unchanged, otherwise O(log n).
     ///
     /// # Errors
     /// [`AuctionError::UnknownBidder`].
@@ -265,7 +267,7 @@ impl Auction {
         Ok(())
     }
 
-    /// Sets the reserve; clamps, floors and eligibility follow. O(n log n) at worst.
+    /// Sets the reserve and recomputes bid caps, floors and eligibility. Worst case O(n log n).
     ///
     /// # Errors
     /// [`AuctionError::ReserveOutOfRange`].
@@ -278,8 +280,8 @@ impl Auction {
         Ok(())
     }
 
-    /// Sets the clearing price rho of the price controller; floors and eligibility follow.
-    /// O(n log n) at worst.
+    /// Sets the price controller's clearing price rho and recomputes floors and eligibility. Worst
+    /// case O(n log n).
     ///
     /// # Errors
     /// [`AuctionError::RhoOutOfRange`].
@@ -294,7 +296,7 @@ impl Auction {
         Ok(())
     }
 
-    /// The bid as entered, ppm; 0 below the floor. Asleep bidders keep their bid.
+    /// Returns the effective bid in ppm, or 0 if below the floor. Sleeping bidders keep their bid.
     ///
     /// # Errors
     /// [`AuctionError::UnknownBidder`].
@@ -318,7 +320,7 @@ impl Auction {
         Ok(self.bidder(id)?.account)
     }
 
-    /// The bidder of an account that is present. O(log n).
+    /// Looks up an account's bidder ID. O(log n).
     pub fn bidder_of(&self, account: u64) -> Option<BidderId> {
         self.accounts.get(&account).map(|&index| BidderId::from_index(index))
     }
@@ -328,7 +330,7 @@ impl Auction {
         self.bidder(id).is_ok() && self.races(id.index())
     }
 
-    /// How many bidders are present.
+    /// Returns the number of registered bidders.
     pub fn len(&self) -> usize {
         self.accounts.len()
     }
@@ -338,14 +340,16 @@ impl Auction {
         self.accounts.is_empty()
     }
 
-    /// How many bidders race.
+    /// Returns the number of bidders that are awake and bid at least their floor.
     pub fn racing_len(&self) -> usize {
         self.heap.len() + self.far.len()
     }
 
-    /// The sum of all racing rates (b q / cost price)^(1/T), in units of 2^-24, each at least 1
-    /// and at most 2^96. Comparable between cells of one temperature: place a process where it
-    /// is least. O(racing bidders), a few ns each: for placement, not for the slice path.
+    /// Returns the sum of all racing rates (b q / cost price)^(1/T), in units of 2^-24, each
+    /// clamped to 1 ..= 2^96.
+    ///
+    /// Sums are comparable between cells at the same temperature, so placement can pick the lowest.
+    /// Costs a few ns per racing bidder; do not call it per slice.
     pub fn rate_sum(&self) -> u128 {
         // Terms of 2^96 and at most 2^22 bidders: no overflow.
         let x = |index: u32| self.bidders[index as usize].x(self.temperature_log2);
@@ -358,7 +362,7 @@ impl Auction {
         crate::fixed::low64(self.now >> 64)
     }
 
-    /// The counters.
+    /// Returns a snapshot of the auction's counters.
     pub fn statistics(&self) -> Statistics {
         Statistics { far: self.far.len() as u64, ..self.statistics }
     }
@@ -418,15 +422,15 @@ impl Auction {
         self.scale.depth(self.bidders[index as usize].x(self.temperature_log2))
     }
 
-    /// What is left now of a racing bidder's clock.
+    /// Returns a racing bidder's residual at the current virtual time.
     #[inline(always)]
     fn residual_now(&self, index: u32) -> u64 {
         self.bidders[index as usize].clock.residual_at(self.now, self.depth(index))
     }
 
-    /// Changes a bidder and brings the race in line: the residual is taken at the old rate, and
-    /// the key made again from it at the new one. The law of every later decision is as if the
-    /// clock had run at the new rate from the start, because what is left of it is still Exp(1).
+    /// Updates a bidder and rescales its key: the residual is computed at the old rate and
+    /// converted to a key at the new rate. The residual is still Exp(1), so later decisions are
+    /// distributed as if the clock had always run at the new rate.
     #[inline(always)]
     fn change(&mut self, index: u32, change: impl FnOnce(&mut Bidder)) {
         let near = self.heap.contains(index);
@@ -462,7 +466,7 @@ impl Auction {
         }
     }
 
-    /// Lets an eligible bidder race, with what is left of its clock.
+    /// Enters an eligible bidder into the race with its saved residual.
     fn enter(&mut self, index: u32) {
         let bidder = &mut self.bidders[index as usize];
         let e = bidder.clock.residual();
@@ -475,7 +479,7 @@ impl Auction {
         self.put_in(index, e);
     }
 
-    /// Puts a bidder with residual `e` now before or beyond the horizon.
+    /// Inserts a bidder with current residual `e` into the heap or the far set.
     fn put_in(&mut self, index: u32, e: u64) {
         if self.far.is_empty() {
             self.far_since = self.now;
@@ -486,14 +490,14 @@ impl Auction {
         }
     }
 
-    /// The key of residual `e` now, if it comes before the horizon.
+    /// Returns the key for current residual `e`, or `None` if it is beyond the horizon.
     fn near_key(&self, rate: Depth, e: u64) -> Option<u128> {
         let delay = rate.delay(e)?;
         let age = self.now.wrapping_sub(self.far_since);
         (age.wrapping_add(delay) <= HORIZON).then(|| self.now.wrapping_add(delay))
     }
 
-    /// Takes a racing bidder out of heap or list.
+    /// Removes a racing bidder from the heap or the far set.
     fn take_out(&mut self, index: u32) {
         if self.heap.contains(index) {
             self.heap.remove(index);
@@ -514,8 +518,8 @@ impl Auction {
         }
     }
 
-    /// Moves the anchor of the tick scale: every racing clock is taken at the old scale and its
-    /// key made again at the new one. O(racing bidders).
+    /// Moves the anchor of the tick scale and recomputes all keys from their residuals. O(racing
+    /// bidders).
     #[cold]
     fn move_scale(&mut self, top: u32) {
         self.take_far_clocks();
@@ -538,8 +542,8 @@ impl Auction {
         self.recall_far();
     }
 
-    /// Looks at the far clocks again when virtual time nears the horizon; O(far bidders), once in
-    /// 2^38 mean waits of the top rate.
+    /// Advances the horizon and rescans far bidders. O(far bidders), once per 2^38 mean waits at
+    /// the highest rate.
     #[cold]
     fn move_horizon(&mut self) {
         self.take_far_clocks();
@@ -547,7 +551,7 @@ impl Auction {
         self.recall_far();
     }
 
-    /// Takes every far clock now.
+    /// Advances every far bidder's clock to the current virtual time.
     fn take_far_clocks(&mut self) {
         for place in 0..self.far.len() {
             let index = self.far.members()[place];
@@ -556,13 +560,13 @@ impl Auction {
         }
     }
 
-    /// Moves far bidders whose clocks, taken now, ring before the horizon to the heap.
+    /// Moves far bidders that expire before the horizon to the heap. Their clocks must be current.
     fn recall_far(&mut self) {
         let mut place = 0;
         while let Some(&index) = self.far.members().get(place) {
             let e = self.bidders[index as usize].clock.residual();
             if let Some(key) = self.near_key(self.depth(index), e) {
-                // Another member takes the place.
+                // Removal swaps another member into this position.
                 self.far.remove(index);
                 self.heap.push(Node::new(key, index));
             } else {

@@ -1,21 +1,21 @@
-//! One bidder's record: a cache line that holds all a decision or a change of bid needs.
+//! Per-bidder state, packed so that a decision or bid change reads one cache line.
 
 use crate::clock::Residual;
 use crate::fixed::{low32, low64};
 use crate::grid::{floor_ppm, level_floor, level_ppm, quality_level};
 use crate::scale::Depth;
 
-/// The dense id of a bidder within one auction; given again after the bidder is removed.
+/// A dense bidder ID within one auction. IDs are reused after removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BidderId(u32);
 
 impl BidderId {
-    /// The id of an index; it need not name a bidder.
+    /// Creates an ID from an index without checking that the bidder exists.
     pub const fn from_index(index: u32) -> Self {
         Self(index)
     }
 
-    /// The index: below the largest number of bidders that were present at once.
+    /// Returns the index, which is less than the peak number of registered bidders.
     pub const fn index(self) -> u32 {
         self.0
     }
@@ -24,7 +24,7 @@ impl BidderId {
 /// A quality of one, ppm.
 pub(crate) const QUALITY_PPM_ONE: u64 = 1_000_000;
 
-/// The highest bid counted, in reserves; see [`Terms`].
+/// The bid cap as a multiple of the reserve; see [`Terms`].
 const BID_IN_RESERVES_MAX: u64 = 256;
 
 /// The prices that all bidders share.
@@ -34,7 +34,7 @@ pub(crate) struct Prices {
     pub(crate) rho_ppm: u64,
 }
 
-/// What a submitted bid comes to.
+/// A submitted bid after clamping and rounding to the grid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     /// The level of the bid on the grid; [`Terms::BELOW_FLOOR`] below the floor.
@@ -42,8 +42,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Stands for a bid below the floor. No bid of [`crate::RESERVE_PPM_MAX`] reserves or less
-    /// has this level.
+    /// Sentinel for a bid below the floor. No clamped bid has this level.
     const BELOW_FLOOR: u16 = 0xFFFF;
 
     /// Clamps a bid to 256 reserves (or the floor, if that is higher: raising the floor must not
@@ -64,7 +63,7 @@ impl Terms {
         self.level != Self::BELOW_FLOOR
     }
 
-    /// The bid that races: the grid's, but at least the floor; zero below the floor.
+    /// Returns the effective bid: the grid value raised to the floor, or zero if ineligible.
     #[inline(always)]
     pub(crate) fn entered_ppm(self, floor_ppm: u64) -> u64 {
         if self.is_entered() { level_ppm(self.level).max(floor_ppm) } else { 0 }
@@ -78,8 +77,8 @@ const AWAKE: u16 = 1 << 14;
 /// The quality level in [`Bidder::state`]; levels are at most 384.
 const QUALITY: u16 = (1 << 9) - 1;
 
-/// An exponential clock: its residual at a virtual time. While virtual time stands still the
-/// residual does too: bids can change any number of times and only the last has an effect.
+/// An exponential clock, stored as its residual at a given virtual time. The residual only changes
+/// when virtual time advances, so only the last bid before a decision has any effect.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 pub(crate) struct Clock {
@@ -89,20 +88,20 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock with residual `e`, 2^-57 units, at virtual time `now`, a node without index.
+    /// Creates a clock with residual `e` (2^-57 units) at virtual time `now` (upper 96 bits).
     #[inline(always)]
     pub(crate) fn new(e: u64, now: u128) -> Self {
         let (since_ticks, since_fraction) = (low64(now >> 64), low32(now >> 32));
         Self { e, since_ticks, since_fraction }
     }
 
-    /// The residual at its own time.
+    /// Returns the residual as of the clock's last update.
     #[inline(always)]
     pub(crate) const fn residual(self) -> u64 {
         self.e
     }
 
-    /// When the clock rings at a rate.
+    /// Returns the virtual time at which the clock expires at `rate`.
     #[cfg(test)]
     pub(crate) fn key(self, rate: Depth) -> Option<u128> {
         let since = (u128::from(self.since_ticks) << 64) | (u128::from(self.since_fraction) << 32);
@@ -121,16 +120,15 @@ impl Clock {
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 pub(crate) struct Bidder {
-    /// The clock of the race.
     pub(crate) clock: Clock,
     /// The draw after the next win. It is made one win ahead, so that a decision need not wait
     /// for the PRF.
     pub(crate) e_next: u64,
-    /// The level of the score: of the entered bid and of the quality, added.
+    /// The score level: the effective bid's level plus the quality level.
     score: u16,
     /// Quality level (offset) and flags.
     state: u16,
-    /// The bid that races; zero while the submitted bid is below the floor.
+    /// The effective bid, or zero while the submitted bid is below the floor.
     pub(crate) entered_ppm: u64,
     /// The bidder's floor f = max(reserve, rho / q).
     pub(crate) floor_ppm: u64,
@@ -216,7 +214,7 @@ impl Bidder {
         self.enter(Terms::new(request.bid_ppm, self.floor_ppm, prices.reserve_ppm));
     }
 
-    /// Races at these terms from now on.
+    /// Updates the score and effective bid.
     #[inline(always)]
     pub(crate) fn enter(&mut self, terms: Terms) {
         let level = if terms.is_entered() { terms.level } else { 0 };
@@ -225,7 +223,7 @@ impl Bidder {
     }
 }
 
-/// What was asked for a bidder; what a decision does not need of it.
+/// A bidder's submitted bid and quality. Stored separately because decisions do not read them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
     pub(crate) bid_ppm: u64,
@@ -241,8 +239,7 @@ impl Request {
 mod tests {
     use super::*;
 
-    // Goal: contracts 6: the entered bid is at most the bid, at least the floor, clamped, on the
-    // grid, and entering it again changes nothing.
+    // The effective bid is capped, on the grid, between floor and submitted bid, and idempotent.
     #[test]
     fn terms_clamp_and_round_down() {
         let reserve = 1_000_000;

@@ -1,4 +1,4 @@
-//! The top racing rate, without looking at every bidder, and rates as numbers.
+//! A histogram that tracks the highest racing rate, and conversion of log rates to linear rates.
 
 use crate::grid::STEP;
 use crate::scale::{BUCKETS, bucket};
@@ -10,7 +10,7 @@ const UNIT_BITS: u32 = 24;
 /// One rate counts at most 2^96 in the sum, so that 2^22 bidders stay below 2^118.
 const RATE_BITS_MAX: u32 = 96;
 
-/// How many racing bidders have a rate in each bucket.
+/// The number of racing bidders in each rate bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Census {
     buckets: [u32; BUCKETS],
@@ -21,7 +21,7 @@ impl Census {
         Self { buckets: [0; BUCKETS] }
     }
 
-    /// Counts a rate that begins to race.
+    /// Adds a bidder with log rate `x`.
     #[inline(always)]
     pub(crate) fn enter(&mut self, x: u32) {
         let count = &mut self.buckets[bucket(x) as usize];
@@ -29,7 +29,7 @@ impl Census {
         *count = count.wrapping_add(1);
     }
 
-    /// Counts a rate that no longer races.
+    /// Removes a bidder with log rate `x`.
     #[inline(always)]
     pub(crate) fn leave(&mut self, x: u32) {
         let count = &mut self.buckets[bucket(x) as usize];
@@ -66,7 +66,7 @@ pub(crate) fn rate(x: u32, temperature_log2: u32) -> u128 {
 mod tests {
     use super::*;
 
-    // Goal: the rate is (score / cost price)^(1/T) in 2^-24 units, clamped.
+    // The rate is (score / cost price)^(1/T) in 2^-24 units, clamped.
     #[test]
     fn rates_are_powers_of_the_score() {
         for m in 0..=4u32 {
@@ -80,7 +80,6 @@ mod tests {
         }
     }
 
-    // Goal: entering and leaving are inverse.
     #[test]
     fn leaving_undoes_entering() {
         let mut census = Census::new();

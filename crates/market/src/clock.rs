@@ -1,4 +1,4 @@
-//! The draws of the race, and the residual clock that a leaving account takes along.
+//! Deterministic exponential draws, and the clock state saved when an account leaves.
 
 use crate::fixed::neg_ln;
 use siphasher::{sip::SipHasher13, sip128};
@@ -6,19 +6,19 @@ use siphasher::{sip::SipHasher13, sip128};
 /// The largest residual that a draw can have: 64 ln 2 in 2^-57 units, rounded up.
 pub const RESIDUAL_MAX: u64 = 0x58B9_0BFB_E8E7_BCD6;
 
-/// What remains of an account's exponential clock when it leaves an auction.
+/// The remaining exponential clock of an account that left an auction.
 ///
-/// Keep it (in a bounded map of the caller's) and give it back with
-/// [`crate::Auction::add_with_residual`]: an account that came back with a fresh clock could
-/// leave and re-enter until the clock is a short one. It also migrates an account between cells.
-/// Never show it to a guest: bidders that see their clocks can time their bids.
+/// Callers should store it in a bounded map and restore it with
+/// [`crate::Auction::add_with_residual`]. Otherwise an account could leave and rejoin until it drew
+/// a short clock. It is also used to migrate accounts between cells. Never expose it to a guest:
+/// bidders that see their clocks can time their bids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Residual {
     /// The account.
     pub account: u64,
-    /// The rest of its exponential draw of mean one, in units of 2^-57.
+    /// The unconsumed part of the account's Exp(1) draw, in units of 2^-57.
     pub e: u64,
-    /// How often it has won; the next draw is number `wins + 1`.
+    /// The account's win count. The next draw has index `wins + 1`.
     pub wins: u64,
 }
 
@@ -26,7 +26,7 @@ pub struct Residual {
 ///
 /// The PRF is SipHash-1-3 over the little-endian bytes of account (8) and wins (8), under a key
 /// for the cell: the 128-bit SipHash-2-4 of the cell's little-endian bytes (4) under the
-/// committed seed. Whoever learns the seed after the epoch can check each draw.
+/// committed seed. Anyone who learns the seed after the epoch can check each draw.
 #[derive(Clone, Debug)]
 pub(crate) struct Draws {
     keyed: SipHasher13,
@@ -52,8 +52,8 @@ impl Draws {
 mod tests {
     use super::*;
 
-    // Goal: draws are exponential with mean one. Method: mean, variance and P(e > 1) of 2^20
-    // draws under a fixed seed, each within five standard errors.
+    // The mean, variance and P(e > 1) of 2^20 seeded draws are within five standard errors of
+    // Exp(1).
     #[test]
     fn draws_are_exponential() {
         let draws = Draws::new(*b"maxwell's demon!", 3);
@@ -71,7 +71,7 @@ mod tests {
         assert!((above / n - (-1f64).exp()).abs() < 5.0 * (0.25 / n).sqrt());
     }
 
-    // Goal: every argument matters, and the same arguments give the same draw.
+    // Every argument matters, and the same arguments give the same draw.
     #[test]
     fn draws_depend_on_everything() {
         let base = Draws::new([7; 16], 1).draw(5, 9);

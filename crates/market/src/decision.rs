@@ -4,29 +4,29 @@ use crate::bidder::BidderId;
 use crate::fixed::low64;
 use crate::heap::Node;
 
-/// Who won a slice, and at which price.
+/// The winner of a slice and the price it pays.
 ///
-/// Guarantees: `floor_ppm <= price_ppm <= bid_ppm`; while the same bidder wins against the same
-/// clocks, `price_ppm` does not depend on its bid.
+/// `floor_ppm <= price_ppm <= bid_ppm` always holds. For fixed clocks, `price_ppm` does not depend
+/// on the winner's bid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The winner.
     pub winner: BidderId,
     /// The critical price, ppm: the least bid that would still have won, at least the floor.
     pub price_ppm: u64,
-    /// The winner's bid as entered, ppm: clamped and rounded down to the grid.
+    /// The winner's effective bid in ppm, clamped and rounded down to the grid.
     pub bid_ppm: u64,
     /// The winner's floor f = max(reserve, rho / q), ppm.
     pub floor_ppm: u64,
-    /// The first bidder that lost, if there was one. Never tell guests about it.
+    /// The best losing bidder, if any. Must not be exposed to guests.
     pub runner_up: Option<BidderId>,
-    /// How often the winner has won, this time included.
+    /// The winner's win count, including this decision.
     pub wins: u64,
 }
 
 impl Decision {
-    /// A decision of which only the winner's node and residual are known. They are kept in the
-    /// place of the prices, so that deciding many slots needs no memory of its own.
+    /// Temporarily packs a winner's node and residual into the price fields, so that multi-slot
+    /// decisions need no extra buffer.
     pub(crate) const fn placeholder(node: Node, residual: u64) -> Self {
         let key = node.key();
         Self {

@@ -1,52 +1,45 @@
-//! The one error type of the crate.
+//! Auction errors.
 
 use core::fmt;
 
-/// Why the auction refused a call. No variant leaves a half-made change behind.
+/// An invalid auction call. A failed call leaves the auction unchanged.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuctionError {
-    /// Cause: `temperature_log2` above [`crate::TEMPERATURE_LOG2_MAX`]. State: no auction was
-    /// made. Do: configure a temperature of 2^-4 ..= 1.
+    /// `temperature_log2` exceeds [`crate::TEMPERATURE_LOG2_MAX`]. Use a temperature in 2^-4 ..= 1.
     TemperatureOutOfRange {
-        /// The exponent that was asked for.
+        /// The requested exponent.
         temperature_log2: u8,
     },
-    /// Cause: a reserve of zero or above [`crate::RESERVE_PPM_MAX`]. State: unchanged. Do: give a
-    /// reserve in ppm (1,000,000 is the cost price).
+    /// The reserve is zero or exceeds [`crate::RESERVE_PPM_MAX`]. Cost price is 1,000,000 ppm.
     ReserveOutOfRange {
-        /// The reserve that was asked for, ppm.
+        /// The requested reserve in ppm.
         reserve_ppm: u64,
     },
-    /// Cause: a clearing price rho above [`crate::RESERVE_PPM_MAX`]. State: unchanged. Do: bound
-    /// the price controller.
+    /// The clearing price rho exceeds [`crate::RESERVE_PPM_MAX`]. Bound the price controller.
     RhoOutOfRange {
-        /// The price that was asked for, ppm.
+        /// The requested price in ppm.
         rho_ppm: u64,
     },
-    /// Cause: a quality outside [`crate::QUALITY_PPM_MIN`]`..=`[`crate::QUALITY_PPM_MAX`].
-    /// State: unchanged. Do: clip the quality at settlement.
+    /// The quality is outside [`crate::QUALITY_PPM_MIN`]`..=`[`crate::QUALITY_PPM_MAX`]. Clamp it
+    /// at settlement.
     QualityOutOfRange {
-        /// The quality that was asked for, ppm.
+        /// The requested quality in ppm.
         quality_ppm: u64,
     },
-    /// Cause: the id names no bidder of this auction (never added, or removed). State:
-    /// unchanged. Do: drop the id; it may be given to another account later.
+    /// The bidder was never added or has been removed. Discard the ID, since it may be reused.
     UnknownBidder {
         /// The index of the id.
         index: u32,
     },
-    /// Cause: the account already bids here; an account has one clock per cell. State:
-    /// unchanged. Do: bid through the existing id.
+    /// The account is already registered. It has one clock per cell, so use its existing ID.
     AccountPresent {
         /// The account.
         account: u64,
     },
-    /// Cause: [`crate::BIDDERS_MAX`] bidders are present. State: unchanged. Do: place the
-    /// account on another cell.
+    /// The auction already has [`crate::BIDDERS_MAX`] bidders. Place the account on another cell.
     Full,
-    /// Cause: a residual above [`crate::RESIDUAL_MAX`], which no draw can reach. State:
-    /// unchanged. Do: discard the corrupt record.
+    /// The residual exceeds [`crate::RESIDUAL_MAX`], so the saved record is corrupt. Discard it.
     ResidualOutOfRange {
         /// The residual, in 2^-57 units.
         e: u64,
@@ -87,7 +80,7 @@ mod tests {
     use super::AuctionError;
     use alloc::string::ToString;
 
-    // Goal: every variant has a message that names the offending value.
+    // Every variant has a message that names the offending value.
     #[test]
     fn messages_name_the_value() {
         let cases = [

@@ -1,11 +1,10 @@
-//! Racing bidders whose clocks ring too far ahead for the heap.
+//! The far set: racing bidders whose keys are too large for the heap.
 //!
-//! Keys span 2^125 in a node's units, a ratio of 2^35 and more between rates. At T = 1/16 bids
-//! of 1 and 256 reserves differ by 2^128. So whoever would ring beyond a *horizon* waits here, in
-//! no order, with its exact residual and rate. All keys in the heap come before the horizon, all
-//! members after it; members are looked at only when the heap cannot answer, by comparing
-//! residual over rate in logarithms. The order among members does not change while virtual time
-//! passes, so the first of them is remembered.
+//! Heap keys span 2^125 units, which covers a rate ratio of at least 2^35. At T = 1/16, however,
+//! bids of 1 and 256 reserves differ by 2^128. Bidders whose clocks expire beyond the *horizon* are
+//! stored here, unordered, with exact residuals and rates. Every heap key precedes every member, so
+//! members are compared (by log(residual / rate)) only when the heap is exhausted. Their order does
+//! not change as virtual time advances, so the earliest is cached.
 
 use alloc::vec::Vec;
 
@@ -17,7 +16,7 @@ const ABSENT: u32 = u32::MAX;
 #[derive(Clone, Debug)]
 pub(crate) struct Far {
     members: Vec<u32>,
-    /// Bidder index to place in `members`.
+    /// Maps a bidder index to its position in `members`.
     places: Vec<u32>,
     first: Option<u32>,
 }
@@ -27,7 +26,7 @@ impl Far {
         Self { members: Vec::new(), places: Vec::new(), first: None }
     }
 
-    /// Makes room for bidder indices below `count`; nothing else allocates.
+    /// Reserves capacity for bidder indices below `count`. No other method allocates.
     pub(crate) fn grow(&mut self, count: usize) {
         if count > self.places.len() {
             self.places.resize(count, ABSENT);
@@ -60,7 +59,6 @@ impl Far {
         self.first = None;
     }
 
-    /// Takes a member out.
     pub(crate) fn remove(&mut self, index: u32) {
         let place = self.places[index as usize] as usize;
         debug_assert!(self.members[place] == index, "only a member leaves");
@@ -74,8 +72,8 @@ impl Far {
         }
     }
 
-    /// The member whose clock rings first, given each one's residual and rate; O(members) after a
-    /// member has come or the first has gone, else O(1).
+    /// Returns the member that expires first; `clock` supplies residuals and rates. O(members)
+    /// after an insertion or removal of the cached member, otherwise O(1).
     pub(crate) fn first(&mut self, clock: impl Fn(u32) -> (u64, u32)) -> Option<u32> {
         if self.first.is_none() {
             let soonness = |&index: &u32| {
@@ -108,7 +106,7 @@ fn soonness(e: u64, x: u32) -> u128 {
 mod tests {
     use super::*;
 
-    // Goal: the first member is the one with the least e / 2^(x / 64), through changes.
+    // The first member minimises e / 2^(x / 64) after every insertion and removal.
     #[test]
     fn the_first_member_is_found() {
         let clocks =

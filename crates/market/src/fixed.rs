@@ -161,8 +161,8 @@ mod tests {
         q57 as f64 / (1u64 << LN_BITS) as f64
     }
 
-    // Goal: the error bound of -ln. Method: against libm over all octaves and segment ends,
-    // using ln_1p near one, where f64 itself would lose the answer.
+    // Checks the error bound of -ln against libm over all octaves and segment ends. Uses ln_1p near
+    // one to avoid cancellation in f64.
     #[test]
     fn neg_ln_is_accurate() {
         let mut state = 0x9E37_79B9_7F4A_7C15u64;
@@ -187,7 +187,6 @@ mod tests {
         }
     }
 
-    // Goal: the ends of the domain.
     #[test]
     fn neg_ln_at_its_ends() {
         assert!((as_f64(neg_ln(1)) - 64.0 * core::f64::consts::LN_2).abs() < 2f64.powi(-42));
@@ -195,7 +194,7 @@ mod tests {
         assert!(neg_ln(1) <= crate::RESIDUAL_MAX);
     }
 
-    // Goal: monotone across every segment boundary: a larger uniform is a sooner key.
+    // A larger uniform value must never give a later key.
     #[test]
     fn neg_ln_is_monotone_at_boundaries() {
         for zeros in 0..56u32 {
@@ -208,7 +207,7 @@ mod tests {
         }
     }
 
-    // Goal: the error bound of roots, at segment ends and between.
+    // Checks the error bound at and between segment ends.
     #[test]
     fn roots_are_accurate() {
         for m in 0..=4u32 {

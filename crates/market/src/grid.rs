@@ -1,8 +1,8 @@
-//! The grid of bids, qualities and scores: 64 levels an octave (steps of 1.09 %).
+//! The logarithmic grid for bids, qualities and scores: 64 levels per octave (1.09 % steps).
 //!
-//! Bids are rounded down to the grid, so that a rate is a table look-up, a change that stays
-//! within a step costs nothing, and the price, which is at most the grid's bid, is at most the
-//! bid. At the default temperature 1/4 the rates are then on a 2^(1/16) grid.
+//! Bids are rounded down to the grid. This makes a rate a table lookup, makes changes within a step
+//! free, and keeps the price at or below the submitted bid. At the default temperature 1/4, rates
+//! lie on a 2^(1/16) grid.
 
 use crate::fixed::low64;
 
@@ -154,7 +154,7 @@ pub(crate) fn floor_ppm(reserve_ppm: u64, rho_ppm: u64, quality_ppm: u64) -> u64
 mod tests {
     use super::*;
 
-    // Goal: level_floor inverts level_ppm, exactly at and one below every grid value.
+    // `level_floor` inverts `level_ppm`, exactly at and one below every grid value.
     #[test]
     fn levels_are_exact() {
         for level in 500..=62 * 64u16 {
@@ -166,7 +166,7 @@ mod tests {
         }
     }
 
-    // Goal: small bids, where neighbouring levels share an integer, are still lawful.
+    // Small bids round correctly even where adjacent levels share an integer.
     #[test]
     fn small_bids_round_down() {
         for ppm in 1..2_000u64 {
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(level_floor(0), 0);
     }
 
-    // Goal: quality levels are exact at powers of two and monotone.
+    // Quality levels are exact at powers of two and monotone.
     #[test]
     fn quality_levels() {
         assert_eq!(level_floor(1_000_000), LEVEL_OF_ONE);
@@ -193,7 +193,7 @@ mod tests {
         }
     }
 
-    // Goal: the floor is the larger of reserve and rho / q, rounded against the bidder.
+    // The floor is the larger of reserve and rho / q, rounded against the bidder.
     #[test]
     fn floors() {
         assert_eq!(floor_ppm(5, 0, 1_000_000), 5);

@@ -1,10 +1,10 @@
-//! The race's priority queue: a 4-ary indexed heap of 16-byte nodes with wrap-around keys.
+//! The auction's priority queue: a 4-ary indexed heap of 16-byte nodes with wrapping keys.
 //!
-//! A node is a 64-bit tick, a 32-bit fraction of a tick, and the bidder's 32-bit index. Ticks are
-//! compared by the sign of their wrapping difference: the auction keeps every key less than 2^62
-//! ticks ahead of virtual time. Equal ticks, which are rare, are settled by fraction and then by
-//! index, so the order is total and exact. The root lies in slot 3, so that the four children of
-//! a node are one aligned cache line. Memory: 16 bytes a node and 4 bytes a position; 20 MB at a million bidders.
+//! A node holds a 64-bit tick, a 32-bit fraction and a 32-bit bidder index. Ticks are compared by
+//! the sign of their wrapping difference, which is valid because every key is less than 2^62 ticks
+//! ahead of virtual time. Rare ties are broken by fraction and then index, so the order is total
+//! and exact. The root is in slot 3 so that each node's four children fill one aligned cache line.
+//! Memory is 16 bytes per node plus 4 per position: 20 MB for a million bidders.
 
 use alloc::vec::Vec;
 use core::hint::select_unpredictable;
@@ -14,7 +14,7 @@ use crate::fixed::{low32, low64};
 const ARITY: usize = 4;
 /// The slot of the root.
 const ROOT: usize = 3;
-/// From this length on the winner sinks by way of a leaf.
+/// Heaps of at least this size use bottom-up sifting.
 const DEEP_LEN: usize = if cfg!(test) { 32 } else { 1 << 15 };
 /// Marks a bidder that is not in the heap.
 const ABSENT: u32 = u32::MAX;
@@ -41,7 +41,7 @@ impl Node {
         ((self.ticks as u128) << 64) | (self.tail & !(u32::MAX as u64)) as u128
     }
 
-    /// The bidder.
+    /// Returns the bidder index.
     #[inline(always)]
     pub(crate) const fn index(self) -> u32 {
         low32(self.tail as u128)
@@ -74,7 +74,7 @@ const EMPTY: Node = Node { ticks: 0, tail: 0 };
 #[repr(align(64))]
 struct Line([Node; ARITY]);
 
-/// The heap. Every bidder index below the grown size is in it at most once.
+/// An indexed min-heap with at most one node per bidder.
 #[derive(Clone, Debug)]
 pub(crate) struct RaceHeap {
     lines: Vec<Line>,
@@ -89,7 +89,7 @@ impl RaceHeap {
         Self { lines: Vec::new(), end: ROOT, positions: Vec::new() }
     }
 
-    /// Makes room for bidder indices below `count`; nothing else allocates.
+    /// Reserves capacity for bidder indices below `count`. No other method allocates.
     pub(crate) fn grow(&mut self, count: usize) {
         if count > self.positions.len() {
             self.positions.resize(count, ABSENT);
@@ -133,7 +133,7 @@ impl RaceHeap {
         self.sift_up(slot, node);
     }
 
-    /// Takes out a bidder that is in the heap.
+    /// Removes a bidder, which must be in the heap.
     pub(crate) fn remove(&mut self, index: u32) {
         let slot = self.positions[index as usize];
         debug_assert!(slot != ABSENT, "only a racing bidder leaves");
@@ -146,7 +146,7 @@ impl RaceHeap {
         }
     }
 
-    /// Gives a bidder in the heap another key.
+    /// Changes the key of a bidder in the heap.
     #[inline]
     pub(crate) fn update(&mut self, node: Node) {
         let slot = self.positions[node.index() as usize];
@@ -154,8 +154,8 @@ impl RaceHeap {
         self.sift(slot as usize, node);
     }
 
-    /// Gives the first bidder another key; true when it stays first, and nothing was moved.
-    /// `second` is what [`Self::second`] says.
+    /// Replaces the root's key and returns whether it is still the root. `second` must be the
+    /// result of [`Self::second`].
     #[inline(always)]
     pub(crate) fn replace_first(&mut self, node: Node, second: Option<(usize, Node)>) -> bool {
         debug_assert!(self.node(ROOT).index() == node.index(), "the winner is first");
@@ -181,7 +181,7 @@ impl RaceHeap {
         (ROOT..self.end).map(|slot| self.node(slot).index())
     }
 
-    /// Gives every bidder another key at once, or takes it out; O(n).
+    /// Recomputes all keys in O(n), removing bidders for which `key` returns `None`.
     pub(crate) fn rekey(&mut self, mut key: impl FnMut(u32) -> Option<u128>) {
         let mut end = ROOT;
         for slot in ROOT..self.end {
@@ -245,8 +245,8 @@ impl RaceHeap {
         put(lines, positions, slot, node);
     }
 
-    /// As [`Self::sift_down`], by way of a leaf: the way down does not depend on the node, so the
-    /// processor can fetch it ahead, which pays where the heap is larger than the cache.
+    /// Bottom-up variant of [`Self::sift_down`]. The path to the leaf does not depend on `node`, so
+    /// the CPU can prefetch it, which helps when the heap exceeds the cache.
     #[inline(never)]
     fn sift_through(&mut self, mut slot: usize, node: Node) {
         let Self { lines, positions, end } = self;
@@ -281,8 +281,8 @@ fn put(lines: &mut [Line], positions: &mut [u32], slot: usize, node: Node) {
     positions[node.index() as usize] = low32(slot as u128);
 }
 
-/// The least child of a slot, and where it lies. Which child is least cannot be predicted, so the
-/// choice is made without branches; equal ticks are rare and go another way.
+/// Returns the slot and node of the smallest child. Selection is branchless because it is
+/// unpredictable; rare ties take a slow path.
 #[inline(always)]
 fn least_child(lines: &[Line], end: usize, slot: usize) -> Option<(usize, Node)> {
     let line = slot.wrapping_sub(2);
@@ -303,7 +303,7 @@ fn least_child(lines: &[Line], end: usize, slot: usize) -> Option<(usize, Node)>
     Some((start | offset, Node { ticks: child.ticks, tail: child.tail }))
 }
 
-/// Which of the first `count` nodes is least, where ticks are equal or the line is not full.
+/// Slow path for ties and partial lines: returns the index of the smallest of `count` nodes.
 #[cold]
 #[inline(never)]
 fn exact_least_child(nodes: &[Node; ARITY], count: usize) -> usize {
@@ -352,8 +352,7 @@ mod tests {
     }
 
     proptest! {
-        // P13. Goal: heap order, inverse positions, first and second, against a sorted map, with
-        // many equal keys and with keys that wrap around.
+        // P13. Compares the heap with a sorted map, using many equal and wrapping keys.
         #[test]
         fn agrees_with_a_sorted_map(base in any::<u128>(), ops in prop::collection::vec(op(), 1..250)) {
             let base = base & !0xFFFF_FFFF;

@@ -9,11 +9,11 @@ use crate::fixed::{low64, mul_high, root};
 use crate::grid::{LEVELS_PER_OCTAVE, STEP};
 use crate::scale::POWER;
 
-/// What a price depends on.
+/// Inputs for computing a critical price from heap keys.
 pub(crate) struct Threshold {
-    /// From the start of the decision to the winner's key, a distance between nodes.
+    /// Virtual time from the start of the decision to the winner's key.
     pub(crate) won: u128,
-    /// From the start of the decision to the first losing key.
+    /// Virtual time from the start of the decision to the runner-up's key.
     pub(crate) lost: u128,
     /// T = 2^-m.
     pub(crate) temperature_log2: u32,
@@ -45,8 +45,8 @@ pub(crate) fn critical_price(threshold: &Threshold) -> u64 {
     price_of(level, root(quotient << (32u64.wrapping_sub(carry) & 63), temperature_log2))
 }
 
-/// The critical price against a losing bidder whose key is beyond the horizon, from residuals:
-/// `(s_l / q_w) (e_w / e_l)^T`, with `s_l` the loser's score. The same price in other words.
+/// Computes the critical price when the runner-up is beyond the horizon, using the equivalent
+/// formula `(s_l / q_w) (e_w / e_l)^T`, where `s_l` is the runner-up's score.
 pub(crate) fn critical_price_of_residuals(residuals: &Residuals) -> u64 {
     let Residuals { won, lost, temperature_log2, level } = *residuals;
     if won == 0 {
@@ -67,7 +67,7 @@ pub(crate) fn critical_price_of_residuals(residuals: &Residuals) -> u64 {
     price_of(level, mantissa)
 }
 
-/// What a price against a far loser depends on.
+/// Inputs for computing a critical price from residuals.
 pub(crate) struct Residuals {
     /// The winner's residual when the decision began.
     pub(crate) won: u64,
@@ -95,7 +95,7 @@ fn normalised(distance: u128) -> (u64, u32) {
 /// floor(2^(level / 64) * mantissa), with the mantissa in [1, 2) as Q62.
 #[inline(always)]
 fn price_of(level: i64, mantissa: u64) -> u64 {
-    // Below -2 octaves nothing is left of a mantissa below 4.
+    // Below -2 octaves, a mantissa under 4 rounds down to zero.
     if level < -2 * i64::from(LEVELS_PER_OCTAVE) {
         return 0;
     }
@@ -111,8 +111,8 @@ mod tests {
     use crate::scale::Scale;
     use std::vec::Vec;
 
-    // Goal: the formula of the design, b_w (delay_w / gap)^T, within its error bound, for every
-    // temperature, quality and bid of a grid.
+    // Prices match b_w (delay_w / gap)^T within the error bound across temperatures, qualities and
+    // bids.
     #[test]
     fn matches_the_ratio_form() {
         for m in 0..=4u32 {
@@ -145,8 +145,8 @@ mod tests {
         critical_price(&Threshold { won, lost, temperature_log2, level })
     }
 
-    // Goal: the winner's bid cancels, and the form with residuals gives the same price. Method:
-    // one residual and one losing clock, many bids.
+    // With fixed clocks, the price is independent of the winner's bid and matches the residual
+    // formula.
     #[test]
     fn the_own_bid_cancels() {
         for m in 0..=4u32 {
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    // Goal: the ends: spent clocks, equal keys, the longest gap.
+    // Covers expired clocks, equal keys and the largest gap.
     #[test]
     fn ends() {
         assert_eq!(price(0, 1 << 90, 2, 1500), 0);

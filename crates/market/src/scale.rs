@@ -1,11 +1,11 @@
-//! How long a residual lasts at a rate: the tick scale of the race.
+//! The tick scale, which converts between clock residuals and virtual time.
 //!
-//! A *rate* is `x`, the base-2 logarithm of lambda in 1/64 octave: score level times 2^m. The
-//! race runs in sub-ticks of 2^-32 tick. The scale's anchor is an octave A at or above the top
-//! racing rate; a bidder D octaves below the anchor waits `e * 2^D` units of 2^52 sub-ticks. Keys
-//! are at most 2^93 sub-ticks = 2^61 ticks ahead of virtual time, so that wrap-around comparison
-//! is safe; `e` is below 2^5.5, so that is where all rates down to 35 octaves under the anchor
-//! ring, and lower ones if their residual is short. Who rings later is kept in [`crate::far`].
+//! A *rate* is stored as `x`, the base-2 logarithm of lambda in 1/64 octaves: the score level times
+//! 2^m. Time advances in sub-ticks of 2^-32 tick. The *anchor* is an octave at or above the highest
+//! racing rate; a bidder D octaves below it waits `e * 2^D` units of 2^52 sub-ticks. Keys are at
+//! most 2^93 sub-ticks = 2^61 ticks ahead of virtual time, which makes wrapping comparison safe.
+//! Since `e` < 2^5.5, this range covers all rates down to 35 octaves below the anchor (*shallow*
+//! rates), and lower rates with small residuals. Other bidders are stored in [`crate::far`].
 
 use crate::fixed::{LN_BITS, low64, mul_high};
 use crate::grid::STEP;
@@ -16,7 +16,7 @@ const X_PER_OCTAVE: u32 = 64;
 const OCTAVES_PER_BUCKET: u32 = 4;
 /// Units of `x` in one bucket.
 const X_PER_BUCKET: u32 = X_PER_OCTAVE * OCTAVES_PER_BUCKET;
-/// Rates less than this many octaves under the anchor always ring before the horizon:
+/// Rates less than this many octaves under the anchor always expire before the horizon:
 /// 2^5.48 * 2^35 * 2^(52 + 32) < 2^124.5.
 const SHALLOW_OCTAVES: u32 = 35;
 /// How far ahead of virtual time a key may be, as a distance between nodes.
@@ -71,14 +71,14 @@ pub(crate) struct Depth {
 }
 
 impl Depth {
-    /// Whether every residual at this rate rings before the horizon.
+    /// Whether every residual at this rate expires before the horizon.
     #[inline(always)]
     pub(crate) const fn is_shallow(self) -> bool {
         self.octaves < SHALLOW_OCTAVES
     }
 
-    /// How far ahead residual `e` lasts at a shallow rate: e / lambda sub-ticks as a distance
-    /// between nodes. Rounded up to whole sub-ticks, after a 2^-32 of one is dropped.
+    /// Returns the delay e / lambda for a shallow rate, in key units. The result is truncated to
+    /// 2^-32 sub-tick and then rounded up to whole sub-ticks.
     #[inline(always)]
     pub(crate) fn shallow_delay(self, e: u64) -> u128 {
         debug_assert!(e <= crate::RESIDUAL_MAX, "residuals are bounded");
@@ -115,8 +115,8 @@ impl Depth {
         if distance > HORIZON { None } else { Some(distance.wrapping_add(FRACTION) & !FRACTION) }
     }
 
-    /// Residual that passes over a distance between nodes at this rate: floor(elapsed * lambda)
-    /// within 4 units of 2^-57, for a key that has not passed.
+    /// Returns the residual consumed over `distance` key units: floor(elapsed * lambda), within 4
+    /// units of 2^-57. The clock must not have expired.
     #[inline(always)]
     pub(crate) fn consumed(self, distance: u128) -> u64 {
         let Self { octaves, step } = self;
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::RESIDUAL_MAX;
 
-    // Goal: delay and consumption are inverse within rounding, over all depths.
+    // Delay and consumption are inverse within rounding, over all depths.
     #[test]
     fn delay_then_consume_returns_the_residual() {
         let scale = Scale::of_bucket(200);
@@ -200,7 +200,7 @@ mod tests {
         }
     }
 
-    // Goal: a higher rate never waits longer.
+    // A higher rate never waits longer.
     #[test]
     fn delay_is_monotone_in_rate() {
         let scale = Scale::of_bucket(40);
@@ -214,7 +214,7 @@ mod tests {
         }
     }
 
-    // Goal: the largest rate of any lawful bid has a bucket.
+    // The largest rate of any valid bid has a bucket.
     #[test]
     fn buckets_cover_every_rate() {
         let x_max = (u32::from(crate::grid::level_floor(1 << 62)) + 2 * 192) << 4;

@@ -1,6 +1,6 @@
 //! Counters of an auction.
 
-/// What an auction has done since it was made. All are counts.
+/// Auction counters, cumulative since creation except for `far`.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
@@ -12,9 +12,9 @@ pub struct Statistics {
     pub decisions_idle: u64,
     /// Calls of `bid` on a known bidder.
     pub bids: u64,
-    /// Of these: the bid stayed on its grid level, so nothing was done.
+    /// Bids that did not change the grid level and required no update.
     pub bids_unchanged: u64,
-    /// Of these: the bid was below its floor, so the bidder does not race.
+    /// Bids below the bidder's floor.
     pub bids_below_floor: u64,
     /// Bidders added, with or without a residual.
     pub added: u64,
@@ -24,6 +24,6 @@ pub struct Statistics {
     pub rescaled: u64,
     /// Times the tick scale moved, each O(racing bidders).
     pub scale_moves: u64,
-    /// Racing bidders whose clocks ring beyond the horizon of the heap, now.
+    /// Current number of racing bidders whose keys are beyond the heap's horizon.
     pub far: u64,
 }

@@ -1,5 +1,5 @@
-//! P6 (timing does not pay), P7 (clones do not pay), and grinding: what an account can try over
-//! time without seeing its clock.
+//! Tests that an account which cannot see its clock gains nothing from bid timing (P6), cloning
+//! processes (P7) or grinding draws.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -20,18 +20,18 @@ const VALUE_PPM: u64 = 3_000_000;
 const OTHERS: [u64; 5] = [2_000_000, 2_400_000, 2_800_000, 3_200_000, 3_600_000];
 const DECISIONS: u64 = 1_500_000;
 
-/// A strategy in the design's family: bid one level, then another, by an observable rule.
+/// A rule for switching between two bid levels, based on observable events.
 #[derive(Clone, Copy, Debug)]
 enum Rule {
-    /// The second level for `low` of every `period` decisions.
+    /// Uses the second bid level for `low` of every `period` decisions.
     Clock { period: u64, low: u64 },
-    /// The second level for so many decisions after a win.
+    /// Uses the second bid level for this many decisions after a win.
     AfterWin(u64),
-    /// The second level once it has waited so long.
+    /// Uses the second bid level after waiting this many decisions.
     AfterWait(u64),
 }
 
-/// What a strategy needs of a mechanism; the player is bidder 0.
+/// The mechanism that a strategy plays against. The player is bidder 0.
 trait Game {
     fn bid(&mut self, bid_ppm: u64);
     fn decide(&mut self) -> (usize, f64);
@@ -98,8 +98,8 @@ const RULES: [Rule; 9] = [
     Rule::AfterWait(15),
 ];
 
-// P6. The best of 45 timed strategies gains at most one per cent over the truth, which is about
-// the noise of the estimate.
+// P6. The best of 45 timing strategies beats truthful bidding by at most 1 %, roughly the sampling
+// noise.
 #[test]
 fn timing_does_not_pay() {
     let truth = utility(&mut ours(1), RULES[0], [VALUE_PPM; 2], 2 * DECISIONS);
@@ -148,15 +148,15 @@ fn unrescaled_keys_are_found() {
     assert!(lawful <= 1.01, "{lawful}");
 }
 
-// P7. An account has one clock on a cell, however many processes it has: a second bidder is
-// refused, and heads that take turns decide nothing.
+// P7. An account has one clock per cell regardless of its process count. A second bidder is
+// rejected, and changing the process at the head of its queue does not affect decisions.
 #[test]
 fn clones_do_not_pay() {
     let (mut single, mut many) = (ours(7), ours(7));
     assert_eq!(many.0.add(0), Err(AuctionError::AccountPresent { account: 0 }));
     let mut random = Random(8);
     for now in 0..100_000u64 {
-        // Sixteen processes: the head changes all the time, and bids, sleeps and wakes for all.
+        // Simulate sixteen processes that take turns bidding, sleeping and waking for the account.
         for _ in 0..random.below(4) {
             match random.below(3) {
                 0 => many.bid(1_000_000 + random.below(9_000_000)),
@@ -168,10 +168,10 @@ fn clones_do_not_pay() {
         many.bid(VALUE_PPM);
         let (one, other) = (single.decide(), many.decide());
         assert_eq!(one.0, other.0, "decision {now}");
-        // Clocks that were taken often may differ by a unit in 2^57.
+        // Frequently updated clocks may differ by one unit of 2^-57.
         assert!((one.1 - other.1).abs() <= 2.0, "decision {now}: {one:?} {other:?}");
     }
-    // Sixteen accounts would pay, which is why accounts are guarded, not processes.
+    // Sixteen separate accounts would profit, which is why account creation is restricted.
     let mut bids = vec![VALUE_PPM; 16];
     bids.extend(OTHERS);
     let (mut sybils, _) = auction(1, 7, &bids);
@@ -195,7 +195,7 @@ fn leaving_does_not_redraw() {
         auction.sleep(id).unwrap();
         assert_eq!(auction.remove(id), Ok(first));
     }
-    // Another cell is another clock.
+    // Each cell draws an independent clock.
     let other = maxwell_market::AuctionConfig { cell: 1, ..config(2, 9) };
     let mut other = Auction::new(other).unwrap();
     let id = other.add(5).unwrap();

@@ -1,6 +1,6 @@
-//! P4 (the law of winners and prices), P5 (the law test finds two mistakes), P8 (waits), P9
-//! (limits), P10 (welfare), P14 (run lengths), P15 (the law of k slots). Method: fixed seeds, at
-//! least 10^6 decisions, statistics as standard normals with a limit of 4.
+//! Statistical tests: winner and price distributions (P4), mutation detection (P5), waits (P8),
+//! temperature limits (P9), welfare (P10), run lengths (P14) and k slots (P15). Seeds are fixed,
+//! samples are on the order of 10^6 decisions, and z-scores must stay below 4.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -20,11 +20,11 @@ use maxwell_market::{Auction, BidderId};
 
 const DECISIONS: usize = 1_000_000;
 
-/// What the law test drives.
+/// A mechanism under statistical test.
 trait Mechanism {
     fn set_bid(&mut self, i: usize, bid: f64);
     fn decide(&mut self) -> (usize, f64);
-    /// The bids that race.
+    /// Returns the effective bids.
     fn bids(&self) -> Vec<f64>;
 }
 
@@ -73,8 +73,8 @@ fn model(mutation: Mutation, m: u8, seed: u64) -> Model {
     Model(Race::new(mutation, m, seed, &scaled), bids)
 }
 
-/// Bids stand still: winners are independent with softmax probabilities. Returns the statistics
-/// of winners and of pairs of consecutive winners.
+/// With constant bids, winners should be independent with softmax probabilities. Returns z-scores
+/// for single winners and consecutive pairs.
 fn standing_law(mechanism: &mut impl Mechanism, m: u8) -> (f64, f64) {
     let shares = shares(&mechanism.bids(), m);
     let n = shares.len();
@@ -149,7 +149,7 @@ fn the_law_test_finds_mutations() {
     assert!(changing > 20.0, "keys that are not rescaled passed: {changing}");
 }
 
-// Sleep, wake, leave, return, quality: the law of whoever races.
+// The distribution holds across sleep, wake, removal, re-entry and quality changes.
 #[test]
 fn winners_follow_the_softmax_through_sleep_and_quality() {
     let (mut auction, ids) = auction(2, 14, &BIDS);
@@ -167,7 +167,7 @@ fn winners_follow_the_softmax_through_sleep_and_quality() {
                 auction.set_quality(ids[i], qualities[i]).unwrap();
             }
             _ => {
-                // The id comes back: it is the last that was freed.
+                // The most recently freed ID is reused.
                 let awake = auction.is_racing(ids[i]);
                 let bid = auction.bid_ppm(ids[i]).unwrap();
                 let residual = auction.remove(ids[i]).unwrap();
@@ -197,7 +197,7 @@ fn winners_follow_the_softmax_through_sleep_and_quality() {
     assert!(z.iter().all(|z| z.abs() < 4.0), "{z:?}");
 }
 
-// P4. The law of prices equals the oracle's closed form, bidder by bidder.
+// P4. The distribution of prices equals the oracle's closed form, bidder by bidder.
 #[test]
 fn prices_follow_the_oracle() {
     for m in [0u8, 1, 2, 4] {
@@ -250,7 +250,7 @@ fn mean_price_of_the_truthful_lottery() {
     }
 }
 
-// P9. Cold, the auction approaches exact Vickrey; at T = 1 shares are those of a lottery.
+// P9. The auction approaches Vickrey as T falls, and is a proportional lottery at T = 1.
 #[test]
 fn limits_of_temperature() {
     let bids = [1_100_000, 4_000_000, 9_000_000, 20_000_000];
@@ -327,7 +327,7 @@ fn welfare_is_bounded_below() {
     }
 }
 
-// P14. Runs of a hot winner, which stays at the root lazily, have the geometric law.
+// P14. A dominant bidder, which stays at the heap root, has geometric run lengths.
 #[test]
 fn run_lengths_are_geometric() {
     let mut bids = [1_010_000u64; 50];
@@ -351,7 +351,7 @@ fn run_lengths_are_geometric() {
     assert!(lazy > 0.7, "most decisions leave the heap alone: {lazy}");
 }
 
-// P15. Two slots at once have the law of Plackett and Luce, and losers' clocks stay lawful.
+// P15. Two-slot decisions follow the Plackett-Luce distribution without biasing losers' clocks.
 #[test]
 fn two_slots_follow_plackett_and_luce() {
     let (mut auction, ids) = auction(1, 24, &BIDS);

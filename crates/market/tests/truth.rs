@@ -1,5 +1,6 @@
-//! P1 (truthful), P2 (individually rational), P3 (monotone), P15 (k slots): per decision, for
-//! every realisation of the clocks. Method: the same auction, cloned, with one bid changed.
+//! Per-decision properties for every realisation of the clocks: truthfulness (P1), individual
+//! rationality (P2), monotonicity (P3) and k slots (P15). Tests clone an auction and change one
+//! bid.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -15,7 +16,7 @@ use common::{RESERVE_PPM, auction};
 use maxwell_market::{Auction, BidderId, Decision};
 use proptest::prelude::*;
 
-/// Room for rounding prices to whole ppm, and for keys to sub-ticks.
+/// Tolerance for rounding prices to whole ppm and keys to sub-ticks.
 const ROUNDING_PPM: i128 = 3;
 
 #[derive(Clone, Debug)]
@@ -93,8 +94,8 @@ proptest! {
     fn truth_is_dominant(instance in instance(), who in any::<prop::sample::Index>()) {
         let (auction, ids) = build(&instance);
         let id = ids[who.index(ids.len())];
-        // A value on the grid, so that the truth can be told exactly; and one off it, where it
-        // can be told up to one step of the grid, 2^(1/64) - 1 < 1.1 %.
+        // An on-grid value can be bid exactly. An off-grid value can be bid to within one step,
+        // 2^(1/64) - 1 < 1.1 %.
         let raw = instance.bids[who.index(ids.len())];
         let on_grid = auction.bid_ppm(id).unwrap();
         for (value, step) in [(on_grid, 0), (raw.min(256 * RESERVE_PPM), raw / 90)] {

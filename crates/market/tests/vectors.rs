@@ -1,4 +1,4 @@
-//! The checked-in vectors are what the example prints: decisions do not change unnoticed.
+//! Checks that the committed test vectors match the output of the `trace` example.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::unwrap_used,

@@ -1,8 +1,8 @@
-//! Prints scripted auctions with all draws, winners and prices as JSON: `vectors/auction.json`.
+//! Generates `vectors/auction.json`: scripted auctions with all draws, winners and prices.
 //!
-//! `cargo run -p maxwell-market --example trace > vectors/auction.json`. The tests of this crate
-//! check that the file is what this prints; the tests of `maxwell.reference` that the pure Python
-//! explanation of the mechanism, given the same draws, agrees on every winner and price.
+//! Run `cargo run -p maxwell-market --example trace > vectors/auction.json`. This crate's tests
+//! check that the file is current. The tests of `maxwell.reference` check that the Python reference
+//! implementation produces the same winners and prices from the same draws.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::print_stdout,

@@ -1,10 +1,10 @@
-//! The scripted auctions.
+//! Scripted auction scenarios for the test vectors.
 
 use maxwell_market::{Auction, AuctionConfig, BidderId, Decision, Residual};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// A linear congruential generator: the script, not the auction, needs it.
+/// A linear congruential generator that selects scenario events.
 struct Script(u64);
 
 impl Script {
@@ -27,7 +27,7 @@ struct Trace {
     events: Vec<String>,
 }
 
-/// The vectors file.
+/// Returns the contents of the test vector file.
 pub fn vectors() -> String {
     let scenarios: Vec<String> = (0..=4u8).map(scenario).collect();
     let about = "Scripted auctions of crates/market (example `trace`). e: 2^-57 units; prices: \
@@ -169,7 +169,7 @@ impl Trace {
         self.push(format!("[\"decide\",{slots},[{lines}]]"));
     }
 
-    /// All draws that the scenario used, as whoever knows the seed can compute them.
+    /// Recomputes from the seed every draw that the account used.
     fn draws(&self, account: u64) -> String {
         let wins = self.wins.get(&account).copied().unwrap_or(0);
         let first = {
@@ -178,7 +178,7 @@ impl Trace {
             auction.remove(id).unwrap().e
         };
         let later = (0..wins).map(|wins| {
-            // Win once, and leave with the fresh clock.
+            // Win once, then remove the bidder to read its next draw.
             let mut auction = Auction::new(self.config).unwrap();
             let id = auction.add_with_residual(Residual { account, e: 0, wins }).unwrap();
             auction.bid(id, 2_000_000).unwrap();

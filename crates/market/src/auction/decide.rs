@@ -1,4 +1,4 @@
-//! Decisions: one slot, and k slots at once.
+//! Winner selection and pricing for one slot or k slots.
 
 use alloc::vec::Vec;
 
@@ -9,27 +9,29 @@ use crate::heap::Node;
 use crate::price::{Residuals, Threshold, critical_price, critical_price_of_residuals};
 use crate::scale::HORIZON;
 
-/// The anchor follows the top rate down when someone is beyond the horizon and it is this many
-/// buckets above: 4 to 8 octaves.
+/// If far bidders exist, the anchor is lowered once it is this many buckets (4 to 8 octaves) above
+/// the highest rate.
 const SLACK_BUCKETS: u32 = 2;
-/// The horizon moves when virtual time has come this near to it: shallow rates ring at most
-/// 2^124.5 ahead, and 2^124.5 + 2^123 < 2^125.
+/// The horizon advances after this much virtual time. Shallow rates expire at most 2^124.5 ahead,
+/// and 2^124.5 + 2^123 < 2^125.
 const AGE_MAX: u128 = HORIZON / 4;
 
-/// The first losing clock.
+/// The losing bidder with the earliest key.
 struct Losing {
     index: u32,
-    /// Its node, where distances to it can be compared with the winners'.
+    /// The bidder's heap node, if it is on the same scale as the winners' nodes.
     node: Option<Node>,
 }
 
 impl Auction {
-    /// Decides one slot: the first key wins and pays the critical price; virtual time moves to
-    /// its key, and its next clock starts. The winner goes on racing; when its next key is still
-    /// the first, the heap is not touched. `None` when nobody races: the core sleeps.
+    /// Auctions one slot. Returns `None` if no bidder is racing.
     ///
-    /// O(1) for a winner that stays first, else O(log n); no allocation. O(n) when the range of
-    /// rates that race has moved by more than 2^35 (at T = 1/4 and quality one: practically never).
+    /// The earliest key wins and pays the critical price. Virtual time advances to that key, and
+    /// the winner stays in the race with a new clock.
+    ///
+    /// Does not allocate. O(1) if the winner's new key is still the earliest, otherwise O(log n).
+    /// O(n) when the range of racing rates has shifted by more than 2^35, which practically never
+    /// happens at T = 1/4 and quality one.
     #[inline]
     pub fn decide(&mut self) -> Option<Decision> {
         let Some(first) = self.heap.first() else {
@@ -50,7 +52,7 @@ impl Auction {
         let decision = self.decision(index, critical_ppm, runner_up);
         self.now = key;
         let stays = self.heap.replace_first(node, second);
-        // 2^64 decisions take longer than the machine lasts: nothing wraps.
+        // These counters cannot reach 2^64 in practice.
         self.statistics.decisions = self.statistics.decisions.wrapping_add(1);
         self.statistics.decisions_lazy =
             self.statistics.decisions_lazy.wrapping_add(u64::from(stays));
@@ -100,7 +102,7 @@ impl Auction {
         }
     }
 
-    /// Decides one slot where far bidders or long waits may matter, or nobody races.
+    /// Slow path for one slot: handles far bidders, very low rates and an empty race.
     #[cold]
     #[inline(never)]
     fn decide_slowly(&mut self) -> Option<Decision> {
@@ -111,9 +113,8 @@ impl Auction {
         decision
     }
 
-    /// Lets the anchor follow the top racing rate down when someone is beyond the horizon only
-    /// because it is too high, and moves a horizon that is too near. After it the top racing
-    /// bidder is in the heap.
+    /// If far bidders exist, lowers an anchor that is too high and advances a horizon that is too
+    /// close. Afterwards the highest-rate bidder is in the heap.
     pub(super) fn prepare(&mut self) {
         if self.far.is_empty() {
             return;
@@ -129,7 +130,7 @@ impl Auction {
         debug_assert!(self.heap.len() > 0, "the top rate rings before the horizon");
     }
 
-    /// The first clock of all that are left; when only far ones are, at their scale.
+    /// Returns the earliest remaining node, rescaling first if only far bidders remain.
     fn next_first(&mut self) -> Option<Node> {
         if self.heap.len() == 0
             && let Some(top) = self.census.top_bucket()
@@ -139,7 +140,7 @@ impl Auction {
         self.heap.first()
     }
 
-    /// The first of the clocks that are left once the winners have been taken out.
+    /// Returns the runner-up. The winners must already have been removed.
     fn losing(&mut self, same_scale: bool) -> Option<Losing> {
         if let Some(node) = self.heap.first() {
             return Some(Losing { index: node.index(), node: same_scale.then_some(node) });
@@ -153,7 +154,7 @@ impl Auction {
         first.map(|index| Losing { index, node: None })
     }
 
-    /// The critical price of a winner, from its node where that compares, else its residual.
+    /// Computes a winner's critical price from keys if comparable, otherwise from residuals.
     fn price(&self, winner: Node, residual: u64, losing: &Losing) -> u64 {
         if let Some(node) = losing.node {
             return self.price_of_distances(winner, node);
@@ -178,7 +179,7 @@ impl Auction {
         })
     }
 
-    /// Books a win: starts the winner's next clock at virtual time `next`, draws the one after.
+    /// Records a win, starts the winner's new clock at virtual time `next` and prefetches a draw.
     #[inline(always)]
     fn book(&mut self, index: u32, next: u128) {
         let bidder = &mut self.bidders[index as usize];
@@ -187,7 +188,7 @@ impl Auction {
         bidder.e_next = self.draws.draw(bidder.account, bidder.wins.wrapping_add(1));
     }
 
-    /// The decision for a winner that has been booked: its price is clamped to floor and bid.
+    /// Builds the decision for a recorded win, clamping the price between floor and bid.
     #[inline(always)]
     fn decision(&self, index: u32, critical_ppm: u64, runner_up: Option<u32>) -> Decision {
         let bidder = &self.bidders[index as usize];

@@ -73,8 +73,8 @@ fn sorted_nodes(auction: &Auction) -> Vec<Node> {
     nodes
 }
 
-/// Everybody that races, soonest first, without the heap: by keys, and by the logarithm of
-/// residual over rate where keys do not reach.
+/// Sorts all racing bidders without using the heap order: by key, and by log(residual / rate)
+/// beyond the horizon.
 fn sorted_racers(auction: &Auction) -> Vec<u32> {
     let mut far: Vec<u32> = auction.far.members().to_vec();
     let log_wait = |index: u32| {
@@ -89,7 +89,7 @@ fn sorted_racers(auction: &Auction) -> Vec<u32> {
     near.iter().map(|node| node.index()).chain(far).collect()
 }
 
-/// What an eager auction, without heap and laziness, decides: by sorting, with prices in f64.
+/// Computes reference decisions by sorting, with f64 prices.
 fn expected(auction: &Auction, slots: usize) -> Vec<(Decision, f64)> {
     let racers = sorted_racers(auction);
     let losing = racers.get(slots).copied();
@@ -221,8 +221,8 @@ impl Harness {
 }
 
 proptest! {
-    // P13, P14, P15, P2. Goal: whatever happens, the lazy indexed heap decides what sorting all
-    // clocks decides, prices lie between floor and bid, and every invariant holds.
+    // P13, P14, P15, P2. For any operation sequence, the heap matches the sorting reference, prices
+    // lie between floor and bid, and all invariants hold.
     #[test]
     fn lazy_equals_eager(
         m in 0..=4u8,
@@ -239,7 +239,7 @@ proptest! {
         }
     }
 
-    // P12. Goal: no decision depends on where virtual time starts, even across the wrap.
+    // P12. Decisions are independent of the initial virtual time, even across wraparound.
     #[test]
     fn virtual_time_can_be_shifted(
         m in 0..=4u8,
@@ -259,7 +259,7 @@ proptest! {
         prop_assert_eq!(here.auction.statistics(), there.auction.statistics());
     }
 
-    // P20. Goal: the same seed and calls give the same winners, prices and residuals.
+    // P20. The same seed and calls give the same winners, prices and residuals.
     #[test]
     fn replay_is_identical(m in 0..=4u8, ops in prop::collection::vec(op(), 1..200)) {
         let (mut first, mut second) = (Harness::new(m, 5), Harness::new(m, 5));
@@ -269,9 +269,9 @@ proptest! {
         }
     }
 
-    // Goal: between decisions only the last state counts: any number of changes that end where
-    // they began leave every clock and key bit for bit as it was. (The tick scale may move up,
-    // which re-expresses keys; at T = 1/4 and quality one it has its final range already.)
+    // Changes that are undone before the next decision leave all clocks and keys bit-identical.
+    // (Raising the tick scale would re-express keys, but at T = 1/4 and quality one it is already
+    // at its maximum here.)
     #[test]
     fn changes_within_a_decision_are_reversible(
         bids in prop::collection::vec(1_000_000..256_000_000u64, 2..20),
@@ -288,7 +288,7 @@ proptest! {
         for _ in 0..warm {
             auction.decide();
         }
-        // Once, so that every clock is taken at this virtual time.
+        // Advance every clock to the current virtual time.
         let touch = |auction: &mut Auction| {
             for (&id, &bid) in ids.iter().zip(&bids) {
                 auction.sleep(id).unwrap();
@@ -311,7 +311,7 @@ proptest! {
     }
 }
 
-// Goal: leaving and coming back with the residual is the same as having slept.
+// Removing and re-adding a bidder with its residual is equivalent to sleeping and waking it.
 #[test]
 fn residuals_survive_leaving() {
     let build = || {
@@ -342,7 +342,7 @@ fn residuals_survive_leaving() {
     }
 }
 
-// Goal: every error is returned, and leaves the auction as it was.
+// Every error is returned, and leaves the auction as it was.
 #[test]
 fn errors_change_nothing() {
     for (m, reserve) in [(5, 1), (0, 0), (0, (1 << 54) + 1), (255, 1)] {
@@ -378,7 +378,7 @@ fn errors_change_nothing() {
     auction.assert_invariants();
 }
 
-// Goal: alone, the winner pays its floor; with nobody, the core sleeps.
+// A sole bidder pays its floor, and an empty race yields no decision.
 #[test]
 fn alone_and_empty() {
     let mut auction = Auction::new(config(2, 0)).unwrap();
@@ -395,7 +395,7 @@ fn alone_and_empty() {
     assert_eq!(auction.statistics().decisions_idle, 4);
 }
 
-// Goal: extremes of reserve, rho, quality, residual and wins are total: no panic, lawful prices.
+// Extreme reserve, rho, quality, residual and win counts give valid prices without panicking.
 #[test]
 fn extremes_do_not_panic() {
     for m in 0..=4u8 {
@@ -426,9 +426,9 @@ fn extremes_do_not_panic() {
     }
 }
 
-// Goal: no rate is too low to be exact. Method: at T = 1/16 one bid of 256 reserves and two near 1
-// differ by 2^128 in rate. The high one wins at the price of the better low clock, which does not
-// depend on its own bid; when it leaves, the low ones race at their exact rates.
+// At T = 1/16, a bid of 256 reserves and two bids near 1 differ by 2^128 in rate. The high bidder's
+// price depends only on the earlier low clock, not on its own bid. Once it sleeps, the low bidders
+// race at their exact rates.
 #[test]
 fn ranges_beyond_the_horizon_are_exact() {
     let mut auction = Auction::new(config(4, 0)).unwrap();

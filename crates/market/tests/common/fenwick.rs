@@ -1,5 +1,6 @@
-//! The independent oracle: a Fenwick tree of integer rates that samples the winner directly, and
-//! the closed form of the critical price. Same law as the race, no clock in common with it.
+//! An independent test oracle that samples winners from a Fenwick tree of integer rates and
+//! computes critical prices in closed form. It has the same distribution as the race but uses no
+//! clocks.
 
 use super::random::Random;
 

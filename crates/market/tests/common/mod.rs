@@ -1,4 +1,4 @@
-//! What the integration tests share.
+//! Shared helpers for the integration tests.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod fenwick;
@@ -21,7 +21,7 @@ pub fn config(temperature_log2: u8, seed: u64) -> AuctionConfig {
     }
 }
 
-/// An auction in which everybody races.
+/// Creates an auction with one awake bidder per bid.
 pub fn auction(temperature_log2: u8, seed: u64, bids: &[u64]) -> (Auction, Vec<BidderId>) {
     let mut auction = Auction::new(config(temperature_log2, seed)).unwrap();
     let ids = (0u64..)
@@ -36,7 +36,7 @@ pub fn auction(temperature_log2: u8, seed: u64, bids: &[u64]) -> (Auction, Vec<B
     (auction, ids)
 }
 
-/// The bids as entered.
+/// Returns the effective bids.
 pub fn entered(auction: &Auction, ids: &[BidderId]) -> Vec<f64> {
     ids.iter().map(|&id| auction.bid_ppm(id).unwrap() as f64).collect()
 }
@@ -67,7 +67,7 @@ pub fn pearson_z(counts: &[u64], probabilities: &[f64]) -> f64 {
     chi_square_z(statistic, probabilities.iter().filter(|&&p| p > 0.0).count() as f64 - 1.0)
 }
 
-/// Kolmogorov and Smirnov's statistic of two samples, scaled: above 2.0 is p < 0.001.
+/// Returns the scaled two-sample Kolmogorov-Smirnov statistic. Above 2.0 means p < 0.001.
 pub fn smirnov(mut a: Vec<f64>, mut b: Vec<f64>) -> f64 {
     a.sort_by(f64::total_cmp);
     b.sort_by(f64::total_cmp);

@@ -1,5 +1,5 @@
-//! The race once more, in f64 and by linear search, with the two mistakes that the tests must be
-//! able to find. Each mutation changes one line.
+//! An f64 reference race using linear search, with two one-line mutations that the tests must
+//! detect.
 
 use super::random::Random;
 

@@ -1,4 +1,4 @@
-//! A seeded generator for tests and benches (SplitMix64); nothing of it is in the crate.
+//! A seeded SplitMix64 generator for tests and benchmarks only.
 
 pub struct Random(pub u64);
 
@@ -11,12 +11,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`, by multiplication.
+    /// Samples from `0..bound` by multiply-shift.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// In (0, 1].
+    /// Samples uniformly from (0, 1].
     pub fn unit(&mut self) -> f64 {
         ((self.next() >> 11) + 1) as f64 / (1u64 << 53) as f64
     }
@@ -25,7 +25,7 @@ impl Random {
         -self.unit().ln()
     }
 
-    /// Standard normal, by Box and Muller.
+    /// Samples a standard normal with the Box-Muller transform.
     pub fn normal(&mut self) -> f64 {
         (-2.0 * self.unit().ln()).sqrt() * (std::f64::consts::TAU * self.unit()).cos()
     }
