@@ -1,11 +1,11 @@
-//! Registering, running, proving and verifying the layers and networks of the side by side.
+//! Benchmarks model registration, inference, proving and verification.
 //!
-//! Goal: wall and CPU time and proof bytes of each case on this machine. Not: quality of a model; weights
-//! are random int8, multipliers as large as a table of 4,095 quotients allows (three byte limbs). Times are
-//! the best of several runs, CPU time is the process's. Output: one JSON object a line; `rerun_ms` is the
-//! integer forward pass on the same machine, what a verifier would do without a proof;
-//! `verify_over_rerun` compares CPU times. Proving is promised as a multiple of the forward pass, verifying
-//! as one of hashing the proof's bytes with BLAKE3, both of the same run.
+//! Reports wall time, process CPU time (both the best of several runs) and proof size as JSON
+//! Lines. Model accuracy is not measured: weights are random int8, and multipliers are as large as
+//! a table of 4,095 quotients allows (three byte limbs). `rerun_ms` is the integer forward pass,
+//! which a verifier would run without a proof; `verify_over_rerun` compares CPU times. Proving
+//! targets are multiples of the forward pass, and verification targets are multiples of hashing the
+//! proof with BLAKE3, both measured in the same run.
 //!
 //! `cargo bench -p maxwell-proofs --bench proofs [-- --smoke] [-- CASE] [-- --security 128]`
 #![allow(
@@ -24,7 +24,7 @@ use maxwell_proofs::model::{Architecture, Kind, Op, OpWeights, Table, Tensor, We
 use maxwell_proofs::params::Security;
 use maxwell_proofs::{Prepared, Profile, Statement, forward, verifier};
 
-/// Quotients reach from −REACH to REACH.
+/// Maximum absolute quotient.
 const REACH: i32 = 2047;
 
 struct Rng(u64);
@@ -43,14 +43,14 @@ struct Case {
     ops: Vec<Kind>,
     relu: bool,
     batch: usize,
-    /// Proving takes at most so many forward passes, hiding or not.
+    /// Maximum proving time as a multiple of the forward pass, with or without hiding.
     passes: f64,
-    /// Largest proof; a hiding one may have [`HIDING_BYTES`] more.
+    /// Maximum proof size. Hiding proofs are allowed [`HIDING_BYTES`] more.
     bytes: Option<f64>,
     runs: u32,
 }
 
-/// Verifying takes at most so many times what hashing the proof with BLAKE3 takes.
+/// Maximum verification time as a multiple of hashing the proof with BLAKE3.
 const HASHES: f64 = 80.0;
 const HIDING_BYTES: f64 = 100e3;
 
@@ -154,11 +154,11 @@ fn best<T>(runs: u32, mut work: impl FnMut() -> T) -> (f64, f64, T) {
     (wall, cpu, result.unwrap())
 }
 
-/// What a figure is held to.
+/// The target for a measurement.
 enum Bound {
     Nothing,
     AtMost(f64),
-    /// So many times the peer of this name, which took `value`.
+    /// At most `times` the named baseline's measured `value`.
     Times {
         times: f64,
         peer: &'static str,
@@ -166,7 +166,7 @@ enum Bound {
     },
 }
 
-/// One line; `extra` is more JSON members.
+/// Prints one result line. `extra` holds additional JSON members.
 fn print(
     (security, case): (Security, &str),
     (key, what): (&str, &str),
@@ -175,7 +175,7 @@ fn print(
     bound: &Bound,
     extra: &str,
 ) {
-    // What is promised is promised for 100 bits.
+    // Targets only apply at 100-bit security.
     let (group, held) = match security {
         Security::Bits100 => ("proofs", true),
         Security::Bits128 => ("proofs128", false),
@@ -204,7 +204,7 @@ fn print(
 /// Cases that are measured at 128 bits too.
 const CASES_128: [&str; 3] = ["dense_64", "mlp_784_128_64_10", "dense_1024"];
 
-/// Openings that the weights of hiding cases are registered for.
+/// Opening budget of the weight commitment in hiding cases.
 const OPENINGS: u32 = 16;
 
 fn measure(case: &Case, security: Security, smoke: bool, hiding: bool) {
@@ -215,7 +215,7 @@ fn measure(case: &Case, security: Security, smoke: bool, hiding: bool) {
         let profile = Profile::new(security, hiding.then_some(OPENINGS));
         Prepared::registered(architecture.clone(), &weights, profile, &seed).unwrap()
     };
-    // The budget of the last one is left for the runs.
+    // The proving runs use the last registration's opening budget.
     let (wall, cpu, prepared) = best(if smoke { 1 } else { 2 }, registered);
     let runs = if hiding { runs.min(OPENINGS) } else { runs };
     let name = if hiding { format!("{}.zk", case.name) } else { case.name.to_owned() };
@@ -246,7 +246,7 @@ fn measure(case: &Case, security: Security, smoke: bool, hiding: bool) {
     print(name, ("proof_bytes", "proof"), proof.bytes.len() as f64, "B", &bound, "");
 }
 
-/// Tier 1: one secret-vector check of the 768→3072 layer, beside the layer itself.
+/// Benchmarks the Freivalds check of the 768→3072 layer against running the layer.
 fn secret_vector(smoke: bool) {
     let case = cases().into_iter().find(|case| case.name == "ffn_768_3072").unwrap();
     let (architecture, weights) = build(&case);
@@ -268,10 +268,10 @@ fn secret_vector(smoke: bool) {
 
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    // `cargo bench` passes --bench; `cargo test` does not, and then it is as short as it can be.
+    // Only `cargo bench` passes --bench. Under `cargo test`, do a smoke run.
     let smoke =
         words.iter().any(|word| word == "--smoke") || !words.iter().any(|word| word == "--bench");
-    // All cases at 100 bits, and the few of `CASES_128` at 128 as well, unless asked for one security.
+    // Without --security, run all cases at 100 bits and `CASES_128` also at 128 bits.
     let asked = words.iter().position(|word| word == "--security").map(|place| place + 1);
     let only = asked.map(|place| {
         let bits = words.get(place).and_then(|word| word.parse().ok());

@@ -1,4 +1,4 @@
-// What a fuzzed verification is, shared by `tests/hostile.rs` and the libFuzzer target.
+// Verifier fuzzing harness shared by `tests/hostile.rs` and the libFuzzer target.
 
 use maxwell_proofs::model::{Architecture, Kind, Op, OpWeights, Table, Tensor, Weights, Window};
 use maxwell_proofs::{Header, Prepared, Profile, ProofError, Statement, verifier};
@@ -8,7 +8,7 @@ mod rng;
 
 pub(crate) use rng::Rng;
 
-/// Everything that a verifier is given.
+/// All inputs to the verifier.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Input {
     pub(crate) header: Vec<u8>,
@@ -19,7 +19,7 @@ pub(crate) struct Input {
     pub(crate) proof: Vec<u8>,
 }
 
-/// An honest proof and what it is about.
+/// A valid proof with its header and statement.
 pub(crate) struct Case {
     pub(crate) header: Vec<u8>,
     pub(crate) x: Vec<i16>,
@@ -40,7 +40,7 @@ impl Case {
     }
 }
 
-/// Decodes and verifies, as a verifier does with what a stranger sends.
+/// Decodes and verifies untrusted input.
 pub(crate) fn verdict(input: &Input) -> Result<(), ProofError> {
     let header = Header::from_bytes(&input.header)?;
     let statement = Statement {
@@ -52,7 +52,8 @@ pub(crate) fn verdict(input: &Input) -> Result<(), ProofError> {
     verifier::verify(&header, &statement, &input.proof)
 }
 
-/// A dense layer, a small perceptron, a convolution with pooling and addition, and a dense layer of 128 bits.
+/// Builds the seed cases: a dense layer, a small MLP, a convolution with pooling and addition, and
+/// a dense layer at 128-bit security.
 pub(crate) fn cases() -> Vec<Case> {
     let dense = |n| Kind::Dense { row_axes: 0, n };
     let square = |kernel| Window { kernel: [kernel; 2], strides: [1; 2], pads: [0; 4] };
@@ -96,7 +97,7 @@ fn case(profile: Profile, shape: &[usize], kinds: Vec<(Kind, usize)>) -> Case {
     Case { header: prepared.header().to_bytes(), x, y: proof.output, proof: proof.bytes }
 }
 
-/// Changes an honest input in one to three places; mostly the proof.
+/// Applies one to three mutations to a valid input, mostly to the proof.
 pub(crate) fn mutate(case: &Case, other: &Case, rng: &mut Rng) -> Input {
     let mut input = case.input();
     for _ in 0..=rng.below(3) {
@@ -120,7 +121,7 @@ pub(crate) fn mutate(case: &Case, other: &Case, rng: &mut Rng) -> Input {
     input
 }
 
-/// Bytes: flips, cuts, insertions, deletions, long tails.
+/// Applies a random byte-level flip, truncation, insertion, deletion, extension or swap.
 fn damage(bytes: &mut Vec<u8>, rng: &mut Rng) {
     if bytes.is_empty() {
         return;
@@ -144,7 +145,8 @@ fn damage(bytes: &mut Vec<u8>, rng: &mut Rng) {
     }
 }
 
-/// An element: zero, one, the largest, one that is not canonical, another one of the proof, or one more.
+/// Replaces a field element with 0, 1, p − 1, a non-canonical encoding, another element of the
+/// proof, or its successor.
 fn element(proof: &mut [u8], rng: &mut Rng) {
     const MODULUS: u64 = 0xffff_ffff_0000_0001;
     let words = proof.len() / 8;
@@ -152,7 +154,7 @@ fn element(proof: &mut [u8], rng: &mut Rng) {
         return;
     }
     let limit = if rng.below(2) == 0 { words } else { words.min(300) };
-    // Behind the 32 bytes of the first root everything is in words of 8 bytes.
+    // After the 32-byte root, the proof consists of 8-byte words.
     let at = 8 * rng.below(limit);
     let old = u64::from_le_bytes(proof[at..at + 8].try_into().unwrap());
     let from = 8 * rng.below(words);
@@ -167,7 +169,7 @@ fn element(proof: &mut [u8], rng: &mut Rng) {
     proof[at..at + 8].copy_from_slice(&word.to_le_bytes());
 }
 
-/// A stretch of another proof, or of this one from elsewhere.
+/// Overwrites a random range of `proof` with a random range of `other`.
 fn splice(proof: &mut [u8], other: &[u8], rng: &mut Rng) {
     let length = rng.below(proof.len().min(other.len()).min(2048));
     let (from, to) = (rng.below(other.len() - length), rng.below(proof.len() - length));

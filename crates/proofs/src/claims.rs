@@ -1,15 +1,16 @@
-//! Evaluation claims about committed and public vectors, and how claims on one matrix share one opening.
+//! Evaluation claims, and batching of all claims on a matrix into one opening.
 //!
-//! A claim on a block that fills rows is a row part (eq over the block's rows) times a column part (eq over
-//! the row). A claim on a block inside a row is a column part alone. Claims with the same column part, or in
-//! the same row, form a *group* with one vector of `C` values; one sum-check over the columns then brings all
-//! groups to one column point, and one combination of rows is opened there.
+//! A claim on a block that spans whole rows factors into a row part (eq over the block's rows) and
+//! a column part (eq over one row). A claim on a block smaller than a row has only a column part.
+//! Claims with the same column part, or in the same row, form a *group* that shares one vector of
+//! `C` values. One sum-check over the columns reduces all groups to a single column point, where
+//! one linear combination of rows is opened.
 
 use crate::extension::Extension;
 use crate::mle;
 use crate::params::Matrix;
 
-/// "The extension of this block is this at this point."
+/// A claim that a block's multilinear extension equals `value` at `point`.
 #[derive(Debug, Clone)]
 pub(crate) struct Claim<E, V> {
     /// Index of the block in its matrix.
@@ -22,7 +23,7 @@ pub(crate) struct Claim<E, V> {
 
 /// Claims that share a vector of columns.
 pub(crate) enum Group<E> {
-    /// Claims on blocks of at least a row with one column part: `(claim, block)` each.
+    /// Claims that share a column part, on blocks spanning at least one row.
     Large {
         /// The column part.
         columns: Vec<E>,
@@ -63,7 +64,7 @@ pub(crate) fn groups<E: Extension, V>(matrix: &Matrix, all: &[Claim<E, V>]) -> V
     groups
 }
 
-/// The point of a claim inside a row, as a point of the whole row.
+/// Extends the point of a claim on a sub-row block to a point on the whole row.
 pub(crate) fn row_point<E: Extension, V>(matrix: &Matrix, claim: &Claim<E, V>) -> Vec<E> {
     let offset = matrix.places[claim.block].offset;
     let high = matrix.blocks[claim.block].log_size..matrix.log_columns;
@@ -71,7 +72,8 @@ pub(crate) fn row_point<E: Extension, V>(matrix: &Matrix, claim: &Claim<E, V>) -
     claim.point.iter().copied().chain(high.map(bit)).collect()
 }
 
-/// Row factors of a claim on a block of at least a row, times a weight: one per row that exists.
+/// Returns a claim's coefficient for each stored row of its block, scaled by `weight`. The block
+/// must span at least one row.
 pub(crate) fn row_factors<E: Extension, V>(
     matrix: &Matrix,
     claim: &Claim<E, V>,
@@ -82,9 +84,12 @@ pub(crate) fn row_factors<E: Extension, V>(
     factors
 }
 
-/// Weights of the groups, powers of one challenge, and last that of the proximity row, a challenge of its own:
-/// so the combination is a line in it, and the proximity gap of a line is what it costs. With a mask the powers
-/// start at the first: weight 1 is the mask's alone, whose error could undo that of a group which had it too.
+/// Returns the group weights (powers of `base`) followed by the proximity row's weight.
+///
+/// The proximity weight is an independent challenge, so the combination is a line in it and the
+/// proximity gap for lines applies. When masked, exponents start at 1 rather than 0: weight 1 is
+/// reserved for the mask, because an error in the mask could cancel an error in a group of equal
+/// weight.
 pub(crate) fn group_weights<E: Extension>(
     base: E,
     proximity: E,
@@ -97,8 +102,9 @@ pub(crate) fn group_weights<E: Extension>(
     weights
 }
 
-/// The factors of all rows in the combination that is sent: groups with weights `by_group`, claims weighted by
-/// `by_claim`, the proximity row with the last weight, and the mask, of an element a column, with weight 1.
+/// Returns each row's coefficient in the opened combination. Groups are weighted by `by_group`,
+/// claims by `by_claim`, the proximity row by the last group weight, and the mask (one extension
+/// element per column) by 1.
 pub(crate) fn all_factors<E: Extension, V>(
     matrix: &Matrix,
     all: &[Claim<E, V>],
@@ -112,14 +118,14 @@ pub(crate) fn all_factors<E: Extension, V>(
     for (factor, random) in factors.iter_mut().zip(random) {
         *factor += last * *random;
     }
-    // The rows of the mask, times 1, X, …; the one behind them is in the proximity row alone.
+    // Mask rows are scaled by 1, X, …; the last one only contributes to the proximity row.
     for (power, factor) in factors[matrix.rows..].iter_mut().enumerate().take(E::DEGREE) {
         *factor += E::basis(power);
     }
     factors
 }
 
-/// The factors of the rows of values in the combination of groups.
+/// Returns each data row's coefficient in the weighted sum of groups.
 fn combined_factors<E: Extension, V>(
     matrix: &Matrix,
     all: &[Claim<E, V>],
@@ -151,7 +157,7 @@ mod tests {
     use super::*;
     use crate::extension::Cubic as E;
 
-    /// A group with the mask's weight could carry an error that the mask's value undoes.
+    /// If a group shared the mask's weight, a false mask value could cancel the group's error.
     #[test]
     fn no_group_has_the_weight_of_the_mask() {
         let [base, proximity] = [E::from_i64(5), E::from_i64(11)];

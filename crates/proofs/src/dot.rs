@@ -1,4 +1,4 @@
-//! Inner products of elements of E with values of F.
+//! Inner products of extension-field vectors with base-field vectors.
 
 use std::marker::PhantomData;
 
@@ -29,7 +29,7 @@ impl Sum {
     }
 }
 
-/// A sum for each coordinate of the factors, with `value` times a factor added.
+/// Adds `value` times each coordinate of `factor` to the corresponding accumulator.
 #[inline]
 fn plus<E: Extension>(sums: &E::Each<Sum>, factor: &E::Each<F>, value: F) -> E::Each<Sum> {
     E::each(|index| sums[index].plus(factor[index], value))
@@ -45,7 +45,7 @@ pub(crate) fn dot<E: Extension>(factors: &[E], values: &[F]) -> E {
     E::from_fn(|index| sums[index].reduced())
 }
 
-/// Factors of many inner products, coordinate by coordinate.
+/// Coefficients in coordinate-major layout, for repeated SIMD inner products.
 pub(crate) struct Factors<E> {
     length: usize,
     coordinates: Vec<F>,
@@ -59,7 +59,7 @@ impl<E: Extension> Factors<E> {
         Self { length: factors.len(), coordinates, of: PhantomData }
     }
 
-    /// Σ factor · value, over the shorter of the two: what [`dot`] gives.
+    /// Computes the same result as [`dot`] using SIMD.
     pub(crate) fn dot(&self, values: &[F]) -> E {
         let length = self.length.min(values.len());
         let (whole, rest) = values[..length].split_at(length - length % WIDTH);
@@ -114,7 +114,7 @@ mod tests {
         let expected: E = factors.iter().zip(&own).map(|(e, v)| e.scale(*v)).sum();
         prop_assert_eq!(dot(&factors, &own), expected);
 
-        // Rows of falling length, each `own` from another place on.
+        // The rows are successively shorter suffixes of one vector.
         let rows = factors.iter().enumerate().map(|(i, factor)| (&own[i..], *factor));
         for from in [0, 1, 70] {
             let mut out = vec![E::X; 90];
@@ -129,7 +129,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against one reduction a term; large numbers, so that carries happen.
+        /// Compares with reducing after every term, using large values to force carries.
         #[test]
         fn agrees_with_the_field(values in proptest::collection::vec([element(), element(), element(), element()], 0..200)) {
             agrees::<Quadratic>(&values)?;

@@ -1,4 +1,4 @@
-//! What can go wrong. Nothing here changes state: every function of the crate is pure.
+//! Proof system errors.
 
 /// An error of the proof system.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -7,14 +7,14 @@ pub enum ProofError {
     /// The model breaks a rule of the proof-model format; the caller should fix the model.
     #[error("model refused: {0}")]
     InvalidModel(String),
-    /// Input or output data does not fit the model; the caller passed something else than it registered.
+    /// The input or output data does not match the registered model.
     #[error("data refused: {0}")]
     InvalidData(String),
-    /// The proof does not convince the verifier: it is malformed, or the statement is false, or it was made
-    /// for another model, input, output or context. The statement must be treated as unproved.
+    /// Verification failed: the proof is malformed, the statement is false, or the proof is for a
+    /// different model, input, output or context. Treat the statement as unproved.
     #[error("proof rejected: {0}")]
     Rejected(&'static str),
-    /// A hiding commitment was opened as often as its randomness allows; refresh it.
+    /// A hiding commitment has exhausted its opening budget and must be refreshed.
     #[error("hiding budget spent: {0}")]
     BudgetSpent(String),
 }
@@ -25,5 +25,5 @@ impl ProofError {
     }
 }
 
-/// What functions of this crate return.
+/// A result whose error type is [`ProofError`].
 pub type Result<T> = std::result::Result<T, ProofError>;

@@ -1,8 +1,8 @@
-//! Extensions of the base field, where every challenge lives. Their size bounds the algebraic error of a proof:
-//! the quadratic one, |E| ≈ 2^128, serves 100 bits and the cubic one, |E| ≈ 2^192, serves 128.
+//! Extension fields from which challenges are drawn.
 //!
-//! Everything that talks about challenges is generic over [`Extension`] and compiled once for each of them; what
-//! is committed to stays in the base field and is not.
+//! The field size bounds a proof's algebraic soundness error. The quadratic extension (|E| ≈ 2^128)
+//! is used for 100-bit security and the cubic one (|E| ≈ 2^192) for 128-bit security. Code that
+//! handles challenges is generic over [`Extension`]; committed values stay in the base field.
 
 mod cubic;
 mod quadratic;
@@ -36,48 +36,49 @@ pub trait Extension:
     + MulAssign
     + 'static
 {
-    /// The degree.
+    /// The extension degree d.
     const DEGREE: usize;
     /// Bytes of an encoded element.
     const BYTES: usize = 8 * Self::DEGREE;
-    /// 0.
+    /// The additive identity.
     const ZERO: Self;
-    /// 1.
+    /// The multiplicative identity.
     const ONE: Self;
     /// A root of X^d − a.
     const X: Self;
 
-    /// Something for each coordinate.
+    /// An array with one `T` per coordinate.
     type Each<T: Copy>: Copy + IndexMut<usize, Output = T> + AsRef<[T]> + AsMut<[T]>;
 
-    /// Something for each coordinate, from its index.
+    /// Builds a per-coordinate array from a function of the coordinate index.
     fn each<T: Copy>(of: impl FnMut(usize) -> T) -> Self::Each<T>;
 
     /// The element c_0 + c_1·X + …
     fn from_coordinates(coordinates: Self::Each<F>) -> Self;
 
-    /// c_0, c_1, …
+    /// Returns the coordinates c_0, c_1, … in the basis 1, X, …
     fn coordinates(self) -> Self::Each<F>;
 
-    /// The multiplicative inverse; `None` of 0.
+    /// Returns the multiplicative inverse, or `None` for zero.
     fn inverse(self) -> Option<Self>;
 
-    /// Products of eight pairs at once, coordinate by coordinate: what [`Mul`] is to one, in a vectorised loop.
+    /// Multiplies eight pairs of elements in coordinate-major layout. This is the SIMD form of
+    /// [`Mul`].
     fn multiply_words(a: &Self::Each<Words>, b: &Self::Each<Words>) -> Self::Each<Words>;
 
-    /// The element whose coordinates are told by their index.
+    /// Builds an element from a function of the coordinate index.
     #[inline]
     fn from_fn(of: impl FnMut(usize) -> F) -> Self {
         Self::from_coordinates(Self::each(of))
     }
 
-    /// The element of a signed integer.
+    /// Embeds a signed integer.
     #[must_use]
     fn from_i64(value: i64) -> Self {
         Self::from(F::from_i64(value))
     }
 
-    /// X to a power below the degree.
+    /// Returns the basis element X^`power`. `power` must be less than the degree.
     #[must_use]
     fn basis(power: usize) -> Self {
         Self::from_fn(|index| if index == power { F::ONE } else { F::ZERO })
@@ -105,7 +106,7 @@ pub trait Extension:
         result
     }
 
-    /// `1, self, self², …`: `count` of them.
+    /// Returns the first `count` powers `1, self, self², …`.
     #[must_use]
     fn powers(self, count: usize) -> Vec<Self> {
         std::iter::successors(Some(Self::ONE), |last| Some(*last * self)).take(count).collect()
@@ -118,8 +119,8 @@ pub trait Extension:
         }
     }
 
-    /// The element of [`Extension::BYTES`] bytes; `None` of another number of them, or unless all coordinates
-    /// are canonical, so that no element has two encodings.
+    /// Decodes [`Extension::BYTES`] bytes. Returns `None` for a wrong length or a non-canonical
+    /// coordinate, so every element has exactly one encoding.
     #[must_use]
     fn read(bytes: &[u8]) -> Option<Self> {
         let (words, rest) = bytes.as_chunks::<8>();
@@ -136,7 +137,7 @@ pub trait Extension:
     }
 }
 
-/// The bytes of elements, one after the other.
+/// Concatenates the encodings of `elements`.
 #[must_use]
 pub fn to_bytes<E: Extension>(elements: &[E]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(E::BYTES * elements.len());
@@ -146,7 +147,7 @@ pub fn to_bytes<E: Extension>(elements: &[E]) -> Vec<u8> {
     bytes
 }
 
-/// A vector whose coordinates are changed one by one, each as a vector over F.
+/// Splits `elements` into one base-field vector per coordinate, transforms each and recombines.
 pub(crate) fn by_coordinate<E: Extension>(
     elements: &[E],
     mut change: impl FnMut(&mut Vec<F>),
@@ -180,7 +181,7 @@ pub fn inverses<E: Extension>(elements: &[E]) -> Option<Vec<E>> {
     Some(result)
 }
 
-/// The operators that follow from one of `Add`, `Sub` and `Mul`.
+/// Derives the assignment operators and `Sum` from `Add`, `Sub` and `Mul`.
 macro_rules! follow {
     ($name:ident) => {
         impl AddAssign for $name {
@@ -275,7 +276,6 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
-        /// Differential.
         #[test]
         fn quadratic_is_a_field(a in element::<Quadratic>(), b in element()) {
             agrees(a, b, 7)?;

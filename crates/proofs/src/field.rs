@@ -28,18 +28,18 @@ const GENERATOR: F = F(7);
 pub struct F(u64);
 
 impl F {
-    /// 0.
+    /// The additive identity.
     pub const ZERO: Self = Self(0);
-    /// 1.
+    /// The multiplicative identity.
     pub const ONE: Self = Self(1);
 
-    /// The element of a canonical number; `None` at or above the modulus.
+    /// Wraps a canonical value. Returns `None` if it is not below the modulus.
     #[must_use]
     pub const fn from_canonical(value: u64) -> Option<Self> {
         if value < MODULUS { Some(Self(value)) } else { None }
     }
 
-    /// The element of a word that [`crate::lanes`] made, which is canonical.
+    /// Wraps a result of [`crate::lanes`], which is already canonical.
     #[inline(always)]
     #[allow(clippy::inline_always, reason = "part of a vectorised loop")]
     pub(crate) fn of_lane(value: u64) -> Self {
@@ -68,14 +68,14 @@ impl F {
         reduce(value)
     }
 
-    /// The canonical number.
+    /// Returns the canonical representative.
     #[must_use]
     #[inline]
     pub const fn to_u64(self) -> u64 {
         self.0
     }
 
-    /// `self^exponent` by squaring; constant in the exponent's length only.
+    /// Computes `self^exponent` by square-and-multiply. Not constant-time.
     #[must_use]
     pub fn pow(self, mut exponent: u64) -> Self {
         let (mut base, mut result) = (self, Self::ONE);
@@ -89,7 +89,7 @@ impl F {
         result
     }
 
-    /// The multiplicative inverse (Fermat); `None` of 0.
+    /// Returns the multiplicative inverse by Fermat's little theorem, or `None` for zero.
     #[must_use]
     pub fn inverse(self) -> Option<Self> {
         if self == Self::ZERO { None } else { Some(self.pow(MODULUS - 2)) }
@@ -187,7 +187,7 @@ mod tests {
 
     const P: u128 = MODULUS as u128;
 
-    /// Numbers near the places where reductions go wrong, and any number.
+    /// Generates reduction edge cases and arbitrary elements.
     fn element() -> impl Strategy<Value = F> {
         prop_oneof![
             Just(0),
@@ -203,7 +203,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
-        /// Differential: against 128-bit remainders.
+        /// Compares with 128-bit modular arithmetic.
         #[test]
         fn agrees_with_remainders(a in element(), b in element(), wide in any::<u128>()) {
             let (x, y) = (u128::from(a.to_u64()), u128::from(b.to_u64()));

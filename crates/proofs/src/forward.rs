@@ -1,4 +1,4 @@
-//! The integer forward pass on padded tensors: what the prover commits to.
+//! The integer forward pass on padded tensors, which produces the prover's witness.
 
 mod linear;
 
@@ -11,13 +11,13 @@ use crate::model::{Architecture, Kind, Op, Tensor, Weights};
 /// Weights of one operation in the committed layout, `n·2^(K bits) + k`, and biases.
 #[derive(Debug, Clone, Default)]
 pub struct Packed {
-    /// Padded weights; only real channels.
+    /// Weights padded along K. Padding channels are omitted.
     pub weights: Vec<i16>,
-    /// Biases of real channels.
+    /// Biases, excluding padding channels.
     pub bias: Vec<i64>,
     /// log2 of the padded K.
     pub k_bits: usize,
-    /// Products are at most 2^23, so that 128 of them fit an i32.
+    /// Whether all products are at most 2^23, so that a sum of 128 fits in an i32.
     pub small_products: bool,
 }
 
@@ -59,7 +59,7 @@ pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<Packed> {
     weights.iter().enumerate().map(of).collect()
 }
 
-/// Everything the forward pass makes, over all padded cells.
+/// The witness produced by a forward pass, including padding cells.
 #[derive(Debug, Clone)]
 pub struct Trace {
     /// Padded tensors: the input, then one per operation.
@@ -71,16 +71,16 @@ pub struct Trace {
     /// Byte limbs of the remainders of each operation, lowest first (wider than a byte so that tests can
     /// break the range).
     pub limbs: Vec<Vec<Vec<u16>>>,
-    /// Uses of each table's (padded) entries.
+    /// Lookup multiplicities of each table's padded entries.
     pub table_uses: Vec<Vec<u32>>,
-    /// Uses of each byte.
+    /// Lookup multiplicities of each byte value.
     pub range_uses: Vec<u32>,
-    /// Uses of each value of the input's range; empty unless the input is hidden.
+    /// Lookup multiplicities of each value in the input range. Empty unless the input is hidden.
     pub input_uses: Vec<u32>,
 }
 
 impl Trace {
-    /// Counts the values of a hidden input.
+    /// Computes the range-check multiplicities of a hidden input.
     pub fn count_input(&mut self, input: &Tensor) {
         let mut uses = vec![0; 1 << layout::input_bits(input)];
         for value in &self.tensors[0] {
@@ -106,7 +106,7 @@ pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>>
         )));
     }
     let inside = |value: &i16| tensor.lo <= *value && *value <= tensor.hi;
-    // All of them without a branch for each; then the first wrong one, if any.
+    // Check all values branchlessly, and search for the invalid one only on failure.
     let wrong = if values.iter().fold(true, |all, value| all & inside(value)) {
         None
     } else {
@@ -127,7 +127,7 @@ pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>>
     Ok(cells)
 }
 
-/// The real cells of a padded tensor.
+/// Strips the padding from a tensor.
 #[must_use]
 pub fn unpadded(tensor: &Tensor, batch: usize, cells: &[i16]) -> Vec<i16> {
     let mut values = vec![0; tensor.len() * batch];
@@ -169,7 +169,7 @@ pub fn run(
     Ok(trace)
 }
 
-/// The bits below and of the channel axis of an operation's output.
+/// Returns the bit offset and bit width of the channel axis in an operation's output index.
 #[must_use]
 pub fn channel_axis(architecture: &Architecture, index: usize) -> (usize, usize) {
     let bits = layout::axis_bits(&architecture.tensors()[index + 1], 1);

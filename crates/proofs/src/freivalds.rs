@@ -1,10 +1,10 @@
-//! Tier 1: the secret-vector check of a product (Freivalds 1979, precomputed as in Slalom, Tramèr and
-//! Boneh 2019). For an auditor on the same machine who keeps a secret; it convinces nobody else.
+//! Tier 1 verification: Freivalds' matrix product check (1979), precomputed as in Slalom (Tramèr
+//! and Boneh 2019). It relies on a local auditor's secret and is not publicly verifiable.
 //!
-//! The auditor draws a secret r and keeps W·r. Whoever ran the layer hands over the accumulators *before*
-//! learning anything about r; the auditor compares ⟨x, W·r⟩ with ⟨acc − bias, r⟩ modulo p. A wrong row passes
-//! with probability 1/p ≈ 2^−64, for each check. After a rejection r must be replaced: the answer itself tells
-//! the other side something about r.
+//! The auditor draws a secret r and stores W·r. The worker submits its accumulators *before*
+//! learning anything about r, and the auditor compares ⟨x, W·r⟩ with ⟨acc − bias, r⟩ modulo p. An
+//! incorrect row passes each check with probability 1/p ≈ 2^−64. Replace r after a rejection,
+//! because the verdict leaks information about it.
 
 use rayon::prelude::*;
 
@@ -14,7 +14,7 @@ use crate::field::F;
 /// Accumulators are shifted by this to be unsigned; larger ones take the slow path.
 const SHIFT: u64 = 1 << 46;
 
-/// The secret of one matrix of weights.
+/// The auditor's precomputed secret for one weight matrix.
 pub struct Secret {
     /// r, one number per output channel.
     r: Vec<u64>,
@@ -59,7 +59,7 @@ impl Secret {
         Ok(Self { r: plain(&r), wr: plain(&wr), constant, shifted })
     }
 
-    /// Inputs of a row, K.
+    /// Returns K, the number of inputs per row.
     #[must_use]
     pub fn inputs(&self) -> usize {
         self.wr.len()
@@ -74,8 +74,8 @@ impl Secret {
         self.row(x.iter().copied(), accumulators.iter().copied())
     }
 
-    /// [`Secret::check`] for every row of little-endian bytes: int16 inputs, int64 accumulators, as many
-    /// rows of both.
+    /// Applies [`Secret::check`] to every row of little-endian int16 inputs and int64 accumulators.
+    /// Both must have the same number of rows.
     #[must_use]
     pub fn check_bytes(&self, x: &[u8], accumulators: &[u8]) -> bool {
         let (rows, ends) =
@@ -117,7 +117,7 @@ impl Secret {
                 return left + self.shifted == F::from_u128(sum);
             }
         }
-        // Two int64 apart by a multiple of p: one of them is beyond ±2^62.
+        // If two distinct int64 values are congruent modulo p, one is outside ±2^62.
         let right: F =
             accumulators.zip(&self.r).map(|(acc, r)| F::from_i64(acc) * F::from_u64(*r)).sum();
         left == right
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// Accumulators beyond 2^46 are compared too, the slow way.
+    /// Accumulators above 2^46 are checked by the slow path.
     #[test]
     fn large_accumulators_are_exact() {
         let bias = [1 << 61, -(1 << 61), 5];

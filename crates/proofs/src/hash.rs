@@ -1,7 +1,8 @@
-//! BLAKE3 of many short messages of one length at once, a message a vector lane.
+//! Batched BLAKE3 for short messages of equal length, one message per SIMD lane.
 //!
-//! The digests are those of [`blake3::keyed_hash`]: BLAKE3's own vectorised compression is asked for the same
-//! chunk of many messages instead of for many chunks of one (BLAKE3 specification, 2021, §2.1, §2.4, §5.3).
+//! Digests match [`blake3::keyed_hash`]. BLAKE3's vectorised compression function is applied to the
+//! same chunk of many messages instead of many chunks of one message (BLAKE3 specification, 2021,
+//! §2.1, §2.4, §5.3).
 
 use blake3::platform::Platform;
 use blake3::{BLOCK_LEN, CHUNK_LEN, IncrementCounter};
@@ -15,7 +16,7 @@ const PARENT: u8 = 1 << 2;
 const ROOT: u8 = 1 << 3;
 const KEYED_HASH: u8 = 1 << 4;
 
-/// The keyed hashes of messages of one length that lie one after the other, `count` of them.
+/// Computes keyed hashes of `count` concatenated messages of equal length.
 pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest> {
     let width = messages.len() / count.max(1);
     debug_assert_eq!(messages.len(), width * count, "BUG: messages of one length");
@@ -35,7 +36,7 @@ pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest
     lanes.tree(&(0..width.div_ceil(CHUNK_LEN)).map(chunk).collect::<Vec<_>>(), ROOT)
 }
 
-/// One message a lane.
+/// A keyed hasher that processes one message per SIMD lane.
 struct Lanes<'a> {
     platform: Platform,
     key: &'a [u8; 32],
@@ -84,8 +85,8 @@ impl Lanes<'_> {
         values
     }
 
-    /// The hashes of messages from the values of their chunks: to the left of a node are as many chunks as a power
-    /// of two can be.
+    /// Merges chunk chaining values into one hash per message. Each left subtree holds the largest
+    /// possible power-of-two number of chunks.
     fn tree(&self, chunks: &[Vec<Digest>], root: u8) -> Vec<Digest> {
         if let [values] = chunks {
             return values.clone();
@@ -132,7 +133,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Differential: BLAKE3's public function, message by message.
+        /// Compares with `blake3::keyed_hash` on each message.
         #[test]
         fn hashes_as_one_by_one(key: [u8; 32], width in 0_usize..8000, count in 0_usize..40, seed: u64) {
             let mut messages = vec![0; width * count];
@@ -144,7 +145,7 @@ mod tests {
         }
     }
 
-    /// Every count of whole blocks, with and without a rest, and the first of a second chunk.
+    /// Covers every length up to one chunk plus one block.
     #[test]
     fn every_width_of_a_chunk() {
         let messages: Vec<u8> = (0..19 * CHUNK_LEN).map(|index| (index * 7 % 251) as u8).collect();

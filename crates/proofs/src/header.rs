@@ -1,4 +1,4 @@
-//! What a verifier holds of a registered model, and the statement that a proof is about.
+//! The verifier's public inputs: the model header and the statement being proved.
 
 use crate::error::{ProofError, Result};
 use crate::hiding;
@@ -14,24 +14,24 @@ const MAGIC: &[u8; 4] = b"MQH1";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Profile {
-    /// 100 bits, provable, nothing hidden.
+    /// Provable 100-bit soundness without hiding.
     Plain100,
-    /// 100 bits, provable, weights and activations hidden.
+    /// Provable 100-bit soundness with hidden weights and activations.
     Hiding100 {
-        /// How often the commitment to the weights may be opened.
+        /// Maximum number of openings of the weight commitment.
         openings: u32,
     },
-    /// 128 bits, provable, nothing hidden.
+    /// Provable 128-bit soundness without hiding.
     Plain128,
-    /// 128 bits, provable, weights and activations hidden.
+    /// Provable 128-bit soundness with hidden weights and activations.
     Hiding128 {
-        /// How often the commitment to the weights may be opened.
+        /// Maximum number of openings of the weight commitment.
         openings: u32,
     },
 }
 
 impl Profile {
-    /// The profile of a security whose weights may be opened so often; of one that hides nothing without.
+    /// Creates a hiding profile with the given opening budget, or a plain profile for `None`.
     #[must_use]
     pub fn new(security: Security, openings: Option<u32>) -> Self {
         match (security, openings) {
@@ -53,7 +53,7 @@ impl Profile {
         std::iter::once(code).chain(openings.into_iter().flatten()).collect()
     }
 
-    /// Reads a profile from the front.
+    /// Decodes a profile and returns the remaining bytes.
     fn from_bytes(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (code, rest) = bytes.split_first()?;
         let security = match code {
@@ -70,7 +70,7 @@ impl Profile {
         allowed.then(|| (Self::new(security, Some(openings)), rest))
     }
 
-    /// How likely a false statement is to be accepted, at most.
+    /// Returns the soundness level.
     #[must_use]
     pub fn security(self) -> Security {
         match self {
@@ -79,7 +79,7 @@ impl Profile {
         }
     }
 
-    /// How often the commitment to the weights may be opened; `None` of a profile that hides nothing.
+    /// Returns the weight commitment's opening budget, or `None` for a plain profile.
     #[must_use]
     pub fn openings(self) -> Option<u32> {
         match self {
@@ -125,7 +125,7 @@ impl Header {
         Ok(Self { architecture, profile, weight_root: *root })
     }
 
-    /// D_M, which names the model everywhere.
+    /// Returns the model digest D_M, which identifies the model.
     #[must_use]
     pub fn digest(&self) -> Digest {
         blake3::derive_key("maxwell 2026 proof model digest v1", &self.to_bytes())
@@ -148,7 +148,7 @@ impl Header {
         weight_matrix(&self.architecture, self.profile.security())
     }
 
-    /// The matrix of a proof's own commitment.
+    /// Returns the matrix layout of the witness commitment.
     pub(crate) fn column_matrix(&self, batch: usize) -> Matrix {
         let columns = layout::columns(&self.architecture, batch);
         let blocks: Vec<_> = columns.iter().map(|(_, block)| *block).collect();
@@ -162,17 +162,17 @@ pub(crate) fn weight_matrix(architecture: &Architecture, security: Security) -> 
     Matrix::new(security, &blocks.iter().map(|(_, block)| *block).collect::<Vec<_>>())
 }
 
-/// What is proved: the model on these inputs gives these outputs, in this context.
+/// The claim that a model maps `input` to `output`, bound to `context`.
 #[derive(Debug, Clone, Copy)]
 pub struct Statement<'a> {
-    /// Inferences.
+    /// Number of inferences.
     pub batch: usize,
     /// `batch` input tensors, row-major.
     pub input: &'a [i16],
     /// `batch` output tensors, row-major.
     pub output: &'a [i16],
-    /// Whatever the proof is bound to: the canonical bytes of a claim record, or nothing. A proof is valid
-    /// for these bytes only.
+    /// Application data bound to the proof: a canonical claim record, or empty. The proof is only
+    /// valid for these bytes.
     pub context: &'a [u8],
 }
 
@@ -190,7 +190,7 @@ impl Statement<'_> {
         Ok(())
     }
 
-    /// The same when the input is hidden behind a commitment: it is not in the statement.
+    /// Checks sizes and limits for a hidden-input statement, whose `input` must be empty.
     pub(crate) fn check_hidden(&self, architecture: &Architecture) -> Result<()> {
         check_hidden_batch(architecture, self.batch)?;
         if !self.input.is_empty() || self.output.len() != architecture.output().len() * self.batch {
@@ -206,7 +206,7 @@ impl Statement<'_> {
         transcript
     }
 
-    /// The transcript with everything public in it, before the first challenge.
+    /// Creates a transcript that has absorbed the model digest and the whole statement.
     pub(crate) fn transcript(&self, digest: &Digest) -> Transcript {
         let bytes =
             |values: &[i16]| -> Vec<u8> { values.iter().flat_map(|v| v.to_le_bytes()).collect() };
@@ -220,7 +220,8 @@ impl Statement<'_> {
     }
 }
 
-/// [`check_batch`] for a hidden input, which is looked up as well, in a range that must contain the padding.
+/// Extends [`check_batch`] for hidden inputs, which add range lookups. The input range must contain
+/// the padding value 0.
 pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> Result<()> {
     check_batch(architecture, batch)?;
     let input = architecture.input();
@@ -232,7 +233,7 @@ pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> R
     Ok(())
 }
 
-/// Refuses a batch that is empty, too large, or makes a tensor too large.
+/// Rejects a batch that is empty, too large, or makes a tensor too large.
 pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<()> {
     let largest = layout::log2_ceil(limits::CELLS);
     let fits = (1..=limits::BATCH).contains(&batch)
@@ -241,7 +242,7 @@ pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<(
     if fits { Ok(()) } else { Err(ProofError::InvalidData(format!("a batch of {batch}"))) }
 }
 
-/// The openings of two hiding headers that may be linked: equal but for their roots.
+/// Checks that two hiding headers differ only in their roots, and returns their opening budget.
 pub(crate) fn check_link(old: &Header, new: &Header) -> Result<u32> {
     let same = old.profile == new.profile && old.architecture == new.architecture;
     old.profile.openings().filter(|_| same).ok_or_else(|| {
@@ -249,7 +250,7 @@ pub(crate) fn check_link(old: &Header, new: &Header) -> Result<u32> {
     })
 }
 
-/// The transcript of the proof that two headers are of the same weights.
+/// Creates the transcript for proving that two headers commit to the same weights.
 pub(crate) fn link_transcript(old: &Header, new: &Header) -> Transcript {
     let mut transcript = Transcript::new("maxwell 2026 proof model link v1");
     transcript.absorb("old", &old.digest());

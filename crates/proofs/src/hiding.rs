@@ -1,13 +1,14 @@
-//! Sizes of the hiding mode: derived from the header and the batch alone, by prover and verifier alike.
+//! Parameters of hiding proofs. Prover and verifier derive them from the header and batch size.
 //!
-//! All trees are opened at the same random places. The code words of the weights (of commitments from outside)
-//! have length `n_w`; those of a proof's own matrix (values, masks, pads) are at most as long, `n_a = n_w /
-//! 2^fold`, and place `q` of the first is place `q >> fold` of the second. The mask of the weights is new for
-//! every proof, so it cannot lie in their tree: its code words, of length `n_w`, hang below the leaves of the
-//! proof's own tree, `2^fold` places a leaf, hashed one by one, so that a place that is not asked for stays
-//! hidden.
+//! All Merkle trees are opened at the same random positions. *External* commitments (weights and
+//! hidden inputs) have codewords of length `n_w`. The witness commitment (values, masks and
+//! one-time pads) has length `n_a = n_w / 2^fold`, so external position `q` maps to witness
+//! position `q >> fold`. External masks are fresh for every proof and cannot be part of the
+//! external trees. Their codewords, of length `n_w`, form subtrees under the witness tree's leaves,
+//! with `2^fold` positions per leaf. Each position is hashed separately so that unqueried positions
+//! stay hidden.
 //!
-//! docs/design/proofs.md has the construction, docs/concepts/proofs.md what it costs in soundness.
+//! See docs/design/proofs.md for the construction and docs/concepts/proofs.md for its soundness.
 
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
@@ -15,53 +16,56 @@ use crate::layout::{self, Block, log2_ceil};
 use crate::model::{Architecture, Kind};
 use crate::params::{LOG_COLUMNS, Matrix, Security, queries};
 
-/// Rows of the mask of a combination, for challenges of a degree. So many as the degree, times 1, X, …, are a
-/// random vector over E; one more makes the factors, after the proximity weights are added, span E over F unless
-/// they lie in one hyperplane (probability 2^−128 instead of 2^−64, at every degree).
+/// Returns the number of rows that mask a row combination over an extension of `degree`.
+///
+/// The first `degree` rows, scaled by 1, X, …, form a random vector over E. With one more row, the
+/// coefficients (after adding the proximity weights) span E over F unless they lie in one
+/// hyperplane, which has probability 2^−128 instead of 2^−64 at every degree.
 pub(crate) const fn mask_rows(degree: usize) -> usize {
     degree + 1
 }
 
-/// Rows of the mask of the linear test: two polynomials over E.
+/// Returns the number of rows that mask the linear test: two polynomials over E.
 pub(crate) const fn test_rows(degree: usize) -> usize {
     2 * degree
 }
 
-/// Longest code words of the weights, log2.
+/// log2 of the maximum weight codeword length.
 const LOG_LENGTH_MAX: u32 = 18;
-/// Shortest code words, log2: short enough for a model of one neuron.
+/// log2 of the minimum codeword length, small enough for a single-neuron model.
 const LOG_LENGTH_MIN: u32 = 11;
-/// More queries than this are never worth it: rates beyond 1/2.
+/// Returns the maximum useful query count. More would imply a code rate above 1/2.
 const fn queries_max(security: Security) -> usize {
     match security {
         Security::Bits100 => 256,
         Security::Bits128 => 320,
     }
 }
-/// Openings that a commitment to weights may be made for.
+/// Maximum opening budget of a weight commitment.
 pub const OPENINGS_MAX: u32 = 256;
-/// Openings of a commitment to weights, unless asked otherwise.
+/// Default opening budget of a weight commitment.
 pub const OPENINGS_DEFAULT: u32 = 16;
 
-/// Where the elements are that hide messages and products. All are elements of E, as many values each as its degree.
+/// Layout of the one-time pads that hide messages. Each entry is an element of E, stored as one
+/// base-field value per coordinate.
 ///
-/// In this order: a pad for each message of one element; for each product of two messages the product of
-/// their pads; one random product and its two factors; the odd values of the polynomial of products.
+/// The order is: one pad per message element; the product of the pads for each multiplied pair; a
+/// random product and its two factors; the product polynomial's evaluations at the odd points.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pads {
-    /// Messages of one element, at most.
+    /// Upper bound on the number of message elements.
     pub(crate) messages: usize,
-    /// Which two messages each product multiplies.
+    /// Indices of the two message elements in each product.
     pub(crate) pairs: Vec<[usize; 2]>,
 }
 
 impl Pads {
-    /// log2 of the places of the polynomials of factors: there are more than products.
+    /// Returns log2 of the factor polynomials' domain size, which exceeds the number of products.
     pub(crate) fn log_half(&self) -> u32 {
         log2_ceil(self.pairs.len() + 1) as u32
     }
 
-    /// Index of the product of number `index`; behind the last comes the random one.
+    /// Returns the pad index of product `index`. The random product follows the last real one.
     pub(crate) fn product(&self, index: usize) -> usize {
         self.messages + index
     }
@@ -71,17 +75,16 @@ impl Pads {
         [1, 2].map(|behind| self.product(self.pairs.len()) + behind)
     }
 
-    /// Index of the first odd value.
+    /// Returns the pad index of the product polynomial's first odd-point evaluation.
     pub(crate) fn odd(&self) -> usize {
         self.product(self.pairs.len()) + 3
     }
 
-    /// All pads.
     pub(crate) fn len(&self) -> usize {
         self.odd() + (1 << self.log_half())
     }
 
-    /// Those of a proof: of the messages before the openings, and room for the openings.
+    /// Computes an inference proof's layout: exact before the openings, an upper bound for them.
     fn count(architecture: &Architecture, batch: usize, hides_input: bool, claims: usize) -> Self {
         let mut pairs = Vec::new();
         let mut next = 0;
@@ -117,13 +120,14 @@ impl Pads {
     }
 }
 
-/// Messages of `openings` openings with so many claims, at most: rounds over the columns, a value for each group
-/// (at most one group a claim), the values of the proximity row and of the mask.
+/// Bounds the message elements in `openings` openings with `claims` claims in total: column
+/// sum-check rounds, one value per group (at most one group per claim), and the proximity and mask
+/// values.
 fn openings_messages(openings: usize, claims: usize) -> usize {
     openings * (2 * LOG_COLUMNS.end() + 2) + claims
 }
 
-/// Claims on a proof's own columns and on the weights, at most.
+/// Returns an upper bound on the number of evaluation claims in a proof.
 pub(crate) fn claims(architecture: &Architecture, batch: usize, hides_input: bool) -> usize {
     let reads: usize = architecture.ops().iter().map(|op| op.reads().count()).sum();
     layout::all_columns(architecture, batch, hides_input).len()
@@ -133,27 +137,26 @@ pub(crate) fn claims(architecture: &Architecture, batch: usize, hides_input: boo
         + usize::from(hides_input)
 }
 
-/// Everything about the sizes of one hiding proof.
+/// The dimensions and query count of a hiding proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// What the numbers of queries and the degree of challenges follow from.
+    /// The soundness level, which determines the query count and extension degree.
     pub(crate) security: Security,
-    /// The matrix of a proof's own commitment; its extra rows are the masks of its combination, the masks of
-    /// the linear test, and the pads, in this order.
+    /// Layout of the witness commitment. Its extra rows hold, in order, the combination mask, the
+    /// linear test mask and the pads.
     pub(crate) columns: Matrix,
-    /// log2 of the values in a row of pads.
+    /// log2 of the number of values per pad row.
     pub(crate) log_pad_columns: usize,
-    /// The pads.
     pub(crate) pads: Pads,
-    /// The matrices of the commitments that were made before the proof, with code words of one length; the
-    /// extra rows of each are its mask.
+    /// Layouts of the external commitments, which predate the proof and share one codeword length.
+    /// Each layout's extra rows are its mask.
     pub(crate) outside: Vec<Matrix>,
-    /// Independent queries, of all.
+    /// Number of independent queries, shared by all commitments.
     pub(crate) queries: usize,
 }
 
 impl Plan {
-    /// The sizes of a proof of a batch under a commitment to weights for `openings` openings.
+    /// Plans an inference proof for a weight commitment with a budget of `openings`.
     pub(crate) fn new(
         security: Security,
         architecture: &Architecture,
@@ -176,7 +179,7 @@ impl Plan {
         Self::with(security, &blocks, &outside, &pads)
     }
 
-    /// The sizes of a proof that two commitments are to the same weights; `None` without weights.
+    /// Plans a proof that two commitments hold the same weights, or `None` if there are no weights.
     pub(crate) fn link(
         security: Security,
         architecture: &Architecture,
@@ -232,35 +235,34 @@ impl Plan {
         best.map(|(_, plan)| plan).ok_or_else(none)
     }
 
-    /// Coefficients of the polynomial of the linear test: a row times one of `pad_columns` coefficients.
+    /// Returns the coefficient count of the linear test polynomial: the product of a row and a
+    /// polynomial with `pad_columns` coefficients.
     pub(crate) fn test_length(&self) -> usize {
         self.pad_columns() + self.columns.message - 1
     }
 
-    /// Values in a row of pads.
+    /// Returns the number of values per pad row.
     pub(crate) fn pad_columns(&self) -> usize {
         1 << self.log_pad_columns
     }
 
-    /// Rows of pads.
     pub(crate) fn pad_rows(&self) -> usize {
         self.columns.extra - (self.first_pad_row() - self.columns.rows)
     }
 
-    /// First row of pads.
     pub(crate) fn first_pad_row(&self) -> usize {
         self.columns.rows + self.mask_rows() + test_rows(self.security.degree())
     }
 
-    /// Rows of the mask of a combination.
+    /// Returns the number of rows that mask one row combination.
     pub(crate) fn mask_rows(&self) -> usize {
         mask_rows(self.security.degree())
     }
 
-    /// A functional of the pads as one polynomial a row of pads, each with its coefficients backwards: the
-    /// coefficient of X^(P − 1) of Σ row · polynomial is the functional's value.
+    /// Encodes a linear functional on the pads as one reversed polynomial per pad row, so that the
+    /// X^(P − 1) coefficient of Σ row · polynomial equals the functional's value.
     pub(crate) fn reversed_rows<E: Extension>(&self, functional: &[E]) -> Vec<Vec<E>> {
-        // The values of a pad are times 1, X, …
+        // A pad's coordinates are weighted by 1, X, …
         let powers = E::X.powers(E::DEGREE);
         let each = |factor: &E| powers.iter().map(|power| *factor * *power).collect::<Vec<E>>();
         let mut cells: Vec<E> = functional.iter().flat_map(each).collect();
@@ -269,18 +271,18 @@ impl Plan {
         rows.map(|row| row.iter().rev().copied().collect()).collect()
     }
 
-    /// log2 of the length of the words that places are drawn from.
+    /// Returns log2 of the size of the domain from which query positions are drawn.
     pub(crate) fn log_places(&self) -> u32 {
         self.outside.first().map_or(self.columns.log_length, |matrix| matrix.log_length)
     }
 
-    /// log2 of the places of the weights below one leaf of the proof's own tree.
+    /// Returns log2 of the number of external positions per witness tree leaf.
     pub(crate) fn fold(&self) -> u32 {
         self.log_places() - self.columns.log_length
     }
 }
 
-/// The shortest code, log2, at which so many queries suffice for `message` coefficients.
+/// Returns log2 of the shortest code for which `count` queries suffice with `message` coefficients.
 fn shortest(security: Security, message: usize, count: usize, longest: u32) -> Option<u32> {
     let fits = |log: &u32| message < 1 << log && queries(security, message, 1 << log) <= count;
     (LOG_LENGTH_MIN..=longest).find(fits)
@@ -321,8 +323,8 @@ pub(crate) fn weight_matrix(
     best.map(|(_, matrix)| matrix)
 }
 
-/// The matrix of a commitment to an input: its code words are as long as those of the weights, and opened as
-/// often in a proof; it is opened by one proof.
+/// Returns the layout of a single-use input commitment. It has the same codeword length and query
+/// count as the weight commitment.
 pub(crate) fn input_matrix(
     security: Security,
     architecture: &Architecture,
@@ -357,11 +359,11 @@ pub(crate) fn input_matrix(
     best.map(|(_, matrix)| matrix).ok_or_else(none)
 }
 
-/// The least number of queries that suffices although a row has as many random coefficients as `openings`
-/// times it; `None` when the code is too short for any.
+/// Returns the smallest sufficient query count when each row also has `openings` times that many
+/// blinding coefficients, or `None` if the code is too short.
 fn enough(security: Security, columns: usize, openings: usize, log_length: u32) -> Option<usize> {
     let length = 1 << log_length;
-    // Not fewer, so that a proof's own matrix, which is queried as often, finds a code as well.
+    // This lower bound ensures a code exists for the witness matrix, which shares the query count.
     let mut count = queries(security, 1, 8);
     loop {
         let message = columns + openings * count;
@@ -381,8 +383,8 @@ mod tests {
     use super::*;
     use crate::tests::models;
 
-    /// Every code of a plan is queried often enough, and holds at least as many random coefficients as it
-    /// ever reveals places.
+    /// Every code has enough queries, and at least one blinding coefficient per position ever
+    /// revealed.
     #[test]
     fn plans_keep_their_promises() {
         let all =

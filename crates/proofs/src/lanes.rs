@@ -1,9 +1,8 @@
-//! Loops over field elements and small integers, compiled for the widest vectors that the processor has.
+//! SIMD kernels for field elements and small integers.
 //!
-//! The loops are plain Rust that a compiler can turn into SIMD; `pulp` compiles each for AVX2 and AVX-512 too
-//! and picks at run time, so that nothing here is `unsafe` and one build runs everywhere. What a lane computes is
-//! what [`crate::field`] computes: the tests compare, and so does a build with the feature `scalar`, which has
-//! no vectors at all.
+//! The kernels are auto-vectorisable safe Rust. `pulp` also compiles them for AVX2 and AVX-512 and
+//! dispatches at run time, so one build runs everywhere. Results must match [`crate::field`], which
+//! is checked by the tests and by the `scalar` feature, which disables SIMD.
 
 #![allow(
     clippy::cast_possible_truncation,
@@ -26,11 +25,11 @@ static ARCH: LazyLock<Arch> =
 
 #[cfg(test)]
 thread_local! {
-    /// Runs loops of this thread without vectors.
+    /// Disables SIMD dispatch on this thread.
     pub(crate) static WITHOUT_VECTORS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Runs a loop with the vectors of this processor.
+/// Runs a kernel with the best instruction set available on this CPU.
 pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
     #[cfg(test)]
     if WITHOUT_VECTORS.get() {
@@ -42,7 +41,7 @@ pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
 /// a + b mod p of canonical words.
 #[inline(always)]
 fn add(a: u64, b: u64) -> u64 {
-    // An overflow check would keep this from being a vector; b is at most p.
+    // An overflow check would prevent vectorisation; b is at most p.
     let room = MODULUS.wrapping_sub(b);
     if a >= room { a.wrapping_sub(room) } else { a.wrapping_add(b) }
 }
@@ -79,9 +78,9 @@ fn reduce(low: u64, high: u64) -> u64 {
     if total >= MODULUS { total.wrapping_sub(MODULUS) } else { total }
 }
 
-/// Words that are handled at once.
+/// Number of SIMD lanes.
 pub(crate) const WIDTH: usize = 8;
-/// That many.
+/// One base-field word per SIMD lane.
 pub(crate) type Words = [u64; WIDTH];
 
 /// a + b mod p in each lane.
@@ -111,7 +110,7 @@ fn each(a: Words, b: Words, of: impl Fn(u64, u64) -> u64) -> Words {
     out
 }
 
-/// Eight elements of E, coordinate by coordinate.
+/// Eight extension elements in coordinate-major layout.
 #[derive(Clone, Copy)]
 struct Wide<E: Extension>(E::Each<Words>);
 
@@ -194,7 +193,7 @@ impl<E: Extension> WithSimd for Fold<'_, E> {
     }
 }
 
-/// One more variable of a table of eq: `high = low·x`, `low = low − high`.
+/// Extends an eq table by one variable: `high = low·x`, `low = low − high`.
 pub(crate) struct Expand<'a, E> {
     pub(crate) low: &'a mut [E],
     pub(crate) high: &'a mut [E],
@@ -270,9 +269,9 @@ fn term<E: Extension>(
     qr.times(pl.plus(lambda.times(ql))).plus(pr.times(ql))
 }
 
-/// The sums of one round of the look-up tree over groups of eight whole pairs; see `prover/gkr.rs`.
+/// Computes a GKR lookup round's sums over groups of eight pairs; see `prover/gkr.rs`.
 pub(crate) struct FractionRound<'a, E> {
-    /// Even numerators, odd ones, even denominators, odd ones; two for each weight.
+    /// Even and odd numerators, then even and odd denominators. Each has two entries per weight.
     pub(crate) halves: [&'a [E]; 4],
     pub(crate) weights: &'a [E],
     pub(crate) lambda: E,
@@ -289,7 +288,7 @@ impl<E: Extension> WithSimd for FractionRound<'_, E> {
             let range = 2 * WIDTH * group..2 * WIDTH * (group + 1);
             let [pl, pr, ql, qr] = self.halves.map(|half| &half[range.clone()]);
             let weight = Wide::load(weights, 0, 1);
-            // Not by `map`: a call that is not inlined loses the vectors.
+            // Avoid `map`: a call that is not inlined is not vectorised.
             let (low_pl, up_pl) = (Wide::load(pl, 0, 2), Wide::load(pl, 1, 2));
             let (low_pr, up_pr) = (Wide::load(pr, 0, 2), Wide::load(pr, 1, 2));
             let (low_ql, up_ql) = (Wide::load(ql, 0, 2), Wide::load(ql, 1, 2));
@@ -310,9 +309,9 @@ impl<E: Extension> WithSimd for FractionRound<'_, E> {
     }
 }
 
-/// One layer of a transform: `(a, b) ← (a + b, (a − b)·w)` in every block of two halves.
+/// One NTT layer: applies `(a, b) ← (a + b, (a − b)·w)` to the two halves of every block.
 pub(crate) struct Butterflies<'a> {
-    /// Whole blocks.
+    /// The length must be a multiple of the block size.
     pub(crate) values: &'a mut [F],
     /// One factor per element of a half; the first is 1.
     pub(crate) twiddles: &'a [F],
@@ -335,10 +334,10 @@ impl WithSimd for Butterflies<'_> {
     }
 }
 
-/// The last three layers of butterflies, eight blocks of eight at once: a lane a block, since their halves are
-/// shorter than a vector.
+/// The last three NTT layers, on eight blocks of eight elements. Each lane handles one block
+/// because the half-blocks are shorter than a vector.
 pub(crate) struct LastButterflies<'a> {
-    /// Whole tiles of [`LastButterflies::TILE`].
+    /// The length must be a multiple of [`LastButterflies::TILE`].
     pub(crate) values: &'a mut [F],
     /// 1, ω, ω², ω³ of the root of unity of order 8.
     pub(crate) twiddles: [F; 4],
@@ -387,7 +386,7 @@ impl WithSimd for LastButterflies<'_> {
     }
 }
 
-/// A layer whose upper halves are zero: `b ← a·w`.
+/// An NTT layer whose upper half is zero: `b ← a·w`.
 pub(crate) struct Copies<'a> {
     /// Lower half.
     pub(crate) low: &'a [F],
@@ -427,10 +426,10 @@ impl WithSimd for Scale<'_> {
     }
 }
 
-/// Σ factor·value, of whole vectors, a sum a lane; see [`crate::dot`].
+/// Computes Σ factor·value over full vectors with one accumulator per lane; see [`crate::dot`].
 pub(crate) struct Dot<'a> {
     pub(crate) factors: &'a [F],
-    /// As many.
+    /// Same length as `factors`.
     pub(crate) values: &'a [F],
 }
 
@@ -449,10 +448,10 @@ impl WithSimd for Dot<'_> {
     }
 }
 
-/// Σ values·limbs of the rows of 32-bit limbs of each coordinate, values shifted to be unsigned; see
-/// [`crate::narrow`].
+/// Computes Σ value·limb for each coordinate's two 32-bit limb vectors, with values offset to
+/// unsigned; see [`crate::narrow`].
 pub(crate) struct NarrowDot<'a, E: Extension> {
-    /// At most 2^16.
+    /// At most 2^16 values.
     pub(crate) values: &'a [i16],
     /// As long as `values` or longer.
     pub(crate) limbs: E::Each<[&'a [u32]; 2]>,
@@ -521,7 +520,7 @@ mod tests {
         prop_oneof![proptest::sample::select(corners), 0..MODULUS]
     }
 
-    /// The loops over elements against the operators, long enough to be vectors and their ends.
+    /// Compares the extension kernels with scalar operators, covering full vectors and remainders.
     fn elements_agree<E: Extension>(words: [u64; 5]) -> proptest::test_runner::TestCaseResult {
         let of = |shift: usize| E::from_fn(|index| F::from_u64(words[(index + shift) % 5]));
         let (x, lambda) = (of(3), of(2));
@@ -558,7 +557,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
-        /// Differential: a lane against the field, in loops long enough to be vectors and their ends.
+        /// Compares the kernels with scalar field arithmetic, covering full vectors and remainders.
         #[test]
         fn lanes_are_the_field(words in [word(), word(), word(), word(), word()], low in any::<u64>(), high in any::<u64>()) {
             let [a, b, w, ..] = words;

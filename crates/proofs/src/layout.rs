@@ -1,9 +1,8 @@
-//! Where every committed value lies: derived from the architecture and the batch alone, by prover and
-//! verifier alike, never from a proof.
+//! Layout of committed values. Prover and verifier derive it from the architecture and batch size,
+//! never from a proof.
 //!
-//! Each axis of a tensor is padded to a power of two. Padding cells are not special: they hold what the
-//! operation gives there (weights are zero in padding), so look-ups and identities hold in them too and a
-//! prover has no freedom in them.
+//! Each tensor axis is padded to a power of two. Padding cells hold the operation's ordinary result
+//! with zero weights, so lookups and identities constrain them like any other cell.
 
 use crate::model::{Architecture, Kind, Table, Tensor};
 
@@ -64,7 +63,7 @@ pub fn for_each_run(dimensions: &[usize], mut visit: impl FnMut(usize, usize)) {
 pub struct Block {
     /// log2 of its size.
     pub log_size: usize,
-    /// Values that exist.
+    /// Number of stored values.
     pub active: usize,
 }
 
@@ -86,14 +85,14 @@ pub fn weight_shape(architecture: &Architecture, op: usize) -> Option<(usize, us
     Some((k_bits, log2_ceil(n), n))
 }
 
-/// Padded weights of a model.
+/// Returns the model's weight count, including padding.
 #[must_use]
 pub fn weight_cells(architecture: &Architecture) -> usize {
     let shapes = (0..architecture.ops().len()).filter_map(|op| weight_shape(architecture, op));
     shapes.fold(0, |sum, (k, _, n)| sum.saturating_add(n.saturating_mul(1 << k.min(40))))
 }
 
-/// Names of the blocks of the weight commitment, in canonical order.
+/// Identifies a block of the weight commitment. Variants are in canonical order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WeightBlock {
     /// Weights of an operation.
@@ -115,7 +114,7 @@ pub fn weight_blocks(architecture: &Architecture) -> Vec<(WeightBlock, Block)> {
     blocks
 }
 
-/// Names of the blocks of a proof's own commitment, in canonical order.
+/// Identifies a block of the witness commitment. Variants are in canonical order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
     /// Quotients of an operation.
@@ -124,23 +123,23 @@ pub enum Column {
     Limb(usize, usize),
     /// Outputs of an operation.
     Output(usize),
-    /// How often each entry of a table is used.
+    /// Lookup multiplicities of a table's entries.
     TableUses(usize),
-    /// How often each byte is used.
+    /// Lookup multiplicities of the byte values.
     RangeUses,
     /// The input, when it is hidden.
     Input,
-    /// How often each value is an input, when it is hidden.
+    /// Lookup multiplicities of a hidden input's values.
     InputUses,
 }
 
-/// Blocks of a proof's own commitment when the input is public.
+/// Returns the blocks of the witness commitment for a public input.
 #[must_use]
 pub fn columns(architecture: &Architecture, batch: usize) -> Vec<(Column, Block)> {
     all_columns(architecture, batch, false)
 }
 
-/// Blocks of a proof's own commitment; those of a hidden input come last.
+/// Returns the blocks of the witness commitment. Hidden-input blocks come last.
 #[must_use]
 pub fn all_columns(
     architecture: &Architecture,
@@ -173,35 +172,35 @@ pub fn input_bits(input: &Tensor) -> usize {
     log2_ceil(usize::from(input.hi.abs_diff(input.lo)) + 1)
 }
 
-/// Value `index` of the range of an input; beyond its end the last one again.
+/// Returns entry `index` of the input range. Padding repeats the last entry.
 #[must_use]
 pub fn input_entry(input: &Tensor, index: usize) -> i64 {
     (i64::from(input.lo) + index as i64).min(i64::from(input.hi))
 }
 
-/// A run of leaves of the shared look-up argument.
+/// A run of leaves of the shared lookup argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Segment {
-    /// Look-ups (q, y) of an operation.
+    /// Lookups (q, y) of an operation.
     TableLookups(usize),
-    /// Look-ups of one limb of an operation.
+    /// Lookups of one limb of an operation.
     LimbLookups(usize, usize),
     /// The entries of a table.
     Table(usize),
     /// The entries of the byte range.
     Range,
-    /// Look-ups of a hidden input.
+    /// Lookups of a hidden input.
     InputLookups,
     /// The values that an input can have.
     InputRange,
 }
 
-/// Segments of the look-up argument, largest first, with log2 of their size and their first leaf. Each
+/// Segments of the lookup argument, largest first, with log2 of their size and their first leaf. Each
 /// starts at a multiple of its size, so the low bits of a leaf's index are its index in the segment.
 pub struct Segments {
     /// Segment, log2 of its size, first leaf.
     pub parts: Vec<(Segment, usize, usize)>,
-    /// Leaves in all; those beyond, up to a power of two, are the fraction 0/1.
+    /// Total number of leaves. They are implicitly padded to a power of two with the fraction 0/1.
     pub len: usize,
 }
 
@@ -238,7 +237,8 @@ pub fn all_segments(architecture: &Architecture, batch: usize, hides_input: bool
     Segments { parts, len }
 }
 
-/// Entry `index` of a table, `(q, y)`; beyond its end the last entry again, which allows nothing new.
+/// Returns table entry `index` as `(q, y)`. Padding repeats the last entry, so it admits no new
+/// pair.
 #[must_use]
 pub fn table_entry(table: &Table, index: usize) -> (i32, i16) {
     let index = index.min(table.values.len().saturating_sub(1));

@@ -1,9 +1,8 @@
-//! Proof of inference: a registered, quantised network on this input gives this output, checked without
-//! running it.
+//! Proofs of inference: verify a registered quantised network's output without running it.
 //!
-//! What is proved, under which assumptions and with which error is in docs/concepts/proofs.md;
-//! the integer semantics are in docs/reference/proof-model.md. The prover and the verifier share the field,
-//! the layout and the model, and nothing else.
+//! See docs/concepts/proofs.md for the statement, assumptions and soundness error, and
+//! docs/reference/proof-model.md for the integer semantics. The verifier does not depend on any
+//! prover code.
 
 #![forbid(unsafe_code)]
 #![allow(

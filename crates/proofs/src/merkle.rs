@@ -8,49 +8,49 @@ use rayon::prelude::*;
 
 use crate::hash;
 
-/// A hash.
+/// A BLAKE3 digest.
 pub type Digest = [u8; 32];
 
-/// Keys of the two domains, fixed strings of 32 bytes.
+/// Domain separation keys.
 const LEAF: &[u8; 32] = b"maxwell-proofs merkle leaf v1...";
 const NODE: &[u8; 32] = b"maxwell-proofs merkle node v1...";
 const SALTED: &[u8; 32] = b"maxwell-proofs merkle salted v1.";
 const MASK: &[u8; 32] = b"maxwell-proofs merkle mask v1...";
 
-/// Bytes of a salt, at the front of a hiding leaf.
+/// Length in bytes of the salt that prefixes a hiding leaf.
 pub const SALT: usize = 32;
 
-/// The hashes of leaves of one length that lie one after the other, `count` of them.
+/// Hashes `count` concatenated leaves of equal length.
 #[must_use]
 pub fn leaves(bytes: &[u8], count: usize) -> Vec<Digest> {
     hash::keyed(LEAF, bytes, count)
 }
 
-/// Bytes that a hiding leaf is hashed as: with zeros up to whole blocks of the hash. Its length is known to the
-/// verifier, so no two leaves are hashed as the same bytes.
+/// Returns a hiding leaf's length after zero-padding to whole hash blocks. The padding is
+/// unambiguous because the verifier knows the original length.
 #[must_use]
 pub const fn padded(bytes: usize) -> usize {
     bytes.next_multiple_of(64)
 }
 
-/// The hashes of leaves that start with their salts, padded.
+/// Hashes `count` salted, padded leaves.
 #[must_use]
 pub fn salted_leaves(bytes: &[u8], count: usize) -> Vec<Digest> {
     hash::keyed(SALTED, bytes, count)
 }
 
-/// The hashes of the places of a mask, salt first, padded.
+/// Hashes `count` salted, padded mask leaves, one per codeword position.
 #[must_use]
 pub fn mask_leaves(bytes: &[u8], count: usize) -> Vec<Digest> {
     hash::keyed(MASK, bytes, count)
 }
 
-/// The nodes above pairs of hashes.
+/// Hashes adjacent pairs into their parent nodes.
 fn nodes(pairs: &[Digest]) -> Vec<Digest> {
     hash::keyed(NODE, pairs.as_flattened(), pairs.len() / 2)
 }
 
-/// Nodes below those that one thread makes at a time.
+/// Child nodes hashed per parallel task.
 const PIECE: usize = 1024;
 
 /// All levels of a tree, leaves first.
@@ -59,7 +59,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Builds the tree over a power of two of leaf hashes.
+    /// Builds a tree from leaf hashes. Their count must be a power of two.
     #[must_use]
     pub fn new(leaves: Vec<Digest>) -> Self {
         assert!(leaves.len().is_power_of_two(), "BUG: a tree has a power of two of leaves");
@@ -76,7 +76,7 @@ impl Tree {
         &self.levels[depth as usize]
     }
 
-    /// The siblings on the way from one leaf to the level `depth` above.
+    /// Returns a leaf's authentication path up to level `depth`.
     #[must_use]
     pub fn branch(&self, position: usize, depth: u32) -> Vec<Digest> {
         let levels = self.levels.iter().take(depth as usize).enumerate();
@@ -113,7 +113,8 @@ impl Tree {
     }
 }
 
-/// The nodes `depth` levels above leaves, along their branches, which are one after the other in `siblings`.
+/// Computes each leaf's ancestor `depth` levels up. `siblings` holds the concatenated
+/// authentication paths.
 #[must_use]
 pub fn climb(
     leaves: Vec<Digest>,
@@ -131,9 +132,10 @@ pub fn climb(
     })
 }
 
-/// Recomputes the root from the hashes of leaves at sorted, distinct positions below `2^log_size`.
+/// Recomputes the root from leaf hashes at sorted, distinct positions below `2^log_size`.
 ///
-/// `sibling` hands out the next hash of the multiproof. `None` when it has no more, or nothing is opened.
+/// `sibling` yields the next hash of the multiproof. Returns `None` if the multiproof is too short
+/// or no leaves are given.
 pub fn root_of(
     log_size: u32,
     positions: &[usize],

@@ -4,7 +4,7 @@
 use crate::extension::Extension;
 use crate::lanes;
 
-/// All of eq(point, ·): entry i is Π_k (point_k if bit k of i else 1 − point_k).
+/// Tabulates eq(point, ·): entry i is Π_k (point_k if bit k of i else 1 − point_k).
 #[must_use]
 pub fn eq_table<E: Extension>(point: &[E]) -> Vec<E> {
     scaled_eq_table(point, E::ONE)
@@ -39,7 +39,7 @@ pub fn eq_index<E: Extension>(point: &[E], index: usize) -> E {
     })
 }
 
-/// Evaluates the extension of `values`, zero beyond its end, at a point of as many coordinates as it takes.
+/// Evaluates the multilinear extension of `values`, zero-padded to 2^`point.len()`, at `point`.
 #[must_use]
 pub fn evaluate<E: Extension>(values: &[E], point: &[E]) -> E {
     let mut folded = values.to_vec();

@@ -1,7 +1,7 @@
-//! Proof models: the integer network that a proof is about. Normative text: docs/reference/proof-model.md.
+//! The integer network format, specified in docs/reference/proof-model.md.
 //!
-//! [`Architecture`] is the public part (operations, shapes, multipliers, tables) and can only be made
-//! through its checks; [`Weights`] is the part that a verifier does not need.
+//! [`Architecture`] is the public part (operations, shapes, multipliers and tables) and is
+//! validated on construction. Only the prover needs the [`Weights`].
 
 mod bound;
 mod bytes;
@@ -17,27 +17,27 @@ use crate::error::{ProofError, Result};
 
 /// Hard limits; the arithmetic is in docs/reference/proof-model.md.
 pub mod limits {
-    /// Operations of a model.
+    /// Maximum operations per model.
     pub const OPS: usize = 64;
-    /// Tables of a model.
+    /// Maximum lookup tables per model.
     pub const TABLES: usize = 64;
-    /// Values of one table.
+    /// Maximum entries per table.
     pub const TABLE_VALUES: usize = 1 << 16;
-    /// Values of all tables.
+    /// Maximum entries across all tables.
     pub const TABLE_VALUES_TOTAL: usize = 1 << 18;
-    /// Weights of a model, padded.
+    /// Maximum weights per model, including padding.
     pub const WEIGHTS: usize = 1 << 26;
-    /// Cells of one padded tensor with its batch.
+    /// Maximum cells per padded tensor, including the batch axis.
     pub const CELLS: usize = 1 << 24;
-    /// Leaves of one proof's look-up argument: 2·2^25/|E| is an error of 2^−102.
+    /// Maximum leaves in a lookup argument. Its soundness error is then 2·2^25/|E| = 2^−102.
     pub const LEAVES: usize = 1 << 25;
-    /// Inferences of one proof.
+    /// Maximum inferences per proof.
     pub const BATCH: usize = 4096;
-    /// Kernel side and stride.
+    /// Maximum kernel side length and stride.
     pub const KERNEL: usize = 64;
-    /// Axes of a tensor, without the batch.
+    /// Maximum tensor rank, excluding the batch axis.
     pub const RANK: usize = 4;
-    /// One dimension.
+    /// Maximum length of one axis.
     pub const DIMENSION: usize = 1 << 24;
 }
 
@@ -53,13 +53,13 @@ pub struct Tensor {
 }
 
 impl Tensor {
-    /// How many integers one inference has.
+    /// Returns the number of elements per inference.
     #[must_use]
     pub fn len(&self) -> usize {
         self.shape.iter().product()
     }
 
-    /// A tensor always has cells.
+    /// Always returns false, because valid tensors are non-empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         false
@@ -72,7 +72,7 @@ impl Tensor {
     }
 }
 
-/// A look-up table: `q ↦ values[q − q_lo]`.
+/// A lookup table: `q ↦ values[q − q_lo]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
     /// The `q` of the first value.
@@ -81,7 +81,7 @@ pub struct Table {
     pub values: Vec<i16>,
 }
 
-/// A window moved over an image.
+/// The sliding window of a convolution or pooling operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     /// Height and width.
@@ -106,22 +106,22 @@ pub enum Kind {
     Conv2d {
         /// Output channels.
         o: usize,
-        /// Its window.
+        /// The convolution window.
         window: Window,
     },
     /// `scales[0]·input + scales[1]·other`.
     Add {
-        /// The second tensor.
+        /// Index of the second input tensor.
         other: usize,
         /// The two factors.
         scales: [i32; 2],
     },
     /// The sum over a window.
     AvgPool {
-        /// Its window.
+        /// The pooling window.
         window: Window,
     },
-    /// The input itself.
+    /// The identity, for operations that only requantise and apply a table.
     Table,
 }
 
@@ -130,18 +130,18 @@ pub enum Kind {
 pub struct Op {
     /// The linear part.
     pub kind: Kind,
-    /// The tensor read.
+    /// Index of the input tensor.
     pub input: usize,
     /// One multiplier, or one per output channel.
     pub multipliers: Vec<u32>,
-    /// The shift: a multiple of 8 from 8 to 40.
+    /// The requantisation shift in bits: a multiple of 8 from 8 to 40.
     pub shift: u32,
-    /// The table's number.
+    /// Index of the lookup table.
     pub table: usize,
 }
 
 impl Op {
-    /// The tensors read, one or two.
+    /// Returns the indices of the one or two input tensors.
     pub fn reads(&self) -> impl Iterator<Item = usize> {
         let other = if let Kind::Add { other, .. } = self.kind { Some(other) } else { None };
         std::iter::once(self.input).chain(other)
@@ -153,14 +153,14 @@ impl Op {
         if self.multipliers.len() == 1 { self.multipliers[0] } else { self.multipliers[channel] }
     }
 
-    /// Byte limbs of the remainder.
+    /// Returns the number of byte limbs in the requantisation remainder.
     #[must_use]
     pub fn limbs(&self) -> usize {
         (self.shift / 8) as usize
     }
 }
 
-/// The public part of a model, checked.
+/// The validated public part of a model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Architecture {
     pub(crate) tables: Vec<Table>,
@@ -174,11 +174,11 @@ pub struct Architecture {
 pub struct OpWeights {
     /// `[K, N]` or `[O, C, KH, KW]`, row-major.
     pub weights: Vec<i16>,
-    /// One per output channel.
+    /// One bias per output channel.
     pub bias: Vec<i64>,
 }
 
-/// What a verifier does not need: one entry per operation.
+/// A model's weights, one entry per operation. The verifier does not need them.
 pub type Weights = Vec<OpWeights>;
 
 impl Architecture {
@@ -192,7 +192,7 @@ impl Architecture {
         Ok(architecture)
     }
 
-    /// [`Architecture::new`] without the rule that everything must be used.
+    /// Like [`Architecture::new`], but allows unused tensors and tables.
     pub(crate) fn new_unread(input: Tensor, tables: Vec<Table>, ops: Vec<Op>) -> Result<Self> {
         shape::check_tensor(&input)?;
         if ops.is_empty() || ops.len() > limits::OPS {
@@ -283,7 +283,7 @@ impl Architecture {
         }
     }
 
-    /// Multiply-accumulates of one inference: what a sponsor pays by.
+    /// Returns the multiply-accumulate count of one inference, which sponsors use for pricing.
     #[must_use]
     pub fn macs(&self) -> u64 {
         let of = |index: usize| {

@@ -1,8 +1,8 @@
-//! Sums of small integers times elements of E, without a reduction per term.
+//! Inner products of int16 values with extension elements, using delayed reduction.
 //!
-//! An int16 value is shifted to an unsigned 16-bit one and each coordinate of the element is cut into two
-//! 32-bit limbs, so a term is one 32×32-bit product (a single SIMD lane) and 2^16 terms fit 64 bits:
-//! 16 + 32 + 16 = 64. The shift is taken off at the end, from the sum of the elements.
+//! Each int16 is offset to an unsigned 16-bit value and each coordinate is split into two 32-bit
+//! limbs. A term is then one 32×32-bit product (one SIMD lane), and 2^16 terms fit in 64 bits: 16 +
+//! 32 + 16 = 64. The offset times the sum of the elements is subtracted at the end.
 
 #![allow(
     clippy::cast_possible_truncation,
@@ -14,14 +14,14 @@ use crate::extension::Extension;
 use crate::field::F;
 use crate::lanes;
 
-/// What an int16 is shifted by.
+/// The offset that makes an int16 unsigned.
 const SHIFT: u64 = 1 << 15;
 /// Columns handled at a time: four limb sums of it fit the first-level cache.
 const TILE: usize = 512;
-/// Terms that fit 64 bits.
+/// Maximum number of terms in a 64-bit accumulator.
 const TERMS: usize = 1 << 16;
 
-/// Each coordinate cut into limbs, the low one first.
+/// Splits each coordinate into low and high 32-bit limbs.
 fn limbs<E: Extension>(element: E) -> E::Each<[u32; 2]> {
     let own = element.coordinates();
     E::each(|index| {
@@ -69,12 +69,12 @@ pub(crate) fn combine_rows<E: Extension>(rows: &[i16], width: usize, factors: &[
 pub(crate) struct Limbs<E> {
     /// Low and high limbs of each coordinate.
     cut: Vec<[Vec<u32>; 2]>,
-    /// Running sums of the elements, for taking off the shift.
+    /// Prefix sums of the elements, used to subtract the offset.
     prefix: Vec<E>,
 }
 
 impl<E: Extension> Limbs<E> {
-    /// Cuts elements into limbs once for many products; at most 2^16 of them.
+    /// Splits up to 2^16 elements into limbs for reuse across inner products.
     #[must_use]
     pub(crate) fn new(elements: &[E]) -> Self {
         assert!(elements.len() <= TERMS, "BUG: more terms than fit 64 bits");
@@ -89,7 +89,7 @@ impl<E: Extension> Limbs<E> {
         Self { cut, prefix }
     }
 
-    /// `Σ_i values[i]·elements[i]` over the length of `values`, at most that of the elements.
+    /// Computes `Σ_i values[i]·elements[i]`. `values` must not be longer than the elements.
     #[must_use]
     pub(crate) fn dot(&self, values: &[i16]) -> E {
         let limbs = E::each(|index| self.cut[index].each_ref().map(Vec::as_slice));
@@ -128,7 +128,6 @@ mod tests {
     }
 
     proptest! {
-        /// Against sums in the field.
         #[test]
         fn agrees_with_the_field(
             values in proptest::collection::vec(prop_oneof![Just(i16::MIN), Just(i16::MAX), any::<i16>()], 6..1400),

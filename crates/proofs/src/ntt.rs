@@ -15,7 +15,7 @@ pub struct Domain {
     twiddles: Arc<Vec<Vec<F>>>,
 }
 
-/// Twiddle factors of every size that was used, 16 bytes per point; sizes follow from limits on models.
+/// Twiddle factors cached per domain size, 16 bytes per point. Model limits bound the sizes.
 static TWIDDLES: [OnceLock<Arc<Vec<Vec<F>>>>; TWO_ADICITY as usize + 1] =
     [const { OnceLock::new() }; TWO_ADICITY as usize + 1];
 
@@ -36,13 +36,13 @@ impl Domain {
         Self { log_size, twiddles: Arc::clone(known) }
     }
 
-    /// How many points.
+    /// Returns the number of points in the domain.
     #[must_use]
     pub fn size(&self) -> usize {
         1 << self.log_size
     }
 
-    /// The field element that output `position` is the evaluation at: ω^bitreverse(position).
+    /// Returns the evaluation point of output `position`: ω^bitreverse(position).
     #[must_use]
     pub fn point(&self, position: usize) -> F {
         let exponent = (position as u64).reverse_bits() >> (64 - self.log_size.max(1));
@@ -53,16 +53,16 @@ impl Domain {
         if exponent as usize >= half { -power } else { power }
     }
 
-    /// Evaluates a polynomial at some positions only: sorted, distinct, below the domain's size.
+    /// Evaluates a polynomial only at `positions`, which must be sorted, distinct and in range.
     ///
-    /// Works on `values` as [`Domain::evaluate`] does, but leaves blocks alone in which nothing is asked for;
-    /// other places hold nothing of meaning afterwards.
+    /// Works in place like [`Domain::evaluate`] but skips blocks with no requested position. Other
+    /// entries of `values` are left unspecified.
     pub fn evaluate_at(&self, values: &mut [F], filled: usize, positions: &[usize]) {
         assert!(values.len() == self.size(), "BUG: the buffer has the domain's size");
         self.descend(values, filled, positions, 0, 0);
     }
 
-    /// One block of the recursion; it starts at position `first`.
+    /// Recursively transforms the block that starts at position `first`.
     fn descend(
         &self,
         block: &mut [F],
@@ -75,7 +75,7 @@ impl Domain {
             return;
         }
         if block.len() == LastButterflies::TILE {
-            // Whole vectors cost less than leaving places out.
+            // At this size a full SIMD transform is cheaper than pruning.
             return self.evaluate_from(layer, block, filled);
         }
         let span = block.len() / 2;
@@ -128,12 +128,12 @@ impl Domain {
         self.evaluate_from(0, values, filled);
     }
 
-    /// The layers from number `layer` on, of whole blocks.
+    /// Applies all layers from `layer` onwards to whole blocks.
     fn evaluate_from(&self, layer: usize, values: &mut [F], filled: usize) {
         for twiddles in &self.twiddles[layer..] {
             let span = twiddles.len();
             if span == 4 && values.len() >= LastButterflies::TILE {
-                // What is not filled is zero, for which butterflies are right as well.
+                // Unfilled entries are zero, so the general butterflies are still correct.
                 let twiddles = [0, 1, 2, 3].map(|index| twiddles[index]);
                 lanes::run(LastButterflies { values, twiddles });
                 return;
@@ -164,7 +164,7 @@ impl Domain {
 mod tests {
     use super::*;
 
-    /// Against Horner's rule at every point, for every number of filled coefficients.
+    /// Compares with Horner's rule at every point, for every coefficient count.
     #[test]
     fn evaluates_at_its_points() {
         let domain = Domain::new(6);
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    /// Some positions alone, and back again, against the whole.
+    /// Pruned evaluation matches full evaluation, and interpolation inverts it.
     #[test]
     fn parts_and_inverse_agree() {
         for log_size in [1, 2, 7] {

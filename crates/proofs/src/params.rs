@@ -10,21 +10,22 @@
 use crate::extension::{Cubic, Extension, Quadratic};
 use crate::layout::Block;
 
-/// How likely a false statement is to be accepted, at most: 2^−100 or 2^−128, provable.
+/// The provable soundness level: a false statement is accepted with probability at most 2^−100 or
+/// 2^−128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Security {
-    /// 2^−100; challenges in [`Quadratic`].
+    /// Soundness error 2^−100, with challenges in [`Quadratic`].
     #[default]
     Bits100,
-    /// 2^−128; challenges in [`Cubic`].
+    /// Soundness error 2^−128, with challenges in [`Cubic`].
     Bits128,
 }
 
 impl Security {
-    /// All of them.
+    /// All supported levels.
     pub const ALL: [Self; 2] = [Self::Bits100, Self::Bits128];
 
-    /// −log2 of the error.
+    /// Returns −log2 of the soundness error.
     #[must_use]
     pub const fn bits(self) -> u32 {
         match self {
@@ -33,20 +34,21 @@ impl Security {
         }
     }
 
-    /// The security of so many bits; `None` unless there is one.
+    /// Returns the level with `bits` bits of soundness, or `None` if unsupported.
     #[must_use]
     pub fn of_bits(bits: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|security| security.bits() == bits)
     }
 
-    /// Every commitment is queried until a cheat survives with at most 2^−(this), so that two of them and all
-    /// algebraic rounds together stay below 2^−[`Security::bits`]: the largest algebraic error is 2^−102 in the
-    /// quadratic extension, and nothing beside the queries in the cubic one.
+    /// Returns −log2 of the query error allowed per commitment.
+    ///
+    /// Two commitments plus all algebraic rounds must stay below 2^−[`Security::bits`]. The largest
+    /// algebraic error is 2^−102 in the quadratic extension and negligible in the cubic one.
     pub(crate) const fn query_bits(self) -> u32 {
         self.bits() + 2
     }
 
-    /// Degree of the extension that challenges are in.
+    /// Returns the degree of the challenge field.
     #[must_use]
     pub const fn degree(self) -> usize {
         match self {
@@ -55,15 +57,15 @@ impl Security {
         }
     }
 
-    /// Bytes of an element of that extension.
+    /// Returns the encoded size of a challenge field element.
     pub(crate) const fn element_bytes(self) -> usize {
         8 * self.degree()
     }
 }
 
-/// log2(n / C).
+/// log2 of the code's blowup factor n / C.
 pub const LOG_BLOWUP: usize = 2;
-/// Smallest and largest row that is considered.
+/// Range of log2 row widths to search.
 pub(crate) const LOG_COLUMNS: std::ops::RangeInclusive<usize> = 6..=15;
 
 /// How many independent queries a code of rate `message / length` needs.
@@ -72,8 +74,8 @@ pub fn queries(security: Security, message: usize, length: usize) -> usize {
     assert!(message < length, "BUG: a code has redundancy");
     let survives = f64::midpoint(1.0, message as f64 / length as f64);
     let target = 0.5_f64.powi(security.query_bits().cast_signed());
-    // Bit by bit from the highest, the most queries that do not suffice. Products of IEEE doubles: the same count
-    // on every machine.
+    // Binary-search the largest insufficient query count. Only IEEE multiplication is used, so the
+    // result is the same on every machine.
     let squares = std::iter::successors(Some(survives), |power| Some(power * power));
     let powers: Vec<f64> = squares.take_while(|power| *power > target).collect();
     let (mut count, mut product) = (0, 1.0);
@@ -86,7 +88,7 @@ pub fn queries(security: Security, message: usize, length: usize) -> usize {
     count + 1
 }
 
-/// Where a block lies in its matrix.
+/// A block's location in its matrix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
     /// First row.
@@ -97,29 +99,30 @@ pub struct Place {
     pub offset: usize,
 }
 
-/// The matrix of a commitment: blocks of at least a row first, largest first, the small ones packed behind.
+/// The matrix layout of a commitment. Blocks are sorted by decreasing size, and those smaller than
+/// a row are packed together at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Matrix {
-    /// log2 of the values of a row.
+    /// log2 of the number of values per row.
     pub log_columns: usize,
-    /// Rows of values.
+    /// Number of data rows.
     pub rows: usize,
-    /// Rows behind them that hold no values: masks and pads of a hiding commitment.
+    /// Number of mask and pad rows that follow the data rows in a hiding commitment.
     pub extra: usize,
-    /// Coefficients of a row: its values, and behind them the random ones of a hiding commitment.
+    /// Coefficients per row: its values, followed by blinding coefficients when hiding.
     pub message: usize,
-    /// log2 of the length of a code word.
+    /// log2 of the length of a codeword.
     pub log_length: u32,
-    /// Independent queries of one opening.
+    /// Number of independent queries per opening.
     pub queries: usize,
     /// The blocks.
     pub blocks: Vec<Block>,
-    /// Where each block lies.
+    /// The location of each block.
     pub places: Vec<Place>,
 }
 
 impl Matrix {
-    /// The matrix with the smallest opening.
+    /// Chooses the layout that minimises the opening size.
     #[must_use]
     pub fn new(security: Security, blocks: &[Block]) -> Self {
         let with = |log_columns| Self::with_columns(security, blocks, log_columns);
@@ -127,7 +130,7 @@ impl Matrix {
         LOG_COLUMNS.map(with).min_by_key(cost).unwrap_or_else(|| with(*LOG_COLUMNS.end()))
     }
 
-    /// The matrix whose rows have `2^log_columns` values and nothing else.
+    /// Creates a non-hiding layout with `2^log_columns` values per row.
     pub(crate) fn with_columns(security: Security, blocks: &[Block], log_columns: usize) -> Self {
         let mut order: Vec<usize> = (0..blocks.len()).collect();
         order.sort_by_key(|index| std::cmp::Reverse(blocks[*index].log_size));
@@ -160,19 +163,19 @@ impl Matrix {
         }
     }
 
-    /// Values of a row.
+    /// Returns the number of values per row.
     #[must_use]
     pub fn columns(&self) -> usize {
         1 << self.log_columns
     }
 
-    /// Random coefficients of a row; 0 unless hiding.
+    /// Returns the number of blinding coefficients per row, which is 0 unless hiding.
     #[must_use]
     pub fn random(&self) -> usize {
         self.message - self.columns()
     }
 
-    /// All rows.
+    /// Returns the row count, including mask and pad rows.
     #[must_use]
     pub fn all_rows(&self) -> usize {
         self.rows + self.extra
@@ -191,7 +194,7 @@ mod tests {
         assert_eq!(queries(Security::Bits128, 1, 8), 157); // 130 / log2(16/9) = 156.6
     }
 
-    /// Against one product a query.
+    /// Compares the binary search with one multiplication per query.
     #[test]
     fn query_counts_are_those_of_counting() {
         let rates = (6..=20).flat_map(|log| (0..200).map(move |i| (1_usize << log, i)));

@@ -1,4 +1,4 @@
-//! The prover. It may be wrong or malicious without harm: nothing here decides what is accepted.
+//! The prover. Soundness does not depend on this code.
 
 mod channel;
 mod commit;
@@ -31,16 +31,17 @@ use crate::params::Security;
 use crate::random::Seed;
 use crate::transcript::Transcript;
 
-/// A registered model, ready to prove: weights, their code words and Merkle tree.
+/// A registered model, ready to prove: weights, their codewords and Merkle tree.
 ///
-/// Holds about 32 bytes of code word per (padded) weight. Registering is deterministic: the same model gives
+/// Holds about 32 bytes of codeword per (padded) weight. Registering is deterministic: the same model gives
 /// the same header.
 pub struct Prepared {
     pub(crate) header: Header,
     pub(crate) packed: Vec<Packed>,
     weights: Committed,
     blocks: Vec<WeightBlock>,
-    /// Openings of a hiding commitment by this object; whoever keeps it across processes counts as well.
+    /// Openings of the hiding commitment used so far. Callers that persist the commitment must also
+    /// persist this count.
     pub(crate) opened: AtomicU32,
 }
 
@@ -50,31 +51,31 @@ struct Claims<E> {
     weights: Vec<Claim<E, E>>,
 }
 
-/// What proving gives.
+/// A proof and the output that it proves.
 pub struct Proof {
     /// The proof, for [`crate::verifier::verify`].
     pub bytes: Vec<u8>,
-    /// The output it is about: `batch` output tensors, row-major.
+    /// The proved output: `batch` tensors in row-major order.
     pub output: Vec<i16>,
 }
 
-/// Runs in the thread pool from beginning to end: entering it for every loop would wake a thread each time.
+/// Runs `work` entirely in the Rayon pool, avoiding a thread wake-up for each parallel loop.
 fn pooled<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     rayon::scope(|_| work())
 }
 
 impl Prepared {
-    /// Registers a model that hides nothing, for proofs of 100 bits: checks its static bound and commits to its
+    /// Registers a model for non-hiding 100-bit proofs: checks its static bounds and commits to its
     /// weights.
     ///
     /// # Errors
-    /// [`crate::ProofError::InvalidModel`] when a bound is broken.
+    /// [`crate::ProofError::InvalidModel`] if a bound is exceeded.
     pub fn new(architecture: Architecture, weights: &Weights) -> Result<Self> {
         Self::registered(architecture, weights, Profile::Plain100, &[0; 32])
     }
 
-    /// Registers a model whose weights stay hidden for as many proofs of 100 bits as `openings` says; `seed` as
-    /// in [`Prepared::registered`].
+    /// Registers a model whose weights stay hidden for up to `openings` 100-bit proofs. See
+    /// [`Prepared::registered`] for `seed`.
     ///
     /// # Errors
     /// As [`Prepared::registered`].
@@ -89,13 +90,13 @@ impl Prepared {
 
     /// Registers a model under any profile.
     ///
-    /// `seed`, which nothing but a hiding profile uses, is 32 secret, fresh random bytes. Whoever knows them and
-    /// the weights can register the same model again, with the same header; with another seed it has another
-    /// header. No two commitments may share a seed unless they are the same one.
+    /// Only hiding profiles use `seed`, which must be 32 fresh, secret random bytes. The same seed
+    /// and weights reproduce the header; a different seed gives a different header. Never share a
+    /// seed between different commitments.
     ///
     /// # Errors
-    /// [`crate::ProofError::InvalidModel`] when a bound is broken, or a hiding profile's openings are not 1 to
-    /// [`crate::hiding::OPENINGS_MAX`].
+    /// [`crate::ProofError::InvalidModel`] if a bound is exceeded, or the opening budget is outside
+    /// 1 to [`crate::hiding::OPENINGS_MAX`].
     pub fn registered(
         architecture: Architecture,
         weights: &Weights,
@@ -113,7 +114,7 @@ impl Prepared {
         Ok(pooled(|| Self::commit(architecture, packed, profile, seed)))
     }
 
-    /// Commits to weights in the committed layout, unchecked: what a registrar could do who wants to cheat.
+    /// Commits to packed weights without validation. Tests use it to act as a dishonest registrar.
     pub(crate) fn commit(
         architecture: Architecture,
         packed: Vec<Packed>,
@@ -149,7 +150,7 @@ impl Prepared {
         Self { header, packed, weights, blocks, opened: AtomicU32::new(0) }
     }
 
-    /// What verifiers need.
+    /// Returns the public header that verifiers need.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
@@ -190,7 +191,7 @@ impl Prepared {
         })
     }
 
-    /// The security of this model, whose challenges must be in E.
+    /// Returns the model's soundness level and asserts that E is its challenge field.
     fn security<E: Extension>(&self) -> Security {
         let security = self.header.profile.security();
         assert!(
@@ -200,7 +201,7 @@ impl Prepared {
         security
     }
 
-    /// Proves as [`Prepared::prove`] does, with a malicious prover's hands in it.
+    /// Implements [`Prepared::prove`] with hooks for simulating a malicious prover.
     pub(crate) fn prove_tampered<E: Extension>(
         &self,
         input: &[i16],
@@ -225,12 +226,12 @@ impl Prepared {
         Ok(Proof { bytes, output })
     }
 
-    /// Proves that `newer` is a registration of the same weights, for [`crate::verifier::verify_link`]. That
-    /// spends one opening of both.
+    /// Proves that `newer` commits to the same weights, for [`crate::verifier::verify_link`]. Uses
+    /// one opening of each commitment.
     ///
     /// # Errors
-    /// [`ProofError::InvalidModel`] when the two differ in anything but the weights' commitment, or do not
-    /// hide; [`ProofError::BudgetSpent`] when an opening is missing.
+    /// [`ProofError::InvalidModel`] if the models are not hiding or differ in more than their
+    /// commitment; [`ProofError::BudgetSpent`] if either has no opening left.
     pub fn link(&self, newer: &Self) -> Result<Vec<u8>> {
         pooled(|| match self.header.profile.security() {
             Security::Bits100 => self.link_tampered::<Quadratic>(newer, &mut Honest),
@@ -285,7 +286,7 @@ impl Prepared {
         channel.finish()
     }
 
-    /// Everything between the commitment and the openings.
+    /// Runs the lookup argument and layer sum-checks, and returns the claims left to open.
     fn converse<E: Extension>(
         &self,
         channel: &mut Channel<'_, E>,
@@ -324,8 +325,8 @@ impl Prepared {
         Claims { columns: column_claims, weights: claims.weights }
     }
 
-    /// The committed output equals the public one in every real cell: a sum-check of eq(random, ·), cut to the
-    /// real cells, times the output.
+    /// Proves that the committed output equals the public output outside the padding. This is a
+    /// sum-check of the output times eq(random, ·), restricted to non-padding cells.
     fn bind_output<E: Extension>(
         &self,
         channel: &mut Channel<'_, E>,

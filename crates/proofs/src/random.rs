@@ -1,16 +1,16 @@
-//! Randomness of the hiding mode: BLAKE3 as a stream, keyed with 32 secret bytes, one stream a label.
+//! Randomness for hiding proofs: one BLAKE3 output stream per label, keyed with a secret seed.
 
 use crate::extension::Extension;
 use crate::field::F;
 use crate::merkle::SALT;
 
-/// 32 secret bytes that everything random of one commitment or proof is drawn from.
+/// The 32-byte secret from which a commitment or proof derives all its randomness.
 pub type Seed = [u8; 32];
 
-/// Fresh bytes of the operating system.
+/// Reads a fresh seed from the operating system.
 ///
 /// # Errors
-/// [`crate::ProofError::InvalidData`] when it has none, which happens early at boot at most.
+/// [`crate::ProofError::InvalidData`] if OS randomness is unavailable, for example early in boot.
 pub fn fresh_seed() -> crate::Result<Seed> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| {
@@ -19,7 +19,7 @@ pub fn fresh_seed() -> crate::Result<Seed> {
     Ok(seed)
 }
 
-/// A salt for every leaf of a tree, made when it is needed.
+/// Derives Merkle leaf salts on demand.
 #[derive(Clone)]
 pub(crate) struct Salts(blake3::Hasher);
 
@@ -30,7 +30,7 @@ impl Salts {
         Self(hasher)
     }
 
-    /// Writes the salts of the leaves from number `first` on to the fronts of `leaves`, of `width` bytes each.
+    /// Writes a salt at the start of each `width`-byte leaf, beginning with leaf index `first`.
     pub(crate) fn fill(&self, first: usize, leaves: &mut [u8], width: usize) {
         const RUN: usize = 32;
         let mut stream = self.0.finalize_xof();
@@ -52,7 +52,7 @@ impl Salts {
     }
 }
 
-/// Uniform field elements, in order.
+/// A deterministic stream of uniform field elements.
 pub(crate) struct Source {
     stream: blake3::OutputReader,
     buffer: Box<[u8; 1024]>,

@@ -5,7 +5,7 @@
 use crate::extension::Extension;
 use crate::params::Security;
 
-/// Tests over both extensions: the functions, generic over it, of a module.
+/// Instantiates generic test functions for both extension fields.
 macro_rules! over_both {
     ($($(#[$attribute:meta])? $name:ident),* $(,)?) => {
         mod quadratic {
@@ -17,13 +17,13 @@ macro_rules! over_both {
     };
 }
 
-/// One in how many of a long list is tried: all of them in the quadratic extension. The code is the same in the
-/// cubic one.
+/// Returns the sampling stride for long case lists. The quadratic extension runs every case; the
+/// cubic one shares its code and runs a sample.
 pub(crate) fn one_in<E: Extension>(many: usize) -> usize {
     if E::DEGREE == 2 { 1 } else { many }
 }
 
-/// The security whose challenges are in E.
+/// Returns the soundness level whose challenge field is E.
 pub(crate) fn security<E: Extension>() -> Security {
     Security::ALL.into_iter().find(|security| security.degree() == E::DEGREE).unwrap()
 }

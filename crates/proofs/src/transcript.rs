@@ -1,9 +1,9 @@
-//! Fiat–Shamir: a hash chain over everything that prover and verifier both know.
+//! The Fiat–Shamir transcript: a hash chain over all public data and prover messages.
 //!
-//! Each challenge is BLAKE3 keyed with the previous state over every message since, each with its label and
-//! length, so that no two sequences of messages hash the same bytes. The hash is deliberately not an
-//! algebraic one: no proved model contains it, which is what the attack of Khovratovich, Rothblum and
-//! Soukhanov (2025) on Fiat–Shamir'd GKR needs.
+//! Each challenge is the BLAKE3 hash of the messages since the last challenge, keyed with the
+//! previous state. Labels and lengths are included, so the encoding is injective. The hash is
+//! deliberately non-algebraic: the attack on Fiat–Shamir GKR by Khovratovich, Rothblum and
+//! Soukhanov (2025) needs a model that can compute it.
 
 use crate::extension::{self, Extension};
 use crate::field::F;
@@ -13,7 +13,7 @@ use crate::field::F;
 pub struct Transcript {
     state: [u8; 32],
     pending: Vec<u8>,
-    /// Challenges do not depend on messages: a simulator's transcript.
+    /// Makes challenges independent of messages, for the zero-knowledge simulator.
     #[cfg(test)]
     programmed: bool,
 }
@@ -36,7 +36,7 @@ impl Transcript {
         Self { programmed: true, ..Self::new(protocol) }
     }
 
-    /// Takes a message in. Labels and lengths are part of what is hashed.
+    /// Absorbs a message together with its label and length.
     pub fn absorb(&mut self, label: &str, message: &[u8]) {
         for part in [label.as_bytes(), message] {
             self.pending.extend_from_slice(&(part.len() as u64).to_le_bytes());
@@ -44,7 +44,7 @@ impl Transcript {
         }
     }
 
-    /// Takes field elements in.
+    /// Absorbs field elements.
     pub fn absorb_elements<E: Extension>(&mut self, label: &str, elements: &[E]) {
         self.absorb(label, &extension::to_bytes(elements));
     }
@@ -73,7 +73,7 @@ impl Transcript {
         (0..count).map(|_| element(&mut stream)).collect()
     }
 
-    /// `count` independent uniform positions below `2^log_size`, sorted, without the repeated ones.
+    /// Draws `count` independent uniform positions below `2^log_size`, then sorts and deduplicates.
     pub fn positions(&mut self, count: usize, log_size: u32) -> Vec<usize> {
         let mut stream = self.squeeze();
         let mask = (1_u32 << log_size) - 1;

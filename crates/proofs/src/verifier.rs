@@ -1,9 +1,8 @@
-//! The verifier: total, without `unsafe`, and with nothing taken from the proof but field elements and
-//! hashes. Which operations there are, how large everything is and how many columns are opened follows from
-//! the registered header and the batch.
+//! The verifier. It never panics, uses no `unsafe`, and reads only field elements and hashes from
+//! the proof. Operations, sizes and query counts come from the registered header and batch size.
 //!
-//! Memory is bounded by the statement's size plus one row of the commitments; time by the same plus the
-//! tables.
+//! Memory is bounded by the statement size plus one row of the commitments. Time is bounded by the
+//! same plus the tables.
 
 mod channel;
 mod gkr;
@@ -36,17 +35,17 @@ use crate::merkle::Digest;
 use crate::params::Security;
 use crate::transcript::Transcript;
 
-/// Checks a proof.
+/// Verifies a proof of `statement`.
 ///
 /// # Errors
-/// [`ProofError::Rejected`] when the proof does not convince, [`ProofError::InvalidData`] when the
-/// statement itself does not fit the model.
+/// [`ProofError::Rejected`] if the proof is invalid; [`ProofError::InvalidData`] if the statement
+/// does not match the model.
 pub fn verify(header: &Header, statement: &Statement<'_>, proof: &[u8]) -> Result<()> {
     statement.check(&header.architecture)?;
     verify_with(header, statement, None, statement.transcript(&header.digest()), proof)
 }
 
-/// Checks a proof, of a statement that was checked, with challenges from this transcript.
+/// Verifies a proof of an already validated statement using the given transcript.
 pub(crate) fn verify_with(
     header: &Header,
     statement: &Statement<'_>,
@@ -80,7 +79,7 @@ fn verify_in<E: Extension>(
     }
 }
 
-/// Checks a proof that hides nothing.
+/// Verifies a non-hiding proof.
 fn plain<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
@@ -88,7 +87,7 @@ fn plain<E: Extension>(
     proof: &[u8],
 ) -> Result<()> {
     let (architecture, batch) = (&header.architecture, statement.batch);
-    // Every public number is in its range; the cells are needed below.
+    // Padding also range-checks the public values.
     let input = forward::padded(architecture.input(), batch, statement.input)?;
     let output = forward::padded(architecture.output(), batch, statement.output)?;
     let mut reader = Reader::new(transcript, proof);
@@ -102,12 +101,13 @@ fn plain<E: Extension>(
     reader.finish()
 }
 
-/// Checks a hiding proof whose input is hidden as well, behind the commitment `input`; the statement has no input.
+/// Verifies a hiding proof against the input commitment `input`. The statement's input must be
+/// empty.
 ///
-/// Who knows the input and its seed can compute the commitment again, by [`crate::commit_input`].
+/// [`crate::commit_input`] recomputes the commitment from the input and its seed.
 ///
 /// # Errors
-/// As [`verify`]; [`ProofError::InvalidData`] when the model does not hide.
+/// As [`verify`]; [`ProofError::InvalidData`] if the model is not hiding.
 pub fn verify_hidden_input(
     header: &Header,
     statement: &Statement<'_>,
@@ -119,12 +119,12 @@ pub fn verify_hidden_input(
     verify_with(header, statement, Some(input), transcript, proof)
 }
 
-/// Checks that two hiding headers are of the same weights: a model that was registered again, with new
-/// randomness, is still the model.
+/// Verifies that two hiding headers commit to the same weights, for example after a model is
+/// registered again with fresh randomness.
 ///
 /// # Errors
-/// [`ProofError::Rejected`] when the proof does not convince, [`ProofError::InvalidModel`] when the headers
-/// differ in more than the weights' commitment.
+/// [`ProofError::Rejected`] if the proof is invalid; [`ProofError::InvalidModel`] if the headers
+/// differ in more than the weight commitment.
 pub fn verify_link(old: &Header, new: &Header, proof: &[u8]) -> Result<()> {
     let openings = header::check_link(old, new)?;
     let transcript = header::link_transcript(old, new);
@@ -142,14 +142,14 @@ struct Found<E, V> {
     weights: Vec<Claim<E, V>>,
 }
 
-/// The claims that remain after everything but the openings.
+/// Claims left by the sum-checks, including tensor claims not yet mapped to witness columns.
 struct All<E, V> {
     found: Found<E, V>,
     tensors: Vec<(usize, Vec<E>, V)>,
 }
 
 impl<E: Extension, V: Value<E>> All<E, V> {
-    /// Checks the claims on the public input, and makes those on other tensors claims on columns.
+    /// Checks claims on a public input directly and maps other tensor claims to witness columns.
     fn with_input<C: Channel<E, Value = V>>(
         self,
         channel: &mut C,
@@ -175,7 +175,7 @@ impl<E: Extension, V: Value<E>> All<E, V> {
     }
 }
 
-/// Everything between the commitment and the openings.
+/// Verifies the lookup argument and layer sum-checks, and returns the remaining claims.
 fn converse<E: Extension, C: Channel<E>>(
     channel: &mut C,
     header: &Header,
@@ -206,7 +206,7 @@ fn converse<E: Extension, C: Channel<E>>(
     Ok(All { found: Found { columns, weights: claims.weights }, tensors: claims.tensors })
 }
 
-/// What a broken layout would be; never the proof's fault.
+/// Returns the internal error for an inconsistent layout. A proof cannot trigger it.
 fn missing() -> ProofError {
     ProofError::Rejected("BUG: a block that the layout does not have")
 }

@@ -1,25 +1,24 @@
-//! How a window (convolution, pooling) moves claims from output to input positions, along one side.
+//! Maps claims from output to input positions along one axis of a convolution or pooling window.
 
 use crate::extension::Extension;
 
-/// One side of a window over an image.
+/// A sliding window's geometry along one axis.
 #[derive(Clone, Copy)]
 pub(crate) struct Side {
-    /// Output positions.
+    /// Output length.
     pub(crate) positions: usize,
     /// Kernel length.
     pub(crate) kernel: usize,
-    /// Step.
     pub(crate) stride: usize,
-    /// Padding before.
+    /// Leading padding.
     pub(crate) before: usize,
     /// Input length.
     pub(crate) length: usize,
 }
 
 impl Side {
-    /// `A(h) = Σ over output positions o and kernel places i with o·stride + i − before = h of
-    /// positions[o]·kernel[i]`, for every real input place h.
+    /// Computes A(h) for every non-padding input position h: the sum of `positions[o]·kernel[i]`
+    /// over output positions o and kernel offsets i with `o·stride + i − before = h`.
     pub(crate) fn spread<E: Extension>(
         self,
         positions: &[E],
@@ -38,7 +37,7 @@ impl Side {
     }
 }
 
-/// Both sides of an operation's window: height, width.
+/// Returns the window's height and width axes.
 pub(crate) fn sides(window: &crate::model::Window, input: &[usize], output: &[usize]) -> [Side; 2] {
     [0, 1].map(|side| Side {
         positions: output[side + 1],
@@ -50,7 +49,8 @@ pub(crate) fn sides(window: &crate::model::Window, input: &[usize], output: &[us
 }
 
 impl Side {
-    /// Input places that kernel place `i` meets, each with the weight of its output position.
+    /// Returns the input positions read at kernel offset `i`, each with its output position's
+    /// weight.
     pub(crate) fn at<E: Extension>(self, positions: &[E], i: usize) -> Vec<(usize, E)> {
         let meets = |(output, weight): (usize, &E)| {
             let input = (output * self.stride + i).checked_sub(self.before)?;

@@ -1,9 +1,11 @@
-//! Fuzzing of the verifier on a stable tool chain: proofs, statements and headers are mutated with knowledge of their
-//! structure (elements, hashes, parts of other proofs). Goal: no panic, no acceptance, and never more memory than
-//! an honest proof needs, which is at most `MEMORY_PER_BYTE` times its length. A failure prints its seed and round.
+//! Structure-aware fuzzing of the verifier on stable Rust.
 //!
-//! `cargo test -p maxwell-proofs --release --test hostile -- --ignored` runs 10^6 inputs;
-//! `crates/proofs/fuzz` has the same harness for libFuzzer.
+//! Mutated proofs, statements and headers must be rejected without panicking and without using more
+//! memory than a valid proof, which needs at most `MEMORY_PER_BYTE` times its length. Failures
+//! print their seed and round.
+//!
+//! `cargo test -p maxwell-proofs --release --test hostile -- --ignored` runs 10^6 inputs.
+//! `crates/proofs/fuzz` uses the same harness with libFuzzer.
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "a test")]
 
 #[path = "../fuzz/harness.rs"]
@@ -12,7 +14,7 @@ mod harness;
 use harness::{Case, Rng, cases, mutate, verdict};
 use memory::peak_bytes;
 
-/// Most bytes that verifying may hold per byte of an honest proof.
+/// Maximum bytes of verifier memory per byte of a valid proof.
 const MEMORY_PER_BYTE: usize = 8;
 
 #[allow(unsafe_code, reason = "a global allocator is an unsafe trait; this one only counts")]
@@ -47,7 +49,7 @@ mod memory {
     #[global_allocator]
     static COUNTING: Counting = Counting;
 
-    /// The most that this thread holds during `work`, beyond what it held before.
+    /// Returns this thread's peak additional allocation during `work`, and the result.
     pub(crate) fn peak_bytes<T>(work: impl FnOnce() -> T) -> (usize, T) {
         let before = HELD.get();
         PEAK.set(before);
@@ -58,7 +60,7 @@ mod memory {
 
 fn fuzz(rounds: usize, seed: u64) {
     let cases = cases();
-    // Twiddle factors of the code are kept after their first use: not part of a verification.
+    // Verify twice so that the twiddle factor cache is excluded from the measurement.
     let honest: Vec<usize> = cases
         .iter()
         .map(|case| {
@@ -77,7 +79,7 @@ fn fuzz(rounds: usize, seed: u64) {
         let input = mutate(case, &cases[rng.below(cases.len())], &mut rng);
         let (peak, found) = peak_bytes(|| verdict(&input));
         assert!(found.is_err() || input == case.input(), "accepted: round {round} of seed {seed}");
-        // Errors carry a short text.
+        // Allow for the error message.
         let most = honest[chosen] + 4096;
         assert!(peak <= most, "{peak} bytes beside {most}: round {round} of seed {seed}");
     }

@@ -13,7 +13,7 @@ use libfuzzer_sys::fuzz_target;
 
 static CASES: LazyLock<Vec<Case>> = LazyLock::new(cases);
 
-// The first 9 bytes choose a case and known mutations of it; the rest is added over the proof, word by word.
+// The first 9 bytes select a case and structured mutations. The rest is XORed into the proof.
 fuzz_target!(|data: &[u8]| {
     let Some((head, tail)) = data.split_first_chunk::<9>() else { return };
     let case = &CASES[usize::from(head[0] >> 1) % CASES.len()];

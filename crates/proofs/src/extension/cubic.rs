@@ -1,4 +1,4 @@
-//! F\[X\]/(X³ − 2): |E| ≈ 2^192.
+//! The cubic extension F\[X\]/(X³ − 2), with |E| ≈ 2^192.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Mul, MulAssign, Neg, Sub, SubAssign};
@@ -7,12 +7,14 @@ use super::{Extension, follow};
 use crate::field::F;
 use crate::lanes::{self, Words};
 
-/// `self.0 + self.1·X + self.2·X²`, X³ = 2. 2 is no cube of F (its order, 192, has all of the single factor 3 of
-/// p − 1), so X³ − 2 has no root and, being of degree 3, is irreducible.
+/// The element `self.0 + self.1·X + self.2·X²`, where X³ = 2.
+///
+/// 2 is not a cube in F: its order, 192, contains the only factor 3 of p − 1. The cubic X³ − 2
+/// therefore has no root and is irreducible.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Hash)]
 pub struct Cubic(pub F, pub F, pub F);
 
-/// x·w + y·z of x·z and y·w, by (x + y)·(z + w).
+/// Computes the Karatsuba cross term x·w + y·z as (x + y)·(z + w) − x·z − y·w.
 #[inline(always)]
 fn cross([x, y]: [&Words; 2], [z, w]: [&Words; 2], xz: Words, yw: Words) -> Words {
     let product = lanes::multiply_words(lanes::add_words(*x, *y), lanes::add_words(*z, *w));
@@ -47,7 +49,7 @@ impl Extension for Cubic {
         [self.0, self.1, self.2]
     }
 
-    /// By the norm: the product of the two conjugates is in E, and its product with the element is in F.
+    /// Divides the product of the two conjugates by the norm, which lies in F.
     fn inverse(self) -> Option<Self> {
         let Self(a, b, c) = self;
         let conjugates = Self(a * a - double(b * c), double(c * c) - a * b, b * b - a * c);
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
     use crate::field::MODULUS;
 
-    /// A cube's power (p − 1)/3 is 1; that of 2 is a third root of unity other than 1.
+    /// A cube raised to (p − 1)/3 is 1, whereas 2 gives a non-trivial cube root of unity.
     #[test]
     fn two_is_not_a_cube() {
         assert_eq!((MODULUS - 1) % 3, 0);

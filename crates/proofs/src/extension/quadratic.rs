@@ -1,4 +1,4 @@
-//! F\[X\]/(X² − 7): |E| ≈ 2^128.
+//! The quadratic extension F\[X\]/(X² − 7), with |E| ≈ 2^128.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Mul, MulAssign, Neg, Sub, SubAssign};
@@ -37,7 +37,7 @@ impl Extension for Quadratic {
         [self.0, self.1]
     }
 
-    /// By the norm, `(a − bX)/(a² − 7b²)`.
+    /// Divides the conjugate by the norm: `(a − bX)/(a² − 7b²)`.
     fn inverse(self) -> Option<Self> {
         let norm = self.0 * self.0 - NON_RESIDUE * self.1 * self.1;
         norm.inverse().map(|inverse| Self(self.0 * inverse, -self.1 * inverse))

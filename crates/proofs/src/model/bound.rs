@@ -1,4 +1,4 @@
-//! The static bound: a model that could wrap, or miss its table, is refused.
+//! Static range analysis that rejects models which could overflow or index outside a table.
 
 use super::{Architecture, Kind, Weights};
 use crate::error::{ProofError, Result};

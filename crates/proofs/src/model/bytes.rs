@@ -1,4 +1,4 @@
-//! The canonical bytes of an architecture: one encoding per model, and a total decoder.
+//! The canonical binary encoding of an architecture. The decoder never panics.
 
 use super::{Architecture, Kind, Op, Table, Tensor, Window, limits};
 use crate::error::{ProofError, Result};

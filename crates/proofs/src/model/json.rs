@@ -1,4 +1,4 @@
-//! The JSON form, for handing a model over from Python. It is not what the digest is taken over.
+//! The JSON format used to pass models from Python. Digests use the binary encoding instead.
 
 use serde::Deserialize;
 
@@ -81,7 +81,7 @@ enum JsonOp {
 }
 
 impl JsonOp {
-    /// The operation, and where it has weights, their offset and the biases.
+    /// Returns the operation and, if it has weights, their offset and the biases.
     fn split(self) -> (Op, Option<(usize, Vec<i64>)>) {
         match self {
             Self::Dense { input, row_axes, n, weight_offset, bias, multipliers, shift, table } => {
@@ -162,7 +162,7 @@ pub fn from_json(text: &str, weight_bytes: &[u8]) -> Result<(Architecture, Weigh
     Ok((architecture, weights))
 }
 
-/// The weights of all operations as bytes: what [`from_json`] takes.
+/// Serialises all weights in the format that [`from_json`] expects.
 #[must_use]
 pub fn weight_bytes(weights: &Weights) -> Vec<u8> {
     weights.iter().flat_map(|own| &own.weights).flat_map(|weight| weight.to_le_bytes()).collect()

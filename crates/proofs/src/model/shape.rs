@@ -1,4 +1,4 @@
-//! Shapes, references and limits of operations.
+//! Shape inference and validation for operations.
 
 use super::{Architecture, Kind, Op, Table, Tensor, Window, limits};
 use crate::error::{ProofError, Result};
@@ -24,7 +24,7 @@ pub(super) fn check_tensor(tensor: &Tensor) -> Result<()> {
     Ok(())
 }
 
-/// The output positions of a window along one side; `None` when it does not fit.
+/// Returns a window's output length along one axis, or `None` if the window is invalid.
 fn side(length: usize, kernel: usize, stride: usize, before: usize, after: usize) -> Option<usize> {
     let fits = (1..=limits::KERNEL).contains(&kernel)
         && (1..=limits::KERNEL).contains(&stride)
@@ -49,7 +49,7 @@ fn image(shape: &[usize], window: &Window) -> Result<[usize; 2]> {
     }
 }
 
-/// Checks one operation against what precedes it and gives its output tensor.
+/// Validates the next operation of `architecture` and returns its output tensor.
 pub(super) fn output(architecture: &Architecture, op: &Op) -> Result<Tensor> {
     let index = architecture.ops.len();
     let wrong = |what: String| ProofError::model(format!("operation {index}: {what}"));

@@ -1,4 +1,4 @@
-//! Rules of the format: what is refused, and that every model has one encoding.
+//! Tests of model validation and canonical encoding.
 
 use super::*;
 use crate::tests::models;
@@ -69,7 +69,7 @@ fn bytes_are_canonical() {
         let place =
             if rng.below(2) == 0 { rng.below(30) } else { damaged.len() - 1 - rng.below(400) };
         damaged[place] ^= 1 << rng.below(8);
-        // What is accepted is another model with exactly these bytes.
+        // Any accepted mutation must be a different model that re-encodes to the same bytes.
         if let Ok(other) = Architecture::from_bytes(&damaged) {
             assert_ne!(other, model.architecture);
             assert_eq!(other.to_bytes(), damaged);

@@ -1,22 +1,21 @@
-//! The prover's end of the (non-interactive) conversation: every message goes into the transcript the moment
-//! it is sent, so none can be forgotten.
+//! The prover's Fiat–Shamir channel. Sending a message also absorbs it into the transcript, so none
+//! can be omitted.
 
 use crate::extension::{self, Extension};
 use crate::transcript::Transcript;
 
-/// What a test may do to a proof while it is made: the malicious prover of the soundness tests. Every method
-/// does nothing by default.
+/// Hooks that let soundness tests simulate a malicious prover. All default to no-ops.
 pub(crate) trait Tamper<E>: Sync {
     /// Changes the witness before it is committed.
     fn trace(&mut self, _trace: &mut crate::forward::Trace) {}
     /// Changes message number `nth` (counted from 0 per proof) before it is sent and hashed.
     fn message(&mut self, _label: &'static str, _nth: usize, _elements: &mut Vec<E>) {}
-    /// Sees a challenge, as every prover does.
+    /// Observes a challenge.
     fn challenge(&mut self, _challenge: E) {}
     /// Changes the pads of a hiding proof after they were drawn, before they are committed to.
     fn pads(&mut self, _pads: &mut Vec<E>) {}
-    /// Changes the masks of a hiding proof, row by row, before they are committed to: those of the proof's
-    /// own combination and linear test, and those of the weights.
+    /// Changes mask rows before commitment: the witness combination and linear test masks, and the
+    /// weight masks.
     fn masks(
         &mut self,
         _columns: &mut [Vec<crate::field::F>],
@@ -25,13 +24,13 @@ pub(crate) trait Tamper<E>: Sync {
     }
     /// Replaces the randomness of a hiding proof.
     fn seed(&mut self, _seed: &mut crate::random::Seed) {}
-    /// Changes the polynomial of the linear test, whose coefficient `tested` the verifier wants to be `target`.
+    /// Changes the linear test polynomial. The verifier expects `target` at index `tested`.
     fn test(&mut self, _polynomial: &mut [E], _tested: usize, _target: E) {}
-    /// Changes the code words of the masks of commitments from outside before they are hashed.
+    /// Changes the codewords of the external commitments' masks before hashing.
     fn mask_words(&mut self, _words: &mut [Vec<crate::field::F>]) {}
-    /// Changes code words (row after row) before they are hashed.
+    /// Changes codewords (row after row) before they are hashed.
     fn code_words(&mut self, _words: &mut [crate::field::F], _length: usize) {}
-    /// Whether nothing is changed.
+    /// Returns whether the hooks leave the proof unmodified.
     fn is_honest(&self) -> bool {
         false
     }
@@ -47,13 +46,13 @@ impl<E> Tamper<E> for Honest {
     }
 }
 
-/// Collects the proof.
+/// Writes prover messages to the proof and the transcript.
 pub(crate) struct Channel<'a, E> {
     pub(crate) transcript: Transcript,
     pub(crate) tamper: &'a mut dyn Tamper<E>,
     pub(crate) proof: Vec<u8>,
     sent: usize,
-    /// What hides messages, in their order; `None` when nothing is hidden.
+    /// Remaining one-time pads in message order, or `None` when not hiding.
     pads: Option<std::vec::IntoIter<E>>,
 }
 
@@ -62,7 +61,7 @@ impl<'a, E: Extension> Channel<'a, E> {
         Self { transcript, tamper, proof: Vec::new(), sent: 0, pads: None }
     }
 
-    /// From here on, messages are sent with these pads added.
+    /// Masks all subsequent messages by adding `pads`.
     pub(crate) fn hide(&mut self, pads: Vec<E>) {
         self.pads = Some(pads.into_iter());
     }
@@ -72,7 +71,7 @@ impl<'a, E: Extension> Channel<'a, E> {
         self.pads.is_some()
     }
 
-    /// Sends field elements, hidden when the proof hides.
+    /// Sends field elements, adding one-time pads in hiding mode.
     pub(crate) fn send(&mut self, label: &'static str, mut elements: Vec<E>) {
         if let Some(pads) = &mut self.pads {
             assert!(pads.len() >= elements.len(), "BUG: a message without a pad");
@@ -83,7 +82,7 @@ impl<'a, E: Extension> Channel<'a, E> {
         self.send_clear(label, elements);
     }
 
-    /// Sends field elements that tell nothing, or are not to be hidden.
+    /// Sends elements without pads. They must be public or already blinded.
     pub(crate) fn send_clear(&mut self, label: &'static str, mut elements: Vec<E>) {
         self.tamper.message(label, self.sent, &mut elements);
         self.sent += 1;
@@ -91,7 +90,7 @@ impl<'a, E: Extension> Channel<'a, E> {
         self.proof.extend(extension::to_bytes(&elements));
     }
 
-    /// Sends bytes that are hashed.
+    /// Sends raw bytes and absorbs them into the transcript.
     pub(crate) fn send_bytes(&mut self, label: &'static str, bytes: &[u8]) {
         let mut bytes = bytes.to_vec();
         self.tamper.bytes(label, &mut bytes);
@@ -99,7 +98,7 @@ impl<'a, E: Extension> Channel<'a, E> {
         self.proof.extend_from_slice(&bytes);
     }
 
-    /// Sends bytes after the last challenge; nothing depends on them any more.
+    /// Sends bytes without absorbing them. Only for data on which no later challenge must depend.
     pub(crate) fn send_last(&mut self, label: &'static str, mut bytes: Vec<u8>) {
         self.tamper.bytes(label, &mut bytes);
         self.proof.extend_from_slice(&bytes);

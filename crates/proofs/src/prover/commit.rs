@@ -42,7 +42,7 @@ impl Data {
         }
     }
 
-    /// Values `from..to`, cut at the end.
+    /// Returns values `from..to`, clamped to the block's length.
     fn slice(&self, from: usize, to: usize) -> Part<'_> {
         match self {
             Self::Narrow(v) => Part::Narrow(&v[from.min(v.len())..to.min(v.len())]),
@@ -51,7 +51,7 @@ impl Data {
     }
 }
 
-/// A run of a block's values.
+/// A borrowed slice of a block's values.
 enum Part<'a> {
     Narrow(&'a [i16]),
     Wide(&'a [F]),
@@ -74,50 +74,51 @@ impl Part<'_> {
     }
 }
 
-/// A commitment that many claims can be opened against at once. The only one here is [`Committed`], Ligero;
-/// another (WHIR, say) would implement this and [`crate::verifier`]'s counterpart, under another profile.
+/// A polynomial commitment with batched openings, implemented by [`Committed`] (Ligero). Another
+/// scheme, such as WHIR, would implement this trait and its [`crate::verifier`] counterpart under a
+/// new profile.
 pub(crate) trait Commitment {
-    /// What the verifier holds.
+    /// Returns the public commitment.
     fn root(&self) -> merkle::Digest;
-    /// Argues all claims about its blocks, up to what is left to be compared at random places.
+    /// Reduces all claims to one row combination, which the column queries then check.
     fn open<E: Extension>(
         &self,
         channel: &mut Channel<'_, E>,
         claims: &[Claim<E, E>],
         masks: &[Vec<F>],
     );
-    /// Shows what it is at these places.
+    /// Sends the columns at `positions` with their Merkle multiproof.
     fn reveal<E: Extension>(&self, channel: &mut Channel<'_, E>, positions: &[usize]);
 }
 
-/// A matrix with its code words and tree.
+/// A matrix with its codewords and tree.
 pub(crate) struct Committed {
     pub(crate) matrix: Matrix,
     blocks: Vec<Data>,
-    /// Random coefficients behind the values of each row, row after row.
+    /// Each row's blinding coefficients, in row-major order.
     tails: Vec<F>,
-    /// Messages of the extra rows that are committed to here.
+    /// Unencoded mask and pad rows included in this commitment.
     pub(crate) extra: Vec<Vec<F>>,
-    /// Code words, row after row.
+    /// Codewords in row-major order.
     pub(crate) encoded: Vec<F>,
     /// Salts of the leaves; `None` when nothing is hidden.
     salts: Option<Salts>,
     pub(crate) tree: Tree,
 }
 
-/// What makes a commitment hiding.
+/// Randomness and extra rows for a hiding commitment.
 pub(crate) struct Hide<'a> {
-    /// Where its randomness comes from; used for nothing else with this label.
+    /// The blinding seed. Each (seed, label) pair must be used for only one commitment.
     pub(crate) seed: &'a Seed,
-    /// What is committed to.
+    /// Domain separation label that names the committed data.
     pub(crate) label: &'static str,
-    /// Messages of the extra rows.
+    /// Unencoded mask and pad rows.
     pub(crate) extra: Vec<Vec<F>>,
-    /// What hangs below each leaf besides; empty, or one a leaf.
+    /// One mask subtree root to append to each leaf, or empty.
     pub(crate) below: &'a [Digest],
 }
 
-/// Columns hashed together, so that rows are read in runs.
+/// Columns hashed per batch, so that row reads are contiguous.
 const STRIP: usize = 32;
 /// Rows combined by one thread at a time.
 const PIECE: usize = 64;
@@ -150,7 +151,7 @@ impl Committed {
         let (extra, below) = hide.map_or((Vec::new(), &[][..]), |hide| (hide.extra, hide.below));
         let domain = Domain::new(matrix.log_length);
         let rows = matrix.rows + extra.len();
-        // In parallel, since the first touch of memory is what it costs.
+        // Zero in parallel because first-touch page faults dominate the cost.
         let mut encoded: Vec<F> =
             (0..rows * length).into_par_iter().with_min_len(1 << 14).map(|_| F::ZERO).collect();
         encoded.par_chunks_exact_mut(length).enumerate().for_each(|(row, word)| {
@@ -201,8 +202,8 @@ impl Committed {
         })
     }
 
-    /// `Σ_i factors[i]·row_i` over all rows, without the random coefficients; `extra` are the messages of the
-    /// rows behind those of values.
+    /// Computes `Σ_i factors[i]·row_i` over all rows, excluding blinding coefficients. `extra`
+    /// holds the unencoded rows that follow the data rows.
     pub(crate) fn combine_all<E: Extension>(&self, factors: &[E], extra: &[Vec<F>]) -> Vec<E> {
         let (factors, behind) = factors.split_at(self.matrix.rows);
         let large = |index: &usize| self.matrix.blocks[*index].log_size >= self.matrix.log_columns;
@@ -229,7 +230,7 @@ impl Committed {
         out
     }
 
-    /// The same combination of the random coefficients alone.
+    /// Computes `Σ_i factors[i]·row_i` over only the blinding coefficients.
     pub(crate) fn combine_random<E: Extension>(&self, factors: &[E], extra: &[Vec<F>]) -> Vec<E> {
         let width = self.matrix.random();
         let (factors, behind) = factors.split_at(self.matrix.rows);
@@ -243,7 +244,7 @@ impl Committed {
         out
     }
 
-    /// One column of the code words, as bytes; behind its salt when hiding.
+    /// Serialises one encoded column, prefixed by its salt when hiding.
     pub(crate) fn column(&self, position: usize) -> Vec<u8> {
         let length = 1 << self.matrix.log_length;
         let words = self.encoded[position..].iter().step_by(length);

@@ -1,9 +1,9 @@
-//! The look-up argument: Σ 1/(α − looked up) − Σ uses/(α − entry) = 0, as a tree of fractions.
+//! Proves the lookup argument Σ 1/(α − value) − Σ multiplicity/(α − entry) = 0.
 //!
-//! LogUp (Haböck 2022) proved by GKR (Papini, Haböck 2023): layer by layer, from the root to the leaves,
-//! p = p_l·q_r + p_r·q_l and q = q_l·q_r. The eq factor is kept out of the rounds (Gruen 2024), so a round
-//! is two elements. Leaves beyond the last one are the fraction 0/1; they are never stored: every vector
-//! here is a prefix with that tail.
+//! This is LogUp (Haböck 2022) with GKR (Papini, Haböck 2023). A tree of fractions is proved layer
+//! by layer from the root, with p = p_l·q_r + p_r·q_l and q = q_l·q_r. The eq factor is kept out of
+//! the round polynomials (Gruen 2024), so each round sends two elements. Padding leaves are the
+//! fraction 0/1 and are never stored: every vector has that implicit tail.
 
 use rayon::prelude::*;
 
@@ -93,7 +93,7 @@ impl<E: Extension> Halves<E> {
     /// The sums over pairs `from..to` of eq·h(0), of eq times the leading coefficient of h, and of eq.
     fn round(&self, eq: &[E], lambda: E, from: usize, to: usize) -> [E; 3] {
         let at = |values: &[E], index: usize, tail: E| values.get(index).copied().unwrap_or(tail);
-        // Whole groups of whole pairs in vectors, the end one by one.
+        // Process full groups of eight pairs with SIMD and the remainder with scalar code.
         let groups = (to.min(self.shortest() / 2).saturating_sub(from)) / 8;
         let split = from + 8 * groups;
         let mut sums = lanes::run(lanes::FractionRound {
@@ -135,7 +135,7 @@ pub(crate) fn prove<E: Extension>(
     point
 }
 
-/// One layer: from a claim at `point` to a claim at a point with one more coordinate.
+/// Reduces a claim at `point` to a claim on the next layer, at a point with one more coordinate.
 fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, point: &[E]) -> Vec<E> {
     let mut next = Vec::with_capacity(point.len() + 1);
     if let Some((_, above)) = point.split_first() {
@@ -176,7 +176,7 @@ fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, poin
     next
 }
 
-/// The table of one coordinate less: sums over the lowest variable.
+/// Sums the lowest variable out of an eq table.
 fn halve_eq<E: Extension>(eq: &mut Vec<E>) {
     let half = eq.len() / 2;
     for index in 0..half {

@@ -1,5 +1,5 @@
-//! The hiding prover: a conversation behind pads, and the linear test that settles every equation in pads at
-//! once. The construction is in docs/design/proofs.md.
+//! The hiding prover. Messages are masked with one-time pads, and a single linear test proves all
+//! resulting equations on the pads. See docs/design/proofs.md.
 
 use super::channel::{Channel, Honest, Tamper};
 use super::commit::{Commitment, Committed, Data, Hide};
@@ -21,13 +21,13 @@ use crate::random::{self, Seed};
 use crate::transcript::Transcript;
 use crate::verifier;
 
-/// Claims on a proof's own blocks, and on each commitment from outside.
+/// Claims on the witness commitment and on each external commitment.
 pub(super) struct Claimed<E> {
     pub(super) columns: Vec<Claim<E, E>>,
     pub(super) outside: Vec<Vec<Claim<E, E>>>,
 }
 
-/// Proves a statement so that the proof tells nothing but the statement.
+/// Proves a statement without revealing anything beyond it.
 pub(super) fn prove<E: Extension>(
     prepared: &Prepared,
     plan: &Plan,
@@ -67,8 +67,8 @@ pub(super) fn prove<E: Extension>(
     )
 }
 
-/// Proves that two registrations are of the same weights: both have the same value at a random point of every
-/// block.
+/// Proves that two registrations hold the same weights by opening each block of both at the same
+/// random point.
 pub(super) fn link<E: Extension>(
     old: &Prepared,
     new: &Prepared,
@@ -106,8 +106,8 @@ pub(super) fn link<E: Extension>(
     )
 }
 
-/// A hiding proof: commits, talks, opens, tests. `functional` tells, from the messages so far, which linear form
-/// in pads is tested: the verifier's own code says so.
+/// Runs the hiding protocol: commitment, claim reduction, openings and linear test. `functional`
+/// runs the verifier's code on the proof so far to derive the linear form to test.
 fn session<E: Extension>(
     plan: &Plan,
     values: Vec<Data>,
@@ -131,11 +131,11 @@ fn session<E: Extension>(
     send_factors(&mut channel, &plan.pads, &secrets.pads);
     // The challenge that combines the equations; the functional below draws it again.
     let _: E = channel.challenge();
-    // It fails on messages that are none, and then it does not matter what is sent.
+    // This only fails on malformed messages, in which case the proof is invalid anyway.
     let (mut functional, target) = functional(&channel.proof).unwrap_or_default();
     functional.resize(plan.pads.len(), E::ZERO);
     let mut polynomial = test(plan, &secrets, &functional);
-    // Of a false equation the difference would tell something of what is hidden.
+    // Sending the polynomial for a false equation would leak information about the witness.
     if channel.tamper.is_honest() && polynomial.get(plan.pad_columns() - 1) != Some(&target) {
         return Err(ProofError::InvalidData("BUG: the prover's own equations do not hold".into()));
     }
@@ -145,7 +145,7 @@ fn session<E: Extension>(
     Ok(channel.finish())
 }
 
-/// Sends the two polynomials of factors at a random place, where the random factors hide them.
+/// Sends both factor polynomials' values at a random point. The random factors blind them.
 fn send_factors<E: Extension>(channel: &mut Channel<'_, E>, layout: &Pads, pads: &[E]) {
     let at = channel.challenge();
     let weights = verifier::lagrange(layout.log_half(), at).unwrap_or_default();
@@ -171,7 +171,7 @@ fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Ve
             word.resize(domain.size(), F::ZERO);
             domain.evaluate(word, plan.pad_columns());
         });
-        // The subgroup's places come first among those of the longer words.
+        // The subgroup's positions are a prefix of the longer codeword.
         for (sum, (own, value)) in
             sum.iter_mut().zip(values.iter().zip(words(plan.first_pad_row() + row)))
         {
@@ -193,14 +193,14 @@ fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Ve
     polynomial
 }
 
-/// Shows all trees at the same random places.
+/// Opens all commitments at the same random positions.
 fn reveal<E: Extension>(
     channel: &mut Channel<'_, E>,
     plan: &Plan,
     secrets: &Secrets<E>,
     outside: &[&Committed],
 ) {
-    // The verifier compares two things of each column at once.
+    // Draw the challenge that the verifier uses to batch its two checks per column.
     let _: E = channel.challenge();
     let places = channel.transcript.positions(plan.queries, plan.log_places());
     for committed in outside {
@@ -216,7 +216,7 @@ fn reveal<E: Extension>(
     secrets.columns.reveal(channel, &own);
 }
 
-/// Commits to an input, as the prover of a proof that hides it does.
+/// Builds the hiding commitment to a padded input.
 fn committed_input(
     header: &Header,
     cells: Vec<i16>,
@@ -230,7 +230,7 @@ fn committed_input(
     Ok(Committed::new::<Quadratic>(matrix, vec![Data::Narrow(cells)], Some(hide), &mut Honest))
 }
 
-/// How often the weights of a model may be opened that can hide an input.
+/// Returns the opening budget, or an error if the model is not hiding.
 fn hidden_openings(header: &Header) -> Result<u32> {
     header
         .profile
@@ -238,11 +238,11 @@ fn hidden_openings(header: &Header) -> Result<u32> {
         .ok_or_else(|| ProofError::InvalidData("a model that hides nothing hides no input".into()))
 }
 
-/// The commitment to an input that a proof hides, from the seed that was drawn for that proof: for whoever owns
-/// the input, to see that the proof is about it, or to show to others that it is.
+/// Recomputes a hidden input's commitment from the proof's seed. The input's owner can use this to
+/// check, or show to others, that a proof refers to that input.
 ///
 /// # Errors
-/// [`ProofError::InvalidData`] when the input does not fit the model, or the model does not hide.
+/// [`ProofError::InvalidData`] if the input does not match the model or the model is not hiding.
 pub fn commit_input(header: &Header, input: &[i16], batch: usize, seed: &Seed) -> Result<Digest> {
     header::check_hidden_batch(&header.architecture, batch)?;
     let cells = forward::padded(header.architecture.input(), batch, input)?;
@@ -253,19 +253,19 @@ pub fn commit_input(header: &Header, input: &[i16], batch: usize, seed: &Seed) -
 pub struct HiddenProof {
     /// The proof, for [`crate::verifier::verify_hidden_input`].
     pub bytes: Vec<u8>,
-    /// The output it is about.
+    /// The proved output.
     pub output: Vec<i16>,
     /// The commitment to the input.
     pub commitment: Digest,
-    /// Secret: what the commitment was made with, for [`commit_input`]. It is used for this proof alone.
+    /// The secret, single-use seed of the input commitment, for [`commit_input`].
     pub seed: Seed,
 }
 
 impl Prepared {
-    /// Runs a model that hides on `batch` inputs and proves the outputs, without telling the inputs.
+    /// Runs a hiding model on `batch` inputs and proves the outputs without revealing the inputs.
     ///
     /// # Errors
-    /// As [`Prepared::prove`]; [`ProofError::InvalidData`] when the model does not hide.
+    /// As [`Prepared::prove`]; [`ProofError::InvalidData`] if the model is not hiding.
     pub fn prove_hidden_input(
         &self,
         input: &[i16],
@@ -309,15 +309,15 @@ impl Prepared {
         Ok(HiddenProof { bytes, output, commitment, seed })
     }
 
-    /// Counts openings that were made before by other objects of the same commitment, so that this one refuses
-    /// where all of them together are at the end.
+    /// Restores the number of openings used by earlier instances of this commitment, so that the
+    /// budget is enforced across all of them.
     #[must_use]
     pub fn opened_before(mut self, opened: u32) -> Self {
         *self.opened.get_mut() = opened;
         self
     }
 
-    /// Counts one opening of the weights.
+    /// Consumes one opening of the weight commitment, or fails if the budget is exhausted.
     pub(super) fn spend(&self, openings: u32) -> Result<()> {
         let counted = self.opened.fetch_update(
             std::sync::atomic::Ordering::SeqCst,

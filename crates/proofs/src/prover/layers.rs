@@ -1,7 +1,7 @@
-//! From a claim on an operation's outputs to claims on its weights and inputs.
+//! Reduces a claim on an operation's output to claims on its weights and inputs.
 //!
-//! Matrix products by Thaler's sum-check (2013): the accumulator is never committed. The same for
-//! convolutions over virtual patches, with a second, small sum-check over the image.
+//! Matrix products use Thaler's sum-check (2013), so accumulators are never committed. Convolutions
+//! apply it to virtual patches, followed by a small sum-check over the image.
 
 use rayon::prelude::*;
 
@@ -26,7 +26,7 @@ pub(crate) struct Claims<E> {
     pub(crate) weights: Vec<Claim<E, E>>,
 }
 
-/// What an operation's proof reads.
+/// The model and witness shared by all layer proofs.
 pub(crate) struct Context<'a> {
     pub(crate) prepared: &'a Prepared,
     pub(crate) trace: &'a Trace,
@@ -78,7 +78,7 @@ pub(crate) fn prove<E: Extension>(
     }
 }
 
-/// The extension of int16 cells at a point.
+/// Evaluates the multilinear extension of int16 cells at `point`.
 pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
     let low = point.len().min(12);
     let table = Limbs::new(&mle::eq_table(&point[..low]));

@@ -1,4 +1,4 @@
-//! The committed columns of a proof and the leaves of its look-up argument.
+//! The committed columns of a proof and the leaves of its lookup argument.
 
 use rayon::prelude::*;
 
@@ -31,7 +31,7 @@ pub(crate) fn column(trace: &Trace, column: Column) -> Data {
     }
 }
 
-/// The extension of a column at a point.
+/// Evaluates a witness column's multilinear extension at `point`.
 pub(crate) fn evaluate<E: Extension>(trace: &Trace, name: Column, point: &[E]) -> E {
     match column(trace, name) {
         Data::Narrow(values) => super::layers::evaluate(&values, point),
@@ -42,7 +42,7 @@ pub(crate) fn evaluate<E: Extension>(trace: &Trace, name: Column, point: &[E]) -
     }
 }
 
-/// All leaves, and the depth of their tree.
+/// Returns the leaf level and depth of the lookup argument's fraction tree.
 pub(crate) fn level<E: Extension>(
     architecture: &Architecture,
     trace: &Trace,
@@ -50,7 +50,7 @@ pub(crate) fn level<E: Extension>(
     folding: E,
     alpha: E,
 ) -> (Level<E>, usize) {
-    // A trace has counted its input when that is hidden.
+    // The trace only has input multiplicities when the input is hidden.
     let segments = layout::all_segments(architecture, batch, !trace.input_uses.is_empty());
     let own = E::from_i64(architecture.tables.len() as i64 + 1);
     let input = |value: i64| alpha - own - folding.scale(F::from_i64(value));

@@ -34,9 +34,9 @@ impl Commitment for Committed {
     }
 }
 
-/// Proves all claims. The verifier's side, with the argument, is `verifier/opening.rs`.
+/// Proves all claims. See `verifier/opening.rs` for the soundness argument.
 ///
-/// `masks` are the messages of the extra rows where these are not committed to together with the values.
+/// `masks` holds the unencoded extra rows if they are committed separately from the data.
 fn open<E: Extension>(
     channel: &mut Channel<'_, E>,
     committed: &Committed,
@@ -103,7 +103,7 @@ fn open<E: Extension>(
     channel.send_clear("combination", combination);
 }
 
-/// The values of the mask of a combination; zero when nothing is hidden.
+/// Returns the mask added to the row combination, or zeros when not hiding.
 fn masked<E: Extension>(matrix: &Matrix, extra: &[Vec<F>]) -> Vec<E> {
     if extra.len() < E::DEGREE {
         return vec![E::ZERO; matrix.columns()];

@@ -1,5 +1,5 @@
-//! What is random in a hiding proof: pads, masks, random coefficients, salts. All of it is drawn anew for every
-//! proof, from one seed of the operating system that is dropped afterwards.
+//! Per-proof randomness for hiding: pads, masks, blinding coefficients and salts. All are derived
+//! from one fresh OS seed, which is then discarded.
 
 use rayon::prelude::*;
 
@@ -13,18 +13,18 @@ use crate::merkle::{self, SALT, Tree};
 use crate::ntt::Domain;
 use crate::random::{self, Salts, Seed, Source};
 
-/// The masks of the commitments from outside: new for every proof, so in a tree of their own, below the leaves
-/// of the proof's own tree.
+/// Masks for the external commitments. They are fresh for every proof, so they are committed in
+/// subtrees under the witness tree's leaves.
 pub(super) struct Masks {
-    /// Messages, as many a commitment as [`Plan::mask_rows`].
+    /// Unencoded mask rows, [`Plan::mask_rows`] per commitment.
     pub(super) messages: Vec<Vec<F>>,
-    /// Their code words.
+    /// Encoded mask rows.
     words: Vec<Vec<F>>,
     salts: Salts,
     tree: Tree,
 }
 
-/// Leaves that one thread makes at a time.
+/// Leaves hashed per parallel task.
 const PIECE: usize = 256;
 
 impl Masks {
@@ -64,7 +64,7 @@ impl Masks {
         Self { messages, words, salts, tree }
     }
 
-    /// One place, with the way up to the proof's own tree.
+    /// Serialises one mask column with its salt and its authentication path to the witness tree.
     pub(super) fn reveal(&self, place: usize, depth: u32) -> Vec<u8> {
         let values = self.words.iter().flat_map(|word| word[place].to_u64().to_le_bytes());
         let branch = self.tree.branch(place, depth);
@@ -72,16 +72,16 @@ impl Masks {
     }
 }
 
-/// Everything random of one proof, and what it is committed to.
+/// One proof's randomness and the witness commitment that binds it.
 pub(super) struct Secrets<E> {
     pub(super) pads: Vec<E>,
     pub(super) columns: Committed,
-    /// `None` when there is no commitment from outside.
+    /// `None` if there are no external commitments.
     pub(super) masks: Option<Masks>,
 }
 
 impl<E: Extension> Secrets<E> {
-    /// Draws everything and commits to it, and to the values of the proof's own blocks.
+    /// Samples the pads and masks and commits to them together with the witness.
     pub(super) fn new(plan: &Plan, values: Vec<Data>, tamper: &mut dyn Tamper<E>) -> Result<Self> {
         let mut seed = random::fresh_seed()?;
         tamper.seed(&mut seed);
@@ -105,7 +105,7 @@ impl<E: Extension> Secrets<E> {
     }
 }
 
-/// Random pads, with the products that belong to them.
+/// Samples the pads and computes their products.
 fn pads<E: Extension>(layout: &Pads, source: &mut Source) -> Vec<E> {
     let mut pads = vec![E::ZERO; layout.len()];
     for pad in &mut pads[..layout.messages] {
@@ -117,7 +117,7 @@ fn pads<E: Extension>(layout: &Pads, source: &mut Source) -> Vec<E> {
     }
     let half = Domain::new(layout.log_half());
     let whole = Domain::new(layout.log_half() + 1);
-    // Both polynomials of factors, by their values on the small domain, then on the large one.
+    // Interpolate both factor polynomials on the small domain and evaluate them on the large one.
     let on_whole = [0, 1].map(|side| {
         let mut values: Vec<E> = layout.pairs.iter().map(|pair| pads[pair[side]]).collect();
         values.push(pads[random[side]]);
@@ -138,7 +138,7 @@ fn pads<E: Extension>(layout: &Pads, source: &mut Source) -> Vec<E> {
     pads
 }
 
-/// Messages of the masks of a proof's own matrix: of its combination, then of the linear test.
+/// Samples the witness matrix's mask rows: first for the combination, then for the linear test.
 fn masks(plan: &Plan, source: &mut Source) -> Vec<Vec<F>> {
     let mut rows: Vec<Vec<F>> = (0..plan.first_pad_row() - plan.columns.rows)
         .map(|_| source.elements(plan.columns.message))
@@ -153,7 +153,7 @@ fn masks(plan: &Plan, source: &mut Source) -> Vec<Vec<F>> {
     rows
 }
 
-/// Messages of the rows of pads.
+/// Packs the pads into rows and appends blinding coefficients.
 fn pad_rows<E: Extension>(plan: &Plan, pads: &[E], source: &mut Source) -> Vec<Vec<F>> {
     let mut cells: Vec<F> = Vec::with_capacity(plan.pad_rows() * plan.pad_columns());
     for pad in pads {

@@ -1,5 +1,5 @@
-//! A malicious prover that controls the witness and every message. Goal: nothing false is accepted. Each
-//! test names the entries of the bug list (design document, §4) that it covers.
+//! Soundness tests with a malicious prover that controls the witness and every message. Each test
+//! cites the entries it covers in the bug list (design document, §4).
 
 use super::models::{self, Model};
 use super::{one_in, security};
@@ -16,7 +16,7 @@ type OnMessage<'a, E> = dyn Fn(&'static str, usize, &mut Vec<E>) + Sync + 'a;
 type OnBytes<'a> = dyn Fn(&'static str, &mut Vec<u8>) + Sync + 'a;
 type OnWords<'a> = dyn Fn(&mut [F], usize) + Sync + 'a;
 
-/// Cheats with up to four hands.
+/// A malicious prover with optional hooks for the witness, messages, raw bytes and codewords.
 struct Cheat<'a, E> {
     trace: Option<Box<OnTrace<'a>>>,
     message: Option<Box<OnMessage<'a, E>>>,
@@ -70,7 +70,7 @@ fn prepared<E: Extension>(model: Model) -> (Model, Prepared) {
     (model, prepared)
 }
 
-/// What the verifier says to a cheating proof, about the output that the cheat claims.
+/// Generates a tampered proof and verifies it against the output it claims.
 fn verdict<E: Extension>(
     prepared: &Prepared,
     input: &[i16],
@@ -136,7 +136,7 @@ fn messages_have_their_length<E: Extension>() {
 
 type WitnessCheat = (&'static str, fn(&mut Trace));
 
-/// §4.4, 7, 8, 9, 10, 11, 24: false witnesses, each as consistent as its author could make it.
+/// §4.4, 7, 8, 9, 10, 11, 24: invalid witnesses, each made as self-consistent as possible.
 fn false_witnesses_are_rejected<E: Extension>() {
     let cheats: [WitnessCheat; 12] = [
         ("a wrong output alone", |t| t.tensors[3][0] ^= 1),
@@ -180,7 +180,7 @@ fn false_witnesses_are_rejected<E: Extension>() {
     }
 }
 
-/// Moves a quotient and its output along the table (which clamps: value q itself), with the uses.
+/// Shifts a quotient and updates its clamped output and the table multiplicities to match.
 fn move_quotient(trace: &mut Trace, op: usize, cell: usize, by: i32) {
     let table = 1; // The last operation of `mlp` uses table 1, whose q_lo is −4000.
     let entry = |q: i32| (q + 4000) as usize;
@@ -191,7 +191,7 @@ fn move_quotient(trace: &mut Trace, op: usize, cell: usize, by: i32) {
     trace.tensors[op + 1][cell] = (old + by).clamp(-128, 127) as i16;
 }
 
-/// §4.13: other weights under the registered commitment; the attacker even commits nothing new.
+/// §4.13: proves with different weights under the unchanged commitment.
 fn other_weights_are_rejected<E: Extension>() {
     let (model, mut prepared) = small::<E>();
     let input = model.input(1, 4);
@@ -229,7 +229,7 @@ fn commitments_are_bound<E: Extension>() {
     }
 }
 
-/// Messages that still satisfy the equation they are sent in, but not the commitment behind it.
+/// Asserts rejection of a modified message that satisfies its own equation but not the commitment.
 fn assert_message_rejected<E: Extension>(
     label: &'static str,
     change: impl Fn(&mut Vec<E>) + Sync,
@@ -252,8 +252,8 @@ fn leak(text: &str) -> &'static str {
     Box::leak(text.to_owned().into_boxed_str())
 }
 
-/// §4.14: two claims of an addition that cancel (3·5 − 5·3 = 0), and factors whose product is kept: only the
-/// opening can tell, and it does.
+/// §4.14: errors that cancel in an addition (3·5 − 5·3 = 0) or in a product are caught when the
+/// individual claims are checked.
 fn cancelling_claims_are_opened<E: Extension>() {
     let reason = "the columns do not add up";
     let cancel = |elements: &mut Vec<E>| {
@@ -276,7 +276,7 @@ fn cancelling_claims_are_opened<E: Extension>() {
     assert_message_rejected::<E>("factors", product, models::dense(4, 4, false), reason);
 }
 
-/// §4.10: a tree of zeros, 0/0 at the root, adds up and is no proof.
+/// §4.10: an all-zero tree is self-consistent but has 0/0 at the root and must be rejected.
 fn zero_denominators_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
@@ -314,7 +314,8 @@ fn tables_are_separate<E: Extension>() {
     panic!("no input with a negative quotient");
 }
 
-/// §4.15, 16: a row that is no code word, in half of its places, is caught although its message is right.
+/// §4.15, 16: a codeword corrupted in half its positions is rejected even if its message is
+/// correct.
 fn rows_far_from_the_code_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);

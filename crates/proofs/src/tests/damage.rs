@@ -1,4 +1,4 @@
-//! Proofs damaged byte by byte and at random, with and without hiding: none is accepted, nothing panics.
+//! Tests that corrupted plain and hiding proofs are rejected without panicking.
 
 use super::models::{self, Rng};
 use super::{one_in, security};
@@ -27,7 +27,7 @@ impl Case {
         Self { header, input, output, proof: proof.bytes }
     }
 
-    /// One that hides nothing, and one that hides.
+    /// Returns a plain case and a hiding case.
     fn both<E: Extension>() -> [Self; 2] {
         [None, Some(1)].map(Self::new::<E>)
     }
@@ -64,7 +64,7 @@ impl Case {
     }
 }
 
-/// A proof with one to three changes, half of them in the conversation at its front.
+/// Applies one to three mutations, biased towards the protocol messages at the start of the proof.
 fn mutated(proof: &[u8], rng: &mut Rng) -> Vec<u8> {
     const FRONT: usize = 2000;
     let mut proof = proof.to_vec();
@@ -90,7 +90,7 @@ fn mutated(proof: &[u8], rng: &mut Rng) -> Vec<u8> {
     proof
 }
 
-/// §4.12, 20: no byte is free, nothing may follow, nothing may be missing. (All bytes: slow test.)
+/// §4.12, 20: rejects flipped, trailing and missing bytes. A slow test covers every byte.
 fn damaged_proofs_are_rejected<E: Extension>() {
     for case in Case::both::<E>() {
         let proof = &case.proof;
@@ -108,7 +108,6 @@ fn damaged_proofs_are_rejected<E: Extension>() {
     }
 }
 
-/// Every byte of a proof, one at a time.
 fn every_byte_flip_is_rejected<E: Extension>() {
     for case in Case::both::<E>() {
         for place in 0..case.proof.len() {

@@ -1,5 +1,4 @@
-//! The hiding mode against malicious provers, and what two of its proofs have in common. Goal: nothing false is
-//! accepted although the verifier sees no message; nothing random is used twice.
+//! Tests that hiding proofs are sound against malicious provers and never reuse randomness.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -27,7 +26,7 @@ type On<'a, T> = Option<Box<dyn Fn(&mut T) + Sync + 'a>>;
 type OnWords<'a> = dyn Fn(&mut [F], usize) + Sync + 'a;
 type OnMessage<'a, E> = dyn Fn(&'static str, usize, &mut Vec<E>) + Sync + 'a;
 
-/// Cheats with many hands; all of them are still.
+/// A malicious hiding prover. All hooks are disabled by default.
 struct Cheat<'a, E> {
     trace: On<'a, Trace>,
     pads: On<'a, Vec<E>>,
@@ -36,7 +35,7 @@ struct Cheat<'a, E> {
     mask_words: On<'a, [Vec<F>]>,
     words: Option<Box<OnWords<'a>>>,
     message: Option<Box<OnMessage<'a, E>>>,
-    /// Gives the linear test the coefficient that the verifier wants.
+    /// Whether to overwrite the tested coefficient with the value that the verifier expects.
     adapts: bool,
     seed: Option<Seed>,
     /// Labels and lengths of the messages that were sent.
@@ -123,7 +122,7 @@ fn small<E: Extension>() -> (Model, Prepared) {
     (model, prepared)
 }
 
-/// What the verifier says to a cheating proof, about the output that the cheat claims.
+/// Generates a tampered proof and verifies it against the output it claims.
 fn verdict<E: Extension>(
     prepared: &Prepared,
     input: &[i16],
@@ -136,12 +135,12 @@ fn verdict<E: Extension>(
 }
 
 const EQUATION: Result<()> = Err(ProofError::Rejected("an equation behind pads is false"));
-/// The proof's own columns do not fit what was sent of them: combination or linear test.
+/// The error for a witness column that contradicts the row combination or linear test.
 const OWN: Result<()> = Err(ProofError::Rejected("a column does not fit what was sent of it"));
-/// The weights' columns, with their mask, do not fit the combination.
+/// The error for a masked weight column that contradicts the row combination.
 const OUTER: Result<()> = Err(ProofError::Rejected("a column does not fit the combination"));
 
-/// Every hand alone is still while nothing is asked of it.
+/// Control: inactive hooks do not invalidate a proof.
 fn an_idle_cheat_is_accepted<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
@@ -149,8 +148,7 @@ fn an_idle_cheat_is_accepted<E: Extension>() {
     verdict(&prepared, &input, &mut Cheat::<E> { adapts: true, ..Cheat::default() }).unwrap();
 }
 
-/// False witnesses, with and without the coefficient that the verifier wants: behind pads nothing else is left
-/// to be wrong.
+/// Invalid witnesses are rejected whether or not the prover forges the tested coefficient.
 fn false_witnesses_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 3);
@@ -169,7 +167,6 @@ fn false_witnesses_are_rejected<E: Extension>() {
     }
 }
 
-/// Other weights under the registered commitment.
 fn other_weights_are_rejected<E: Extension>() {
     let (model, mut prepared) = small::<E>();
     let input = model.input(1, 4);
@@ -182,7 +179,7 @@ fn other_weights_are_rejected<E: Extension>() {
     verdict(&prepared, &input, &mut Cheat::<E>::default()).unwrap();
 }
 
-/// Every message is bound, although no equation is checked where it is sent.
+/// Modifying any message causes rejection, even though equation checks are deferred.
 fn every_message_is_bound<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
@@ -195,7 +192,7 @@ fn every_message_is_bound<E: Extension>() {
                 elements[len - 1] += E::ONE;
             }
         };
-        // A proof that adapts its last step to what it said.
+        // Also forge the linear test to match the modified message.
         let mut cheat =
             Cheat::<E> { message: Some(Box::new(change)), adapts: true, ..Cheat::default() };
         let found = verdict(&prepared, &input, &mut cheat);
@@ -203,7 +200,7 @@ fn every_message_is_bound<E: Extension>() {
     }
 }
 
-/// §4.19: the budget is the header's, and one proof more is refused.
+/// §4.19: proving fails once the header's opening budget is exhausted.
 fn one_opening_too_many_is_refused<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
@@ -220,7 +217,7 @@ fn one_opening_too_many_is_refused<E: Extension>() {
     }
 }
 
-/// §4.17: a header of one profile, or of one budget, never takes a proof of another.
+/// §4.17: a proof is rejected under a different profile or opening budget.
 fn profiles_do_not_mix<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
@@ -235,7 +232,7 @@ fn profiles_do_not_mix<E: Extension>() {
         let statement = Statement { batch: 1, input: &input, output, context: b"" };
         for other in all {
             let same = other.header() == one.header();
-            // The same root under another profile is another header as well.
+            // The headers must be distinguished even when their roots are equal.
             for root in [one.header().weight_root, other.header().weight_root] {
                 let header = Header { weight_root: root, ..other.header().clone() };
                 assert_eq!(verify(&header, &statement, &proof.bytes).is_ok(), same);

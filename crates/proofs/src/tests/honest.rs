@@ -1,4 +1,4 @@
-//! Honest proofs verify, and outputs are those of the oracle.
+//! Completeness tests: honest proofs verify, and outputs match the reference implementation.
 
 use super::models::{self, Model};
 use super::security;
@@ -76,8 +76,8 @@ over_both!(
     a_model_without_weights,
 );
 
-/// Differential: the padded forward pass against the oracle, on 10^4 inputs of 2,500 random models whose
-/// weights and inputs are often corners.
+/// Compares the padded forward pass with the reference on 10^4 inputs across 2,500 random models,
+/// with frequent boundary values.
 #[test]
 fn the_forward_pass_agrees_with_the_book() {
     let mut rng = models::Rng(1);
@@ -106,8 +106,8 @@ fn the_forward_pass_agrees_with_the_book() {
     }
 }
 
-/// The format does not drift unnoticed: proving is deterministic, so its bytes have one hash. A change of the
-/// protocol changes them, and must change the protocol's label or version too.
+/// Golden test of the deterministic proof bytes. A protocol change that alters them must also
+/// change the protocol label or version.
 #[test]
 fn bytes_are_those_of_version_1() {
     let model = models::everything();

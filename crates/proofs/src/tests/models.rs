@@ -11,7 +11,7 @@ mod rng;
 pub(crate) use rng::Rng;
 
 impl Rng {
-    /// An integer in `lo..=hi`, now and then exactly a corner.
+    /// Samples an integer in `lo..=hi`, biased towards the endpoints.
     pub(crate) fn int(&mut self, lo: i64, hi: i64) -> i64 {
         match self.below(16) {
             0 => lo,
@@ -33,7 +33,7 @@ impl Model {
         (0..tensor.len() * batch).map(value).collect()
     }
 
-    /// The output of a batch, by the book.
+    /// Computes a batch's output directly from the specification.
     pub(crate) fn oracle(&self, input: &[i16], batch: usize) -> Vec<i16> {
         let size = self.architecture.input().len();
         (0..batch).flat_map(|b| self.one(&input[b * size..(b + 1) * size])).collect()
@@ -95,7 +95,7 @@ impl Model {
     }
 }
 
-/// Sums a term over the window of output position `at`, places outside left out.
+/// Sums `term` over the window of output position `at`, skipping out-of-bounds positions.
 fn each(
     window: &Window,
     at: usize,
@@ -198,8 +198,8 @@ pub(crate) fn mlp(sizes: [usize; 4]) -> Model {
     build(&[sizes[0]], (0..3).map(op).collect(), &[(0, 127), (-128, 127)], 11)
 }
 
-/// Every operation at once, with a tensor that is read three times, one twice by the same addition, odd
-/// sizes, strides and pads.
+/// Builds a model with every operation kind, shared tensors, a self-addition, odd sizes, strides
+/// and padding.
 pub(crate) fn everything() -> Model {
     let ops = vec![
         (Kind::Conv2d { o: 3, window: window([3, 2], [2, 1], [1, 0, 1, 1]) }, 0, true),

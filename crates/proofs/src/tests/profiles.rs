@@ -1,4 +1,4 @@
-//! The profiles: what each proves, from its real parameters, and that none takes another's proof.
+//! Tests of each profile's soundness error and of separation between profiles.
 
 use super::models::{self, Model};
 use super::security;
@@ -14,20 +14,20 @@ use crate::prover::Prepared;
 use crate::verifier::{verify, verify_hidden_input};
 use crate::{Header, Statement};
 
-/// A step of the argument and the chance that a cheat gets past it.
+/// Protocol steps with their soundness errors.
 type Terms = Vec<(&'static str, f64)>;
 
-/// |E|.
+/// Returns the size |E| of the challenge field.
 fn size(security: Security) -> f64 {
     (MODULUS as f64).powi(security.degree() as i32)
 }
 
-/// What one code of a commitment lets pass: each place shows a cheat but for (1 + ρ)/2.
+/// Returns a code's query error. Each query misses with probability at most (1 + ρ)/2.
 fn queries(message: usize, log_length: u32, count: usize) -> f64 {
     f64::midpoint(1.0, message as f64 / f64::from(1_u32 << log_length)).powi(count as i32)
 }
 
-/// Rounds of the sum-checks between look-ups and openings.
+/// Rounds of the sum-checks between lookups and openings.
 fn rounds(architecture: &Architecture, batch: usize) -> usize {
     let mut rounds = layout::tensor_log(architecture.output(), batch);
     for (index, op) in architecture.ops().iter().enumerate() {
@@ -43,15 +43,15 @@ fn rounds(architecture: &Architecture, batch: usize) -> usize {
     rounds
 }
 
-/// What opening a matrix may let pass, but for its queries: claims and groups (no more than claims) weighted with
-/// powers, the sum-check over columns, and the proximity of all rows, a tensor and then a line.
+/// Returns an opening's algebraic error: batching of claims and groups (at most one per claim), the
+/// column sum-check, and the tensor and line proximity gaps.
 fn opening(matrix: &Matrix, claims: usize, size: f64) -> f64 {
     let length = f64::from(1_u32 << matrix.log_length);
     let proximity = (log2_ceil(matrix.all_rows()) as f64 + 1.0) * length;
     (2.0 * claims as f64 + 2.0 * matrix.log_columns as f64 + proximity) / size
 }
 
-/// Every error of a proof, look-ups first; the queries are the last line.
+/// Lists a proof's soundness error terms, with the query error last.
 fn terms(header: &Header, batch: usize, hides_input: bool) -> Terms {
     let (architecture, security) = (&header.architecture, header.profile.security());
     let size = size(security);
@@ -69,7 +69,7 @@ fn terms(header: &Header, batch: usize, hides_input: bool) -> Terms {
         for matrix in &all {
             terms.push(("opening", opening(matrix, claims, size)));
         }
-        // Each is asked at places of its own.
+        // Each commitment is queried at independent positions.
         let own = |matrix: &Matrix| queries(matrix.message, matrix.log_length, matrix.queries);
         terms.push(("queries", all.iter().map(own).sum()));
         return terms;
@@ -80,23 +80,23 @@ fn terms(header: &Header, batch: usize, hides_input: bool) -> Terms {
     }
     let length = f64::from(1_u32 << plan.log_places());
     terms.push(("products of pads", f64::from(2_u32 << plan.pads.log_half()) / size));
-    // No more equations than messages, and three of the products.
+    // There is at most one equation per message, plus three for the product check.
     terms.push(("equations", (plan.pads.messages + 3) as f64 / size));
     terms.push(("two comparisons at once", length / size));
-    // Which code is wrong is fixed before the places are drawn, which are the same for all.
+    // The faulty code is fixed before the shared positions are drawn, so take the maximum.
     let own = [queries(plan.test_length(), plan.columns.log_length, plan.queries)];
     let outside = plan.outside.iter().map(|m| queries(m.message, m.log_length, plan.queries));
     terms.push(("queries", outside.chain(own).fold(0.0, f64::max)));
     terms
 }
 
-/// A header of a model that nobody committed to.
+/// Builds a header with a dummy weight root.
 fn header(model: &Model, profile: Profile) -> Header {
     Header { architecture: model.architecture.clone(), profile, weight_root: [0; 32] }
 }
 
-/// The sum of all errors is what the profile says, with real parameters of real models; and in the cubic
-/// extension nothing but the queries counts.
+/// The total soundness error meets the profile's bound for concrete models. In the cubic extension
+/// only the query error is significant.
 #[test]
 fn the_budget_is_kept() {
     let all = [
@@ -115,7 +115,7 @@ fn the_budget_is_kept() {
                     let terms = terms(&header, *batch, hides_input);
                     let sum: f64 = terms.iter().map(|(_, error)| error).sum();
                     assert!(sum < promised, "{security:?} {openings:?}: {terms:?}");
-                    // Not far more than was promised either: a query too many is paid for in bytes.
+                    // The bound should also be tight, because extra queries increase proof size.
                     assert!(sum > promised / 16.0, "{security:?} {openings:?}: {terms:?}");
                     let rest: f64 = terms[..terms.len() - 1].iter().map(|(_, error)| error).sum();
                     let least =
@@ -127,7 +127,7 @@ fn the_budget_is_kept() {
     }
 }
 
-/// The same for the largest proof that the limits allow: the table of docs/design/proofs.md.
+/// Checks the soundness bound for the largest allowed proof, as tabulated in docs/design/proofs.md.
 #[test]
 fn the_budget_is_kept_at_the_limits() {
     for security in Security::ALL {
@@ -137,7 +137,7 @@ fn the_budget_is_kept_at_the_limits() {
         let algebra = [
             2.0 * limits::LEAVES as f64,
             (0..26).map(|level| 2.0 * f64::from(level) + 2.0).sum(),
-            // Rounds: at most 2·28 an operation, and claims: at most 16 columns an operation.
+            // Each operation has at most 2·28 rounds and claims on at most 16 columns.
             2.0 * 56.0 * limits::OPS as f64,
             4.0 * 16.0 * limits::OPS as f64 + 2.0 * *LOG_COLUMNS.end() as f64,
             3.0 * (log_rows + 1.0) * longest,
@@ -181,7 +181,7 @@ fn securities_fit_their_extensions() {
     }
 }
 
-/// §4.17: a proof of one profile is none under another, also not when the other header is of the same root.
+/// §4.17: a proof is rejected under any other profile, even with the same weight root.
 #[test]
 fn no_profile_takes_the_proof_of_another() {
     let model = models::mlp([5, 4, 3, 2]);
@@ -218,7 +218,7 @@ fn no_profile_takes_the_proof_of_another() {
     }
 }
 
-/// As `honest::bytes_are_those_of_version_1`, for 128 bits.
+/// Golden test of the proof bytes at 128-bit security.
 #[test]
 fn bytes_of_128_bits_are_those_of_version_1() {
     let model = models::everything();
@@ -231,7 +231,7 @@ fn bytes_of_128_bits_are_those_of_version_1() {
     assert_eq!(found, ["26c8be42cf06712c", "3f13325abd95f642"]);
 }
 
-/// An element of 128 bits is three words: two thirds of one, or one and a half, do not shift what follows.
+/// Inserting or removing one word or one whole element causes rejection at either degree.
 #[test]
 fn elements_have_the_length_of_their_degree() {
     let model = models::dense(3, 2, false);

@@ -1,6 +1,5 @@
-//! What stands before a proof: who made the header, and what a model may be. Goal: to show what a verifier must
-//! trust, what it need not, and that no model that could compute the transcript's hash is let in or let speak
-//! first.
+//! Tests of the trust placed in model registration, and of the restrictions that stop a model from
+//! computing the transcript hash.
 
 use super::models;
 use crate::error::ProofError;
@@ -12,13 +11,13 @@ use crate::transcript::Transcript;
 use crate::verifier::verify;
 use crate::{Header, Profile, Statement};
 
-/// §4.11 and "registration" in docs/concepts/proofs.md: padding of the weights is checked by nobody but
-/// the registrar. One that fills it makes a header whose proofs hold for a model that its files do not
-/// describe, and a verifier, which has the root alone, accepts them. Its digest is another: whoever registers
-/// the files sees it.
+/// §4.11 and "registration" in docs/concepts/proofs.md: only the registrar checks weight padding.
+/// Non-zero padding yields valid proofs for a model that differs from its files, which a verifier
+/// cannot detect from the root. Registering the files again exposes it, because the digest differs.
 #[test]
 fn a_dishonest_registrar_is_found_by_registering_again_and_not_by_a_proof() {
-    // Three channels padded to four; the table says 5 at 0, so that the fourth is 5 and meets free weights.
+    // Three channels are padded to four. The table maps 0 to 5, so padding weights are multiplied
+    // by 5.
     let dense = |n, input| Op {
         kind: Kind::Dense { row_axes: 0, n },
         input,
@@ -50,12 +49,12 @@ fn a_dishonest_registrar_is_found_by_registering_again_and_not_by_a_proof() {
     assert_ne!(true_proof.output, false_proof.output, "the padding counts");
     let statement = |output| Statement { batch: 1, input: &input, output, context: b"r" };
     verify(cheat.header(), &statement(&false_proof.output), &false_proof.bytes).unwrap();
-    // What protects: another root, another digest; and no proof of one convinces of the other.
+    // The digests differ, and the false proof fails against the honest header.
     assert_ne!(cheat.header().digest(), honest.header().digest());
     assert!(verify(honest.header(), &statement(&false_proof.output), &false_proof.bytes).is_err());
 }
 
-/// A header that a stranger encoded is decoded by the same rules: no size, range, table or multiplier gets past.
+/// Decoding an untrusted header validates all sizes, ranges, tables and multipliers.
 #[test]
 fn a_header_made_by_hand_obeys_the_format() {
     let model = models::dense(3, 2, false);
@@ -124,7 +123,7 @@ fn no_operation_is_a_hash_and_depth_is_capped() {
     assert!(long(limits::TABLE_VALUES, 5).is_err());
 }
 
-/// §4.1, 21: the whole model is hashed before anything that depends on it; nothing of the statement comes earlier.
+/// §4.1, 21: the transcript absorbs the model digest before any part of the statement.
 #[test]
 fn the_digest_is_absorbed_first() {
     let (input, output) = ([3, -4], [5]);
@@ -141,7 +140,7 @@ fn the_digest_is_absorbed_first() {
     };
     assert_eq!(statement.transcript(&digest).challenge::<Quadratic>(), by_hand(&digest));
     assert_ne!(by_hand(&digest), by_hand(&[8; 32]));
-    // And the digest is of every byte of the architecture, the profile and the root.
+    // The digest covers every byte of the architecture, profile and root.
     let model = models::dense(3, 2, false);
     let header = Prepared::new(model.architecture, &model.weights).unwrap().header().clone();
     let bytes = header.to_bytes();

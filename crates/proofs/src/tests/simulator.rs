@@ -1,10 +1,10 @@
-//! The test of hiding: a simulator that knows the architecture and the public statement, and nothing else, makes
-//! a proof that the verifier accepts when the challenges are known beforehand.
+//! A zero-knowledge simulator. Given only the architecture, the public statement and programmed
+//! challenges, it produces an accepting proof.
 //!
-//! It has neither weights nor a hidden input nor a run of the model; the outputs it "proves" are random. Messages
-//! are random, each column that will be shown is random but for the few values that the verifier's comparisons
-//! fix (combination and linear test, each by its own mask), every other leaf is a random hash. Since the real proof has the same distribution (pads, masks, random coefficients and
-//! salts are uniform), what a verifier sees of it, it could have made itself.
+//! It has no weights, hidden input or trace, and its claimed outputs are random. Messages and
+//! unopened leaves are random. Opened columns are random except for the mask values fixed by the
+//! combination check and linear test. Real proofs have the same distribution because pads, masks,
+//! blinding coefficients and salts are uniform, so a verifier could have generated its view itself.
 
 use super::models::{self, Model, Rng};
 use super::security;
@@ -61,7 +61,7 @@ impl Simulator {
         self.digest().into_iter().chain(values).collect()
     }
 
-    /// A tree of random hashes, but for some leaves.
+    /// Builds a tree from the `known` leaves, with random hashes elsewhere.
     fn tree(&mut self, log_length: u32, known: impl Iterator<Item = (usize, Digest)>) -> Tree {
         let mut leaves: Vec<Digest> = (0..1 << log_length).map(|_| self.digest()).collect();
         for (place, hash) in known {
@@ -70,7 +70,7 @@ impl Simulator {
         Tree::new(leaves)
     }
 
-    /// The proof, the header whose root belongs to it, and the commitment to the input if that is hidden.
+    /// Returns a simulated header, its proof and, for a hidden input, the input commitment.
     fn run<E: Extension>(
         &mut self,
         model: &Model,
@@ -89,7 +89,7 @@ impl Simulator {
         )
         .unwrap();
 
-        // As many random messages as the verifier reads, and the test with the coefficient it wants.
+        // Supply random messages, then a test polynomial with the expected coefficient.
         let mut proof: Vec<u8> = self.digest().to_vec();
         for _ in 0..1 << 16 {
             self.extension::<E>().write(&mut proof);
@@ -106,7 +106,7 @@ impl Simulator {
         settled.reader.elements::<E>("linear test", test.len()).unwrap();
         let _: E = settled.reader.transcript.challenge();
 
-        // The places are known; so everything else is made to fit.
+        // The query positions are now known, so construct columns that pass at those positions.
         let places = settled.reader.transcript.positions(plan.queries, plan.log_places());
         let mut roots = Vec::new();
         let mut masks = vec![Vec::new(); places.len()];
@@ -145,7 +145,7 @@ impl Simulator {
         for ((place, word), test) in own.iter().zip(words).zip(tests) {
             let first = plan.columns.rows;
             let mut column = self.elements(plan.columns.all_rows());
-            // Each mask makes up for everything else in what it masks.
+            // Solve for the mask values that satisfy each check.
             let masks = plan.mask_rows();
             column[first..first + masks + E::DEGREE].fill(F::ZERO);
             let point = domain.point(*place);
@@ -167,12 +167,12 @@ impl Simulator {
         (header, proof, roots.get(1).copied())
     }
 
-    /// Values with Σ factor · value = `missing`, one more than the degree: the last is free.
+    /// Solves Σ factor · value = `missing` for degree + 1 values, choosing the last at random.
     fn masks<E: Extension>(&mut self, missing: E, factors: &[E]) -> Vec<F> {
         let (last, factors) = factors.split_last().unwrap();
         let free = self.element();
         let rest = missing - last.scale(free);
-        // As many equations over F as unknowns: Gauss, with the right-hand side behind each row.
+        // Solve the square system over F by Gaussian elimination on the augmented matrix.
         let row = |index: usize| -> Vec<F> {
             let all = factors.iter().chain([&rest]);
             all.map(|element| element.coordinates()[index]).collect()
@@ -216,13 +216,13 @@ fn simulated_proofs_are_accepted_under_programmed_challenges<E: Extension>() {
         let (header, proof, commitment) = simulator.run::<E>(&model, &statement, hides_input);
         let root = commitment.as_ref();
         verify_with(&header, &statement, root, programmed(), &proof).unwrap();
-        // The challenges made it so: under those of the hash it is nothing.
+        // The simulated proof must fail under real Fiat–Shamir challenges.
         let found = match root {
             Some(root) => verify_hidden_input(&header, &statement, root, &proof),
             None => verify(&header, &statement, &proof),
         };
         assert!(matches!(found, Err(ProofError::Rejected(_))));
-        // And the verifier still decides.
+        // Corrupted proofs must still fail under programmed challenges.
         for place in (0..proof.len()).step_by(1511) {
             let mut damaged = proof.clone();
             damaged[place] ^= 1;

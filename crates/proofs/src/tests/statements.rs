@@ -1,4 +1,4 @@
-//! One honest proof against other statements, other models and damaged bytes: all rejected.
+//! Tests that a valid proof is bound to its statement, model and encoding.
 
 use super::models;
 use super::{one_in, security};
@@ -66,7 +66,7 @@ fn a_proof_is_for_one_statement<E: Extension>() {
     }
 }
 
-/// §4.3, 4, 13, 17, 23: anything else in the architecture is another model, and its digest is another.
+/// §4.3, 4, 13, 17, 23: any architecture change alters the digest and invalidates the proof.
 fn a_proof_is_for_one_model<E: Extension>() {
     let model = models::everything();
     let case = case::<E>(&model, 1);
@@ -77,7 +77,7 @@ fn a_proof_is_for_one_model<E: Extension>() {
     let mut change = |edit: &dyn Fn(&mut Architecture)| {
         let mut architecture = original.clone();
         edit(&mut architecture);
-        // Only what a decoder accepts can be a header.
+        // Skip architectures that the decoder rejects.
         if let Ok(valid) = Architecture::from_bytes(&architecture.to_bytes()) {
             others.push(valid);
         }

@@ -1,5 +1,5 @@
-//! With and without SIMD: one result. Goal: the vectorised loops change no proof and no verdict. The build with
-//! the feature `scalar` (slow suite) has no vectors anywhere, BLAKE3 included, and runs all tests.
+//! Tests that SIMD and scalar code produce identical proofs and verdicts. The slow suite also runs
+//! all tests with the `scalar` feature, which disables SIMD everywhere, including in BLAKE3.
 
 use super::models::{self, Rng};
 use crate::lanes::WITHOUT_VECTORS;
@@ -7,7 +7,7 @@ use crate::prover::Prepared;
 use crate::verifier::verify;
 use crate::{Profile, Result, Statement};
 
-/// Runs something on this thread without vectors.
+/// Runs `work` with SIMD disabled on this thread.
 fn scalar<T>(work: impl FnOnce() -> T) -> T {
     WITHOUT_VECTORS.set(true);
     let result = work();

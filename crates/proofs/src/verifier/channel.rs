@@ -1,4 +1,4 @@
-//! The verifier's end: reads a proof from the front, hashes what it reads, draws the same challenges.
+//! The verifier's Fiat–Shamir channel, which reads and absorbs messages and derives challenges.
 
 use std::ops::{Add, Sub};
 
@@ -6,7 +6,7 @@ use crate::error::{ProofError, Result};
 use crate::extension::Extension;
 use crate::transcript::Transcript;
 
-/// What messages are to the verifier's equations: plain elements, or elements hidden behind pads.
+/// An operand of the verifier's equations: a plain element or one masked by one-time pads.
 pub(crate) trait Value<E>: Clone + Add<Output = Self> + Sub<Output = Self> {
     /// A public element.
     fn public(element: E) -> Self;
@@ -24,13 +24,13 @@ impl<E: Extension> Value<E> for E {
     }
 }
 
-/// The source of messages and challenges, and the judge of equations.
+/// Provides prover messages and challenges, and enforces the verifier's equations.
 pub(crate) trait Channel<E: Extension> {
-    /// What a message is.
+    /// The representation of a received element.
     type Value: Value<E>;
     /// The next message: `count` elements.
     fn receive(&mut self, label: &'static str, count: usize) -> Result<Vec<Self::Value>>;
-    /// The next elements, which hide nothing.
+    /// Reads `count` elements that are not masked by pads.
     fn receive_clear(&mut self, label: &'static str, count: usize) -> Result<Vec<E>>;
     /// Whether messages are hidden.
     fn hides(&self) -> bool;
@@ -38,7 +38,7 @@ pub(crate) trait Channel<E: Extension> {
     fn challenge(&mut self) -> E;
     /// The product of two received elements (not of sums of them).
     fn product(&mut self, a: &Self::Value, b: &Self::Value) -> Result<Self::Value>;
-    /// Rejects unless the value is zero.
+    /// Requires `value` to be zero. Hiding channels defer the check to the linear test.
     fn zero(&mut self, value: &Self::Value, otherwise: &'static str) -> Result<()>;
 
     /// The next message of one element.
@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
         self.proof.len()
     }
 
-    /// The next bytes, not hashed.
+    /// Reads `count` bytes without absorbing them into the transcript.
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8]> {
         let (head, tail) = self
             .proof
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         bytes.try_into().map_err(|_| ProofError::Rejected("the proof ends early"))
     }
 
-    /// Field elements in the clear.
+    /// Reads and absorbs `count` canonical field elements.
     pub(crate) fn elements<E: Extension>(
         &mut self,
         label: &'static str,
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
         read.ok_or(ProofError::Rejected("an element that is not canonical"))
     }
 
-    /// Rejects a proof with anything after its end.
+    /// Rejects trailing bytes.
     pub(crate) fn finish(self) -> Result<()> {
         if self.proof.is_empty() {
             Ok(())

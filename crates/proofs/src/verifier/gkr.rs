@@ -1,11 +1,11 @@
-//! Verifies the tree of fractions of the look-up argument.
+//! Verifies the tree of fractions of the lookup argument.
 
 use super::channel::{Channel, Value};
 use super::sumcheck;
 use crate::error::Result;
 use crate::extension::Extension;
 
-/// What the leaves are claimed to be at a point.
+/// Claimed evaluations of the leaf numerators and denominators at a point.
 pub(crate) struct Leaves<E, V> {
     /// The numerator.
     pub(crate) p: V,
@@ -15,7 +15,8 @@ pub(crate) struct Leaves<E, V> {
     pub(crate) point: Vec<E>,
 }
 
-/// Follows the tree from its root, which must be 0 over something that is not 0, to its 2^`depth` leaves.
+/// Checks that the root has a zero numerator and non-zero denominator, and reduces that to a claim
+/// on the 2^`depth` leaves.
 pub(crate) fn verify<E: Extension, C: Channel<E>>(
     channel: &mut C,
     depth: usize,

@@ -1,17 +1,25 @@
-//! Verifies a hiding proof: the same conversation behind pads, then one linear test for all its equations.
+//! Verifies hiding proofs: runs the plain protocol on masked messages, then checks all deferred
+//! equations with one linear test.
 //!
-//! Why it convinces, beyond `opening.rs`. The pads and the products of pads are rows of the proof's own
-//! matrix, fixed before the first challenge. (1) The products are products: the values that are committed as
-//! those of U, V (on a subgroup of order h) and W (on one of order 2h) define polynomials; U·V = W is checked
-//! at a random point, which a false product survives with 2h/|E|. (2) All equations are combined with powers,
-//! from the first, of a challenge that comes after everything they are about, so a false one survives with their number/|E|.
-//! (3) The linear test: let δ = (1 − ρ)/2, where ρ belongs to the longest polynomial, that of the test. The
-//! proximity row covers all rows, so outside of δn places they agree with polynomials of their degree. If the
-//! sent polynomial is not Σ row · functional + mask of those, the two agree on at most ρn places, and a query
-//! misses with at most ρ + δ = (1 + ρ)/2. (It is compared together with the combination, by one more
-//! challenge: a place where either is wrong passes with 1/|E|, so that all n places cost n/|E|.) If it is, its
-//! coefficient is that of the mask, fixed before the challenge of (2), plus the value of the functional; so a
-//! mask with a sum of its own gains nothing.
+//! # Soundness
+//!
+//! This extends the argument in `opening.rs`. The pads and their products are rows of the witness
+//! matrix, fixed before the first challenge.
+//!
+//! 1. The committed evaluations define polynomials U and V (on a subgroup of order h) and W (order
+//!    2h). U·V = W is checked at a random point, so a false product passes with probability at most
+//!    2h/|E|.
+//! 2. The equations are batched with the positive powers of a challenge drawn after all their
+//!    inputs, so a false one passes with probability at most (number of equations)/|E|.
+//! 3. Let δ = (1 − ρ)/2, where ρ is the rate of the test polynomial, which is the longest. The
+//!    proximity row covers all rows, so outside δn positions they agree with polynomials of the
+//!    expected degree. If the sent polynomial differs from Σ row · functional + mask over those
+//!    polynomials, the two agree on at most ρn positions, and a query misses with probability at
+//!    most ρ + δ = (1 + ρ)/2. One more challenge batches this check with the combination check: a
+//!    position where either fails passes with probability 1/|E|, or n/|E| over all positions. If
+//!    the polynomial is correct, its tested coefficient is the functional's value plus the mask's
+//!    coefficient. The latter is fixed before the challenge in step 2, so making it non-zero gains
+//!    nothing.
 
 use super::channel::Reader;
 use super::opening::{self, Opened};
@@ -30,26 +38,27 @@ use crate::merkle::Digest;
 use crate::ntt::Domain;
 use crate::transcript::Transcript;
 
-/// What remains of a hiding proof after its conversation.
+/// The deferred checks of a hiding proof: the linear test and the column queries.
 pub(crate) struct Settled<'a, E> {
-    /// Reads on, behind the challenge of the equations.
+    /// Positioned after the equation batching challenge.
     pub(crate) reader: Reader<'a>,
-    /// Root of the proof's own tree.
+    /// Root of the witness commitment.
     root: Digest,
-    /// One element a pad.
+    /// Coefficients of the linear functional, one per pad.
     pub(crate) functional: Vec<E>,
-    /// What the functional must give.
+    /// The functional's expected value.
     pub(crate) target: E,
-    /// The combination that the proof's own columns must fit.
+    /// The row combination that the witness columns must match.
     pub(crate) columns: Opened<E>,
-    /// The same of each commitment from outside.
+    /// The row combination for each external commitment.
     pub(crate) outside: Vec<Opened<E>>,
 }
 
-/// Claims on a proof's own blocks, and on each commitment from outside.
+/// Claims on the witness commitment and on each external commitment.
 type Claimed<E> = (Vec<Claim<E, Padded<E>>>, Vec<Vec<Claim<E, Padded<E>>>>);
 
-/// Reads everything up to the polynomial of the linear test. Decides nothing.
+/// Reads the proof up to the linear test polynomial and collects the equations without checking
+/// them.
 fn settle<'a, E: Extension>(
     plan: &'a Plan,
     transcript: Transcript,
@@ -71,7 +80,7 @@ fn settle<'a, E: Extension>(
     products(&mut channel, &plan.pads)?;
     let factor = channel.challenge();
     let (mut functional, mut target) = (vec![E::ZERO; plan.pads.len()], E::ZERO);
-    // From the first power: the constant is what the mask of the linear test may have for a sum of its own.
+    // Skip power 0, because a malicious linear test mask could cancel a constant-weight equation.
     let powers = factor.powers(channel.equations.len() + 1).split_off(1);
     for (equation, power) in channel.equations.iter().zip(powers) {
         equation.collect(power, &mut functional, &mut target);
@@ -79,7 +88,7 @@ fn settle<'a, E: Extension>(
     Ok(Settled { reader: channel.reader, root, functional, target, columns, outside })
 }
 
-/// The conversation about a statement.
+/// Collects the deferred checks of an inference proof.
 pub(crate) fn inference<'a, E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
@@ -104,7 +113,8 @@ pub(crate) fn inference<'a, E: Extension>(
             outside.push(weights);
         }
         if hides_input {
-            // The value at the look-ups' point is one of the commitment as well: so both are one tensor.
+            // Open the input commitment at the lookup point too, proving that it equals the witness
+            // input.
             let blocks = layout::all_columns(architecture, batch, true);
             let index = layers::block(&blocks, Column::Input)?;
             let claim = columns.get(index).ok_or_else(super::missing)?;
@@ -114,7 +124,8 @@ pub(crate) fn inference<'a, E: Extension>(
     })
 }
 
-/// The conversation about two registrations: one value of each block, claimed of both.
+/// Collects the deferred checks of a link proof: one evaluation per block, claimed for both
+/// commitments.
 fn same_weights<'a, E: Extension>(
     header: &Header,
     plan: &'a Plan,
@@ -133,7 +144,7 @@ fn same_weights<'a, E: Extension>(
     })
 }
 
-/// The functional that the linear test of a proof is about, and what it must give: for the prover.
+/// Derives an inference proof's linear test functional and target for the prover.
 pub(crate) fn functional<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
@@ -146,7 +157,7 @@ pub(crate) fn functional<E: Extension>(
     Ok((settled.functional, settled.target))
 }
 
-/// The same of a link.
+/// Derives a link proof's linear test functional and target for the prover.
 pub(crate) fn link_functional<E: Extension>(
     header: &Header,
     plan: &Plan,
@@ -178,7 +189,7 @@ pub(super) fn verify<E: Extension>(
     settled.finish(&plan, &roots)
 }
 
-/// Checks a proof that two headers are of the same weights.
+/// Verifies that two headers commit to the same weights.
 pub(super) fn verify_link<E: Extension>(
     old: &Header,
     new: &Header,
@@ -187,7 +198,7 @@ pub(super) fn verify_link<E: Extension>(
     proof: &[u8],
 ) -> Result<()> {
     let Some(plan) = Plan::link(old.profile.security(), &old.architecture, openings)? else {
-        // Without weights there is one registration only.
+        // A model without weights has only one possible commitment.
         let same = proof.is_empty() && old.weight_root == new.weight_root;
         return if same { Ok(()) } else { Err(ProofError::Rejected("another empty model")) };
     };
@@ -222,7 +233,7 @@ impl<E: Extension> Settled<'_, E> {
     }
 }
 
-/// The products of pads are products: one random place of two polynomials of factors and one of products.
+/// Adds equations that check the committed pad products: U·V = W at a random point.
 fn products<E: Extension>(channel: &mut PaddedReader<'_, E>, layout: &Pads) -> Result<()> {
     let unlucky = || ProofError::Rejected("a challenge in a small subgroup");
     let at = channel.challenge();
@@ -243,8 +254,8 @@ fn products<E: Extension>(channel: &mut PaddedReader<'_, E>, layout: &Pads) -> R
     Ok(())
 }
 
-/// The weights that give a polynomial's value at a point from its values on a subgroup of order 2^`log_size`, in
-/// the order of [`Domain`]; `None` when the point is in the subgroup.
+/// Returns the Lagrange basis of the subgroup of order 2^`log_size` evaluated at `at`, in
+/// [`Domain`] order, or `None` if `at` is in the subgroup.
 pub(crate) fn lagrange<E: Extension>(log_size: u32, at: E) -> Option<Vec<E>> {
     let domain = Domain::new(log_size);
     let size = domain.size();

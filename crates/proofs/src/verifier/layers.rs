@@ -1,5 +1,5 @@
-//! From a claim on an operation's outputs to claims on its weights and inputs. What each step means is told
-//! in `prover/layers.rs` and docs/concepts/proofs.md.
+//! Verifies the reduction from a claim on an operation's output to claims on its weights and
+//! inputs. See `prover/layers.rs` and docs/concepts/proofs.md.
 
 use super::channel::{Channel, Value};
 use super::sumcheck;
@@ -22,17 +22,17 @@ pub(crate) struct Claims<E, V> {
     pub(crate) weights: Vec<Claim<E, V>>,
 }
 
-/// The block of an operation's output among the columns.
+/// Returns the witness block index of an operation's output.
 pub(crate) fn output_block(architecture: &Architecture, batch: usize, op: usize) -> Result<usize> {
     block(&layout::columns(architecture, batch), Column::Output(op))
 }
 
-/// A block among the columns.
+/// Returns the block index of a witness column.
 pub(crate) fn block(columns: &[(Column, Block)], name: Column) -> Result<usize> {
     columns.iter().position(|(column, _)| *column == name).ok_or_else(super::missing)
 }
 
-/// `acc·m` at the look-up point: q·2^s + Σ 2^(8i)·limb_i − 2^(s−1).
+/// `acc·m` at the lookup point: q·2^s + Σ 2^(8i)·limb_i − 2^(s−1).
 pub(crate) fn scaled<E: Extension, V: Value<E>>(
     architecture: &Architecture,
     blocks: &[(Column, Block)],
@@ -112,7 +112,7 @@ fn sides(architecture: &Architecture, index: usize, window: &Window) -> [windows
     )
 }
 
-/// Multipliers per channel: gives the claim on the accumulators and moves the point to it.
+/// Removes per-channel multipliers by sum-check. Returns the accumulator claim and updates `point`.
 fn bind_channel<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
@@ -133,7 +133,7 @@ fn bind_channel<E: Extension, C: Channel<E>>(
     Ok(claim)
 }
 
-/// The claim without its bias.
+/// Reads the bias evaluation, records it as a weight claim and subtracts it from `claim`.
 fn without_bias<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
@@ -153,7 +153,7 @@ fn weight_block(architecture: &Architecture, name: WeightBlock) -> Result<usize>
     blocks.iter().position(|(found, _)| *found == name).ok_or_else(super::missing)
 }
 
-/// The sum-check over k: gives its point and the claim on the left factor.
+/// Verifies the sum-check over k and returns its point and the claim on the left factor.
 fn inner<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
@@ -216,7 +216,7 @@ fn convolution<E: Extension, C: Channel<E>>(
     image(channel, architecture, batch, input, &spread, left, &[c, images].concat(), claims)
 }
 
-/// Σ_{h,w} A(h)·B(w)·x(h, w) = claim, x at `outer` in channel and batch.
+/// Verifies Σ_{h,w} A(h)·B(w)·x(h, w) = claim, with the channel and batch axes fixed at `outer`.
 #[allow(clippy::too_many_arguments, reason = "one equation over an image")]
 fn image<E: Extension, C: Channel<E>>(
     channel: &mut C,

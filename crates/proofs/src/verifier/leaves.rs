@@ -1,4 +1,4 @@
-//! The last step of the look-up argument: the leaves are what tables and committed columns say.
+//! The lookup argument's final check: the leaves must match the tables and committed columns.
 
 use super::channel::{Channel, Value};
 use super::gkr::Leaves;
@@ -26,7 +26,7 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
         found.and_then(|index| values.get(index)).ok_or_else(super::missing)
     };
     let square = folding * folding;
-    // Bytes have the tag 0, tables those from 1 on, the values of the input the next.
+    // Tag 0 is the byte range, tables start at tag 1, and the input range follows them.
     let input_tag = E::from_i64(architecture.tables.len() as i64 + 1);
     let public = |element: E| C::Value::public(element);
     let mut numerator = public(E::ZERO);
@@ -75,13 +75,13 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
     channel.zero(&(denominator - leaves.q.clone()), "the look-up denominators are others")
 }
 
-/// The extension of the identity 0, 1, 2, …
+/// Evaluates the multilinear extension of the sequence 0, 1, 2, …
 fn identity<E: Extension>(point: &[E]) -> E {
     let terms = point.iter().enumerate();
     terms.map(|(bit, x)| x.scale(F::from_u64(1 << bit))).sum()
 }
 
-/// The extensions of a table's two columns.
+/// Evaluates the multilinear extensions of a table's key and value columns.
 fn table_at<E: Extension>(architecture: &Architecture, id: usize, point: &[E]) -> (E, E) {
     let table = &architecture.tables[id];
     let (mut q, mut y) = (E::ZERO, E::ZERO);
@@ -93,7 +93,7 @@ fn table_at<E: Extension>(architecture: &Architecture, id: usize, point: &[E]) -
     (q, y)
 }
 
-/// The extension of the input's range.
+/// Evaluates the multilinear extension of the input range table.
 fn input_at<E: Extension>(architecture: &Architecture, point: &[E]) -> E {
     let entries = mle::eq_table(point).into_iter().enumerate();
     let entry = |(index, weight): (usize, E)| {

@@ -1,14 +1,21 @@
-//! Verifies one opening of a matrix.
+//! Verifies a batched opening of a matrix commitment.
 //!
-//! Why it convinces. Let δ = (1 − ρ)/2. (1) The combination contains, with a weight of its own, a random
-//! combination of *all* rows (the proximity row, drawn after every other claim was fixed). If the rows do not
-//! agree with codewords on a common set of (1 − δ)n columns, that row is δ-far except with probability
-//! log(rows)·n/|E|, so is the sum except with n/|E|, and each query then misses with at most 1 − δ. (2)
-//! Otherwise the rows decode uniquely. If the sent combination is not that of the decoded rows, the two
-//! codewords agree on at most ρn columns, and with δn bad columns a query misses with at most ρ + δ =
-//! (1 + ρ)/2. (3) Otherwise the sent vector is the true one, and since its value is checked against weights
-//! drawn after the column values were fixed, those are true except with groups/|E|; then so is the last
-//! claim of the column sum-check, and with 2·log C/|E| and claims/|E| every single claim.
+//! # Soundness
+//!
+//! Let δ = (1 − ρ)/2.
+//!
+//! 1. The combination includes, with an independent weight, a random combination of *all* rows (the
+//!    proximity row, drawn after every other claim is fixed). If the rows do not agree with
+//!    codewords on a common set of (1 − δ)n columns, that row is δ-far except with probability
+//!    log(rows)·n/|E|, and so is the sum except with probability n/|E|. Each query then misses with
+//!    probability at most 1 − δ.
+//! 2. Otherwise the rows decode uniquely. If the sent combination differs from that of the decoded
+//!    rows, the two codewords agree on at most ρn columns. With δn bad columns, a query misses with
+//!    probability at most ρ + δ = (1 + ρ)/2.
+//! 3. Otherwise the sent vector is correct. Its value is checked against weights drawn after the
+//!    column values are fixed, so those are correct except with probability groups/|E|. The column
+//!    sum-check's final claim then holds, and so does every individual claim, except with
+//!    probability 2·log C/|E| + claims/|E|.
 
 use super::channel::{Channel, Reader, Value};
 use super::sumcheck;
@@ -23,7 +30,7 @@ use crate::mle;
 use crate::ntt::Domain;
 use crate::params::Matrix;
 
-/// How the claims on a commitment are verified; the prover's counterpart is `prover::commit::Commitment`.
+/// The verifier's counterpart of `prover::commit::Commitment`.
 pub(crate) trait Commitment {
     /// Checks all claims against the commitment `root`.
     fn verify<E: Extension>(
@@ -46,20 +53,20 @@ impl Commitment for Matrix {
     }
 }
 
-/// A combination of rows that was sent, and what it is a combination with.
+/// A linear combination of rows sent by the prover, with its coefficients.
 pub(crate) struct Opened<E> {
-    /// One factor a row.
+    /// One coefficient per row.
     pub(crate) factors: Vec<E>,
     combination: Vec<E>,
 }
 
 impl<E: Extension> Opened<E> {
-    /// The code word of the combination at some positions.
+    /// Returns the combination's codeword symbols at `positions`.
     pub(crate) fn words(&self, log_length: u32, positions: &[usize]) -> Vec<E> {
         words(&self.combination, log_length, positions)
     }
 
-    /// The same of the combination plus `factor` times a longer vector.
+    /// Returns the codeword symbols of the combination plus `factor` times `longer` at `positions`.
     pub(crate) fn words_with(
         &self,
         factor: E,
@@ -75,7 +82,7 @@ impl<E: Extension> Opened<E> {
     }
 }
 
-/// Follows an opening up to the combination that columns must then fit.
+/// Reduces all claims to one row combination, which the queried columns must then match.
 pub(crate) fn argue<E: Extension, C: Channel<E>>(
     channel: &mut C,
     matrix: &Matrix,
@@ -124,7 +131,7 @@ fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
     a.iter().zip(b).map(|(x, y)| *x * *y).sum()
 }
 
-/// The code word of a vector at some positions.
+/// Encodes `vector` and returns its codeword symbols at `positions`.
 pub(crate) fn words<E: Extension>(vector: &[E], log_length: u32, positions: &[usize]) -> Vec<E> {
     let domain = Domain::new(log_length);
     extension::by_coordinate(vector, |word| {
@@ -134,7 +141,7 @@ pub(crate) fn words<E: Extension>(vector: &[E], log_length: u32, positions: &[us
     })
 }
 
-/// The values of a column.
+/// Decodes a column, rejecting non-canonical values.
 pub(crate) fn column(bytes: &[u8]) -> Result<Vec<F>> {
     let (chunks, _) = bytes.as_chunks::<8>();
     let values = chunks.iter().map(|chunk| F::from_canonical(u64::from_le_bytes(*chunk)));
@@ -142,12 +149,12 @@ pub(crate) fn column(bytes: &[u8]) -> Result<Vec<F>> {
     column.ok_or(ProofError::Rejected("a column that is not canonical"))
 }
 
-/// The combination of a column.
+/// Decodes a column and returns its inner product with the row coefficients.
 pub(crate) fn combine<E: Extension>(bytes: &[u8], factors: &Factors<E>) -> Result<E> {
     Ok(factors.dot(&column(bytes)?))
 }
 
-/// Opens random columns and compares each with the code word of the combination.
+/// Opens random columns and compares each with the codeword of the combination.
 fn check_columns<E: Extension>(
     channel: &mut Reader<'_>,
     matrix: &Matrix,

@@ -1,7 +1,8 @@
-//! Messages behind pads: what was sent minus a committed, unknown pad.
+//! Symbolic arithmetic on masked messages, each the sent value minus an unknown committed pad.
 //!
-//! The verifier's equations are linear in messages but for products of two of them, so that they become
-//! linear equations in pads and in committed products of pads. None is checked here; all are handed on.
+//! The verifier's equations are linear in the messages and their pairwise products, so they become
+//! linear equations in the pads and committed pad products. This module only collects them for the
+//! linear test.
 
 use std::collections::VecDeque;
 use std::ops::{Add, Sub};
@@ -24,13 +25,13 @@ impl<E: Extension> Padded<E> {
         Self { known: E::ZERO, terms: vec![(index, factor)] }
     }
 
-    /// A form in pads, in any order, to be collected and not to be added to.
+    /// Builds a form from possibly unsorted terms. Addition and subtraction require sorted terms.
     pub(super) fn form(known: E, terms: Vec<(usize, E)>) -> Self {
         Self { known, terms }
     }
 
-    /// Adds `factor` times this to a functional (one element a pad) and takes it off a target, so that the
-    /// value is zero when functional(pads) = target.
+    /// Accumulates `factor` times this form into `functional` (one coefficient per pad) and
+    /// `target`, so that the sum is zero exactly when functional(pads) = target.
     pub(super) fn collect(&self, factor: E, functional: &mut [E], target: &mut E) {
         *target -= factor * self.known;
         for (pad, weight) in &self.terms {
@@ -80,14 +81,14 @@ impl<E: Extension> Value<E> for Padded<E> {
     }
 }
 
-/// Reads hidden messages and keeps the equations.
+/// Reads masked messages and collects equations for the linear test.
 pub(super) struct PaddedReader<'a, E> {
     pub(super) reader: Reader<'a>,
     pub(super) equations: Vec<Padded<E>>,
     pads: &'a Pads,
-    /// Messages read.
+    /// Number of message elements read.
     next: usize,
-    /// Products not yet asked for, with their numbers.
+    /// Unused pad products, with their indices.
     products: VecDeque<(usize, [usize; 2])>,
 }
 
@@ -97,7 +98,7 @@ impl<'a, E: Extension> PaddedReader<'a, E> {
         Self { reader, equations: Vec::new(), pads, next: 0, products }
     }
 
-    /// Whether every product that pads were committed for was asked for.
+    /// Returns whether every committed pad product has been used.
     pub(super) fn is_complete(&self) -> bool {
         self.products.is_empty()
     }
@@ -162,10 +163,10 @@ mod tests {
     use crate::extension::{self, Cubic as E};
     use crate::transcript::Transcript;
 
-    /// What two messages are made into before they are multiplied.
+    /// A transformation applied to two messages before multiplying them.
     type Factors = dyn Fn(Padded<E>, Padded<E>) -> [Padded<E>; 2];
 
-    /// What a form is when the pads are these.
+    /// Evaluates `form` at `pads`.
     fn value(form: &Padded<E>, pads: &[E]) -> E {
         let (mut functional, mut target) = (vec![E::ZERO; pads.len()], E::ZERO);
         form.collect(E::ONE, &mut functional, &mut target);
@@ -187,8 +188,8 @@ mod tests {
         assert_eq!((a + b).terms.len(), 4);
     }
 
-    /// The committed product is that of two pads, so it serves two messages alone: none that is scaled, negated,
-    /// added to another or in another place.
+    /// A committed pad product is only valid for its two messages, not for scaled, negated, summed
+    /// or swapped operands.
     #[test]
     fn only_messages_are_multiplied() {
         let e = E::from_i64;

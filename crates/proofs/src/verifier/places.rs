@@ -1,5 +1,5 @@
-//! The random places of a hiding proof: every tree is opened at them, and every column compared with what was
-//! sent about it.
+//! The query phase of a hiding proof: opens every tree at the same random positions and checks each
+//! column against the prover's messages.
 
 use super::channel::Reader;
 use super::opening::{self, Opened};
@@ -12,8 +12,8 @@ use crate::lanes::{self, Scale};
 use crate::merkle::{self, Digest, SALT};
 use crate::ntt::Domain;
 
-/// Reads the columns of the commitments from outside, then their masks. Gives for each place the node of the
-/// masks that hangs below the proof's own tree; none when there is no such commitment.
+/// Checks the columns and masks of the external commitments. Returns each position's mask subtree
+/// root, or an empty vector if there are no external commitments.
 pub(super) fn check_outside<E: Extension>(
     reader: &mut Reader<'_>,
     plan: &Plan,
@@ -21,7 +21,7 @@ pub(super) fn check_outside<E: Extension>(
     opened: &[Opened<E>],
     places: &[usize],
 ) -> Result<Vec<Digest>> {
-    // What is missing at each place, of each commitment, for its mask to make up for.
+    // The value that the mask must contribute, per commitment and position.
     let mut missing = Vec::with_capacity(opened.len());
     for ((matrix, root), opened) in plan.outside.iter().zip(roots).zip(opened) {
         let mut words = opened.words(matrix.log_length, places);
@@ -66,7 +66,7 @@ pub(super) fn check_outside<E: Extension>(
     Ok(merkle::climb(leaves, places, plan.fold(), &siblings))
 }
 
-/// Leaves that are hashed together, each with its padding.
+/// A buffer of padded Merkle leaves for batch hashing.
 struct Leaves {
     width: usize,
     all: Vec<u8>,
@@ -78,7 +78,7 @@ impl Leaves {
         Self { width, all: Vec::with_capacity(count * width) }
     }
 
-    /// Adds one, and what hangs below it.
+    /// Appends a leaf and its mask subtree root, if any.
     fn push(&mut self, bytes: &[u8], below: &[u8]) {
         let end = self.all.len() + self.width;
         self.all.extend_from_slice(bytes);
@@ -91,7 +91,7 @@ impl Leaves {
     }
 }
 
-/// The linear test, ready for many places.
+/// The linear test, precomputed for evaluation at many positions.
 pub(crate) struct Tested<'a, E> {
     plan: &'a Plan,
     /// The polynomial of each row of pads.
@@ -104,7 +104,7 @@ impl<'a, E: Extension> Tested<'a, E> {
         Self { plan, coefficients: rows.iter().map(|row| Factors::new(row)).collect() }
     }
 
-    /// What a column gives: Σ functional(x)·row + m_0 + x^(P − 1)·m_1.
+    /// Evaluates Σ functional(x)·row + m_0 + x^(P − 1)·m_1 on one column.
     pub(crate) fn at(&self, x: F, column: &[F]) -> E {
         let (masks, pads) = column.split_at(self.plan.first_pad_row().min(column.len()));
         let Some((_, masks)) =
@@ -123,7 +123,7 @@ impl<'a, E: Extension> Tested<'a, E> {
     }
 }
 
-/// `1, x, x², …`: `2^log` of them, by doubling, so that products do not wait for each other.
+/// Returns the first `2^log` powers of `x`. Doubling avoids a serial multiplication chain.
 fn powers(x: F, log: usize) -> Vec<F> {
     let (mut powers, mut next) = (vec![F::ONE; 1 << log], x);
     for half in (0..log).map(|log| 1 << log) {
@@ -135,8 +135,8 @@ fn powers(x: F, log: usize) -> Vec<F> {
 }
 
 #[allow(clippy::too_many_arguments, reason = "one comparison of everything that was sent")]
-/// Reads the columns of the proof's own matrix and compares them with the combination plus `both` times the
-/// linear test: a challenge that comes after both were sent, so that two comparisons are one.
+/// Checks the witness columns against the row combination plus `both` times the linear test. The
+/// challenge is drawn after the two are sent, so one comparison checks both.
 pub(super) fn check_columns<E: Extension>(
     reader: &mut Reader<'_>,
     plan: &Plan,

@@ -9,7 +9,7 @@ use crate::mle;
 use crate::model::Architecture;
 use crate::narrow::Limbs;
 
-/// The extension of padded int16 cells at a point.
+/// Evaluates the multilinear extension of padded int16 cells at `point`.
 pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
     let low = point.len().min(12);
     let table = Limbs::new(&mle::eq_table(&point[..low]));
@@ -17,8 +17,8 @@ pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
     rows.map(|(row, weight)| table.dot(row) * weight).sum()
 }
 
-/// Checks that the committed output equals the public one in every real cell; gives the claim on the
-/// committed output that remains.
+/// Checks that the committed output equals the public output outside the padding. Returns the
+/// remaining claim on the committed output.
 pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
@@ -32,7 +32,7 @@ pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
     let claim = C::Value::public(evaluate(output, &random));
     let (last, point) = sumcheck::products(channel, "output round", claim, log)?;
     let value = channel.receive_one("output value")?;
-    // The extension of eq(random, ·) cut to real cells is a product over the axes.
+    // The extension of eq(random, ·), restricted to non-padding cells, factors over the axes.
     let (mut weight, mut from) = (E::ONE, 0);
     let bits = layout::axis_bits(tensor, batch);
     for (bits, dimension) in bits.iter().zip(layout::axis_dimensions(tensor, batch)) {

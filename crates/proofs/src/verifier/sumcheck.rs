@@ -5,13 +5,13 @@ use super::channel::{Channel, Value};
 use crate::error::{ProofError, Result};
 use crate::extension::{Extension, inverses};
 
-/// g(x) for g(0), leading coefficient and g(1).
+/// Evaluates the quadratic g at `x`, given g(0), its leading coefficient and g(1).
 fn quadratic<E: Extension, V: Value<E>>(at_0: &V, leading: &V, at_1: &V, x: E) -> V {
     let slope = at_1.clone() - at_0.clone() - leading.clone() + leading.times(x);
     at_0.clone() + slope.times(x)
 }
 
-/// Follows `rounds` rounds from a claimed sum. Returns the claimed value at the point, and the point.
+/// Reduces a claimed sum over `rounds` variables to a claimed evaluation and its point.
 pub(crate) fn products<E: Extension, C: Channel<E>>(
     channel: &mut C,
     label: &'static str,
@@ -29,8 +29,8 @@ pub(crate) fn products<E: Extension, C: Channel<E>>(
     Ok((claim, point))
 }
 
-/// The same for Σ eq(outer, ·)·h(·) with the eq factor outside the rounds: g(1) follows from
-/// claim = (1 − r)·g(0) + r·g(1). Returns the claimed value of h at the point, and the point.
+/// Verifies a sum-check of Σ eq(outer, ·)·h(·) with eq factored out of the rounds, so g(1) follows
+/// from claim = (1 − r)·g(0) + r·g(1). Returns the claimed evaluation of h and its point.
 pub(crate) fn weighted<E: Extension, C: Channel<E>>(
     channel: &mut C,
     label: &'static str,

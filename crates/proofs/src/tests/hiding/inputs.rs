@@ -1,4 +1,4 @@
-//! Hidden inputs and links: what a commitment from outside is bound to.
+//! Binding tests for hidden-input commitments and link proofs.
 
 use std::sync::atomic::Ordering;
 
@@ -10,8 +10,8 @@ use crate::prover::Prepared;
 use crate::verifier::{verify, verify_hidden_input, verify_link};
 use crate::{Result, Statement, commit_input};
 
-/// What the verifier says to a cheating proof with a hidden input; the commitment that it is checked against is
-/// of the trace's input, or of another one.
+/// Generates a tampered hidden-input proof and verifies it against the commitment to `other`, if
+/// given, or else to the trace's input.
 fn hidden_verdict<E: Extension>(
     prepared: &Prepared,
     input: &[i16],
@@ -27,7 +27,7 @@ fn hidden_verdict<E: Extension>(
     verify_hidden_input(prepared.header(), &statement, &commitment, &proof.bytes)
 }
 
-/// Hidden inputs: of another commitment, out of their range, other than the committed one, of another run.
+/// Rejects a wrong commitment, out-of-range inputs and inputs that differ from the committed ones.
 fn hidden_inputs_are_bound<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 3);
@@ -39,14 +39,14 @@ fn hidden_inputs_are_bound<E: Extension>() {
     assert!(hidden_verdict(&prepared, &input, Some(&other), &mut Cheat::<E>::default()).is_err());
     for (wrong, why) in [(tensor.hi + 1, "above"), (tensor.lo - 1, "below"), (300, "far")] {
         for (adapts, expected) in [(false, EQUATION), (true, OWN)] {
-            // Committed to and run as it is, but no value that an input can have. A weight of zero would
-            // forgive it, and the look-up does not.
+            // Commit to an out-of-range value. A zero weight would conceal it, but the range lookup
+            // does not.
             let hand = move |t: &mut Trace| t.tensors[0][2] = wrong;
             let mut cheat = Cheat::<E> { trace: Some(Box::new(hand)), adapts, ..Cheat::default() };
             assert_eq!(hidden_verdict(&prepared, &input, None, &mut cheat), expected, "{why}");
         }
     }
-    // In range, in a padding cell, or not what was run.
+    // Substitute an in-range value in a data cell, then in a padding cell.
     for cell in [0, 7] {
         let hand = move |t: &mut Trace| t.tensors[0][cell] ^= 1;
         let mut cheat = Cheat::<E> { trace: Some(Box::new(hand)), ..Cheat::default() };
@@ -72,7 +72,7 @@ fn hidden_seen<E: Extension>(prepared: &Prepared, input: &[i16]) -> Vec<(&'stati
     honest.seen
 }
 
-/// A proof with a hidden input is none with a public one, nor of another batch or model, and the other way round.
+/// Hidden-input and public-input proofs are not interchangeable, and are bound to batch and model.
 fn hidden_and_public_inputs_do_not_mix<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 3);
@@ -111,8 +111,7 @@ fn hidden_and_public_inputs_do_not_mix<E: Extension>() {
     }
 }
 
-/// Registering with the same seed is deterministic, with another it is another header; a link says that both
-/// are the same model, and is refused for any other.
+/// Registration is deterministic per seed, and a link proof only verifies for equal weights.
 fn links_are_between_equal_weights<E: Extension>() {
     for model in [models::mlp([5, 4, 3, 2]), models::everything()] {
         let (old, new) = (hiding::<E>(&model, 1), hiding::<E>(&model, 2));

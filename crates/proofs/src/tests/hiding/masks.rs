@@ -1,4 +1,4 @@
-//! Masks that are chosen to hide an error, not a message: of the linear test and of the combinations.
+//! Tests that maliciously chosen linear test and combination masks cannot conceal errors.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,13 +15,13 @@ use crate::params::Matrix;
 use crate::prover::Tamper;
 use crate::verifier::verify_link;
 
-/// A mask of the linear test that changes what is tested: a sum that is not zero.
+/// Rejects a linear test mask with a non-zero contribution to the tested coefficient.
 fn masks_with_a_sum_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
     let plan = plan::<E>(&model, 1);
     let place = plan.pad_columns() - 1;
-    // Each coordinate of both polynomials, where it is part of the sum.
+    // Modify the contributing coefficient in each coordinate of both mask polynomials.
     for row in 0..test_rows(E::DEGREE) {
         let place = if row < E::DEGREE { place } else { 0 };
         for (adapts, expected) in [(false, EQUATION), (true, OWN)] {
@@ -41,8 +41,8 @@ fn masks_with_a_sum_are_rejected<E: Extension>() {
     .unwrap();
 }
 
-/// A mask with a sum, and the first equation false by just that: the sum is fixed before the challenge that
-/// combines the equations, so none may have a constant weight.
+/// Offsets the mask and falsifies the first equation by the same amount. The offset is fixed before
+/// the batching challenge, so this attack fails only if no equation has a constant weight.
 fn a_sum_of_the_mask_undoes_no_equation<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
@@ -70,8 +70,8 @@ fn a_sum_of_the_mask_undoes_no_equation<E: Extension>() {
     assert_eq!(verdict(&prepared, &input, &mut cheat), EQUATION);
 }
 
-/// §4.19: a mask chosen after the weights of the combination: another combination than that of the committed
-/// rows, in a coefficient that no value depends on; and another value of the mask.
+/// §4.19: simulates choosing the mask after the combination weights, by changing a blinding
+/// coefficient of the combination and by changing the mask's value.
 fn late_masks_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
@@ -95,8 +95,8 @@ fn late_masks_are_rejected<E: Extension>() {
     assert_eq!(verdict(&prepared, &input, &mut cheat), EQUATION);
 }
 
-/// Claims the weights of one model of another whose first weight is less by `error`, and repairs what is sent of
-/// the other's opening: its first column value takes up the error, and the value of the mask takes it off again.
+/// A prover that links two models whose first weights differ by `error`. It absorbs the error in
+/// the newer opening's first column value and cancels it with the mask's value.
 struct Repair<'a, E> {
     matrix: &'a Matrix,
     error: E,
@@ -107,7 +107,7 @@ struct Repair<'a, E> {
 }
 
 impl<E: Extension> Repair<'_, E> {
-    /// What the first column value must be off by, so that the columns add up to the false claim.
+    /// Returns the offset to the first column value that makes the false claim pass the sum-check.
     fn needed(&self) -> E {
         let (before, point) = self.seen.split_at(self.seen.len() - self.matrix.log_columns);
         let by_claim = before[before.len() - 1].powers(self.matrix.blocks.len());
@@ -135,7 +135,7 @@ impl<E: Extension> Tamper<E> for Repair<'_, E> {
         self.seen.push(challenge);
     }
     fn message(&mut self, label: &'static str, _: usize, elements: &mut Vec<E>) {
-        // The proof's own matrix is opened first, then the older commitment, then the newer one.
+        // The witness matrix is opened first, then the older commitment, then the newer one.
         self.openings += usize::from(label == "column values");
         if self.openings == 3 && label == "column values" {
             self.shift = self.needed();
@@ -146,14 +146,14 @@ impl<E: Extension> Tamper<E> for Repair<'_, E> {
     }
 }
 
-/// A false claim whose error goes into a column value, and out of the combination by way of the mask's value:
-/// both are sent before the weights of the combination are known, so no column value may have the mask's.
+/// Moves a false claim's error into a column value and cancels it with the mask's value. Both are
+/// sent before the combination weights are drawn, so no column value may share the mask's weight.
 fn the_value_of_a_mask_repairs_no_claim<E: Extension>() {
     let (model, mut other) = (models::dense(3, 2, false), models::dense(3, 2, false));
     other.weights[0].weights[0] -= 1;
     let plan = Plan::link(security::<E>(), &model.architecture, OPENINGS).unwrap().unwrap();
     let matrix = &plan.outside[1];
-    // Without an error there is nothing to repair, and the hands are still.
+    // Control: with zero error, the hooks change nothing.
     for (newer, error, expected) in [(&model, E::ZERO, Ok(())), (&other, E::ONE, EQUATION)] {
         let (old, new) = (hiding::<E>(&model, 1), hiding::<E>(newer, 2));
         let mut cheat = Repair { matrix, error, seen: Vec::new(), openings: 0, shift: E::ZERO };

@@ -1,9 +1,9 @@
-//! Pads and products of pads: what is committed to is what messages hide behind.
+//! Tests that the prover is bound to its committed pads and their products.
 
 use super::{Cheat, EQUATION, OWN, plan, small, verdict};
 use crate::extension::Extension;
 
-/// §4.19: wrong products of pads, wrong random products, wrong polynomials of products, and factors sent to fit.
+/// §4.19: corrupts pad products, the random product, the product polynomial and the sent factors.
 fn false_products_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
@@ -27,14 +27,14 @@ fn false_products_are_rejected<E: Extension>() {
         let mut cheat = Cheat::<E> { message: Some(Box::new(hand)), ..Cheat::default() };
         assert_eq!(verdict(&prepared, &input, &mut cheat), EQUATION);
     }
-    // A pad that is used as it was committed to is as good as any other.
+    // Changing an unconstrained pad before commitment is harmless.
     let unused = pads.messages - 1;
     let hand = move |pads: &mut Vec<E>| pads[unused] += E::ONE;
     verdict(&prepared, &input, &mut Cheat::<E> { pads: Some(Box::new(hand)), ..Cheat::default() })
         .unwrap();
 }
 
-/// A message hidden behind another pad than the committed one.
+/// Rejects a message masked with a pad other than the committed one.
 fn other_pads_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);

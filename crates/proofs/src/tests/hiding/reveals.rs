@@ -1,4 +1,4 @@
-//! What proofs show: nothing twice, nothing that does not look uniform, nothing without a pad.
+//! Leakage tests: revealed data is fresh, looks uniform and is always masked.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -8,8 +8,8 @@ use super::{Cheat, hiding, plan, registered, small};
 use crate::extension::Extension;
 use crate::merkle::SALT;
 
-/// §4.19: two proofs of one statement share no message, salt, column or leaf. The weights are committed to once,
-/// so that a place which both ask for shows the same column of them: those are left out.
+/// §4.19: two proofs of one statement share no message, salt, column or leaf. Weight columns are
+/// excluded because both proofs open the same commitment and may query the same position.
 fn two_proofs_share_nothing<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 5);
@@ -25,11 +25,11 @@ fn two_proofs_share_nothing<E: Extension>() {
     });
     let messages = proofs.each_ref().map(|proof| words(&proof[..sent]));
     assert!(messages[0].len() > 1000 && messages[0].is_disjoint(&messages[1]));
-    // The own tree is at the end: masks with branches, columns with salts, path.
+    // The proof ends with the witness opening: masks and their paths, salted columns, multiproof.
     let length = plan.queries / 2 * (SALT + 8 * plan.columns.all_rows());
     let ends = proofs.each_ref().map(|proof| words(&proof[proof.len() - length..]));
     assert!(ends[0].len() > 1000 && ends[0].is_disjoint(&ends[1]));
-    // With injected randomness they are one and the same: nothing else is random.
+    // With a fixed seed the proofs are identical, so there is no other source of randomness.
     prepared.opened.store(0, Ordering::SeqCst);
     let fixed = [(); 2].map(|()| {
         let mut cheat = Cheat::<E> { seed: Some([9; 32]), ..Cheat::default() };
@@ -50,8 +50,8 @@ fn chi_square(words: impl Iterator<Item = u64>) -> f64 {
     counts.iter().map(|count| (f64::from(*count) - expected).powi(2) / expected).sum()
 }
 
-/// What is revealed looks uniform although everything hidden is zero: weights, biases, input, so that without
-/// hiding messages and columns would be almost all zeros. 63 degrees of freedom: 120 is exceeded with 2·10⁻⁵.
+/// With all-zero weights, biases and input, a plain proof is mostly zeros but a hiding proof must
+/// look uniform. At 63 degrees of freedom, χ² exceeds 120 with probability 2·10⁻⁵.
 fn what_is_revealed_looks_uniform<E: Extension>() {
     let mut model = models::mlp([5, 4, 3, 2]);
     for own in &mut model.weights {
@@ -69,18 +69,18 @@ fn what_is_revealed_looks_uniform<E: Extension>() {
     // Messages, combinations and the linear test.
     let (messages, rest) = proof.bytes[32..].split_at(E::BYTES * sent);
     assert!(chi_square(words(messages).into_iter()) < 120.0);
-    // Columns of the weights, with their salts; places are distinct, so there are at most so many.
+    // Salted weight columns. Duplicate positions are dropped, so read fewer than the query count.
     let columns = (plan.queries - 8) * (SALT + 8 * plan.outside[0].rows);
     assert!(chi_square(words(&rest[..columns]).into_iter()) < 120.0);
     let own = plan.queries / 2 * (SALT + 8 * plan.columns.all_rows());
     assert!(chi_square(words(&rest[rest.len() - own..]).into_iter()) < 120.0);
-    // The same without hiding is nowhere near.
+    // Control: a plain proof is far from uniform.
     let plain = registered::<E>(&model, 0, None);
     let proof = plain.prove(&[0; 5], 1, b"c").unwrap().bytes;
     assert!(chi_square(words(&proof).into_iter()) > 1000.0);
 }
 
-/// Every message is one that a pad was counted for: the bound is not far off.
+/// The planned pad count covers every masked message with little slack.
 fn pads_are_counted<E: Extension>() {
     for (model, batch) in [
         (models::dense(3, 2, true), 1),

@@ -1,4 +1,4 @@
-//! Rows of a hiding commitment that are no code words, or of another degree than the plan says.
+//! Tests that hiding commitments reject rows that are not codewords of the planned degree.
 
 use super::super::one_in;
 use super::{Cheat, OUTER, OWN, plan, small, verdict};
@@ -6,7 +6,7 @@ use crate::extension::Extension;
 use crate::field::F;
 use crate::hiding::test_rows;
 
-/// §4.15, 16: rows that are no code words, in half of their places: values, masks, pads, the weights' mask.
+/// §4.15, 16: corrupts half the positions of data, mask, pad and weight mask rows.
 fn rows_far_from_the_code_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
@@ -18,7 +18,7 @@ fn rows_far_from_the_code_are_rejected<E: Extension>() {
                 *value += F::ONE;
             }
         };
-        // The test is made of what was committed, and then of what the verifier wants.
+        // Compute the linear test from the corrupted rows, then forge the tested coefficient.
         let words = Some(Box::new(corrupt) as Box<_>);
         let mut cheat = Cheat::<E> { words, adapts: true, ..Cheat::default() };
         assert_eq!(verdict(&prepared, &input, &mut cheat), OWN, "row {row}");
@@ -32,14 +32,13 @@ fn rows_far_from_the_code_are_rejected<E: Extension>() {
         let mut cheat = Cheat::<E> { mask_words: Some(Box::new(corrupt)), ..Cheat::default() };
         assert_eq!(verdict(&prepared, &input, &mut cheat), OUTER, "mask {row}");
     }
-    // A code word of a larger degree is far as well.
+    // A higher-degree polynomial is also far from the code.
     let corrupt = |masks: &mut [Vec<F>]| masks[0].push(F::ONE);
     let mut cheat = Cheat::<E> { outer_masks: Some(Box::new(corrupt)), ..Cheat::default() };
     assert_eq!(verdict(&prepared, &input, &mut cheat), OUTER);
 }
 
-/// A prover that commits to rows of another degree than the plan says, in pads and test: caught by the test or
-/// by the combination.
+/// Mask rows above the planned degree fail the linear test or the combination check.
 fn longer_rows_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
