@@ -1,4 +1,4 @@
-"""Settings of all tests: the repository's cache of compiled modules, seeded examples."""
+"""Global test setup: signal handlers, isolated directories and Hypothesis profiles."""
 
 from __future__ import annotations
 
@@ -10,22 +10,21 @@ from hypothesis import HealthCheck, Phase, settings
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 
-# A shell starts what runs in the background with Ctrl-C ignored, and so would be all its children.
+# Shells start background jobs with SIGINT ignored, which children would inherit.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
-# So does `nohup` with a closed terminal.
+# `nohup` does the same with SIGHUP.
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # As the Makefile does: what a run caches stays inside the clone.
 os.environ.setdefault("MAXWELL_CACHE_DIR", str(REPOSITORY / ".cache/maxwell"))
 # Receipts of tests are signed with a key of their own.
 os.environ.setdefault("MAXWELL_DATA_DIR", str(REPOSITORY / ".cache/maxwell-data"))
-# Nor is a node that runs on this machine any of theirs: verbs that look for one find none.
+# Prevent tests from connecting to a real daemon on this host.
 os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
 
-# Examples that start processes take up to a second each and share their folder; to make a failing
-# one smaller would take longer than a test may.
-# No test depends on how fast this machine is.
+# Disable deadlines so that host speed does not matter. The "runs" profile also skips shrinking: its
+# examples share a directory and take up to a second each.
 settings.register_profile("maxwell", deadline=None)
 settings.load_profile("maxwell")
 settings.register_profile(

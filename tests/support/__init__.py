@@ -1,1 +1,1 @@
-"""What tests of whole runs share: small guests, fleets, processes of our own, and the sums."""
+"""Shared test helpers for guests, fleets, subprocesses and accounting checks."""

@@ -1,4 +1,4 @@
-"""Guests that work on the files of their first folder, step by step, as a test writes it down."""
+"""Builds guests that run scripted file operations in their first preopen."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CREATE, TRUNCATE, APPEND = 1, 8, 1
 
 
 class _Texts:
-    """Texts in the guest's memory, from the second KiB on."""
+    """Allocates strings in guest memory, starting at offset 1024."""
 
     def __init__(self) -> None:
         self.data = ""

@@ -1,4 +1,4 @@
-"""Runs of whole fleets in this process, and the sums that hold for every one of them."""
+"""Runs fleets in-process and checks their accounting invariants."""
 
 from __future__ import annotations
 
@@ -65,21 +65,11 @@ def run(
     heat: Table | None = None,
     **node: object,
 ) -> Run:
-    """Runs a fleet, checks its sums, and audits its folder.
+    """Runs a fleet, checks its accounting and audits `out` if given.
 
-    Args:
-        processes: tables of the fleet file.
-        base: folder of relative paths.
-        out: run folder, made when it does not exist.
-        on_view: called once an epoch.
-        until: called once an epoch too; the run ends when it says so.
-        accounts: tables.
-        sponsors: tables.
-        rewards: tables.
-        requests: tables.
-        models: tables.
-        heat: the table `[heat]`.
-        node: keys of `[node]`; deterministic, one cell and seed 1 unless they say otherwise.
+    Table arguments mirror the fleet file, with paths relative to `base`. `node` overrides the
+    defaults: deterministic, one cell, seed 1. `on_view` and `until` are called each epoch; the run
+    stops when `until` returns True.
     """
     keys: dict[str, object] = {"deterministic": True, "cells": 1, "seed": 1, **node}
     data: dict[str, object] = {"node": keys, "process": list(processes)}
@@ -133,7 +123,7 @@ def check_view(view: NodeView) -> None:
 
 
 def check_sums(report: Report) -> None:
-    """Checks contracts 3 and 4 and every process's own account, to the microjoule."""
+    """Checks exact credit and energy conservation, in total and per process."""
     record, credits, split = report.record, report.credits, report.energy
     assert record.conservation_ok
     assert credits.minted == (

@@ -1,4 +1,4 @@
-"""Maxwell as its users meet it: a program of its own, its exit code and what it prints."""
+"""Helpers for running and inspecting the CLI as a subprocess."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from support.guests import REPOSITORY
 
 CODE: Final = "import sys; from maxwell.cli import main; sys.exit(main())"
 HANG_S: Final = 240
-"""The end of patience on a slow machine under load, not an expectation; each test has 300 s."""
+"""Timeout for detecting hangs on a loaded host, below the 300 s per-test limit."""
 
 
 @dataclass(frozen=True)
 class Done:
-    """What a command line did."""
+    """Exit code and output of a CLI invocation."""
 
     code: int
     out: bytes
@@ -52,7 +52,7 @@ def maxwell(
 
 
 def assert_refused(done: Done, code: int, *words: str) -> None:
-    """Checks that a failure is an answer: a code, an error, a hint, and no inside view."""
+    """Asserts the exit code, one error message, a hint and no traceback."""
     assert done.code == code, done.err
     # A fleet's header may stand before it.
     assert f"\n{done.err}".count("\nerror: ") == 1, done.err
@@ -63,7 +63,7 @@ def assert_refused(done: Done, code: int, *words: str) -> None:
 
 
 def assert_no_inside_view(text: str) -> None:
-    """Checks that a text shows no failure of ours."""
+    """Asserts that output contains no traceback, panic or internal error."""
     for word in ("Traceback", "panicked", "BUG", "RUST_BACKTRACE", "Exception ignored"):
         assert word not in text, text
 
@@ -72,7 +72,7 @@ def assert_no_inside_view(text: str) -> None:
 def started(
     *arguments: str, cwd: Path, env: Mapping[str, str] | None = None
 ) -> Generator[subprocess.Popen[bytes]]:
-    """Starts a command line; ends it, and only it, when the test is over."""
+    """Starts the CLI and kills that process when the context exits."""
     with (cwd / "stdout").open("wb") as out, (cwd / "stderr").open("wb") as err:
         child = subprocess.Popen(
             [sys.executable, "-c", CODE, *arguments],

@@ -1,4 +1,4 @@
-"""How much a function does, as numbers that no machine and no load change."""
+"""Measures work by call counts, independently of host speed and load."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def calls_of(function: Callable[[], object]) -> int:
-    """Returns how many functions of Python and C it calls, and how often generators go on."""
+    """Counts the Python calls, C calls and generator resumptions in `function`."""
     count = 0
 
     def see(frame: object, event: str, argument: object) -> None:

@@ -1,1 +1,1 @@
-"""Model calls of a run on its one bill: the purse, the local endpoint and the tariff."""
+"""A local proxy that meters model API calls and enforces a run's budget."""

@@ -1,4 +1,4 @@
-"""What model calls did cost, by model."""
+"""Per-model usage and cost accounting."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 MODELS_MAX: Final = 200
-"""Names are the program's choice; further ones share a line."""
+"""Maximum distinct models per bill. Further names are grouped under `OTHERS`."""
 OTHERS: Final = "(others)"
 
 
@@ -25,9 +25,9 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used: Amount = NOTHING
     input_tokens: int = 0
     cached_tokens: int = 0
-    """Of the input, what the provider had read before."""
+    """Input tokens served from the provider's prompt cache."""
     output_tokens: int = 0
-    """With those of reasoning."""
+    """Output tokens, including reasoning tokens."""
     energy_source: str = ""
     cost_source: str = ""
     counted: bool = True
@@ -35,7 +35,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failed: bool = False
     """Whether the provider answered with an error or not at all."""
     refused: bool = False
-    """Whether it never left, for want of funds or because its cost has no bound."""
+    """Whether the gateway rejected the call without forwarding it."""
     reason: str = ""
     """Why the gateway rejected the call, when the cause was not a lack of funds."""
     truncated: bool = False
@@ -46,18 +46,18 @@ Step: TypeAlias = Literal["reserved", "settled", "refused"]
 
 
 class CallStep(NamedTuple):
-    """What the owner of a purse has just booked of a call."""
+    """A reservation, settlement or refusal recorded by the purse owner."""
 
     step: Step
     number: int
-    """Of the call; 0 when it was refused because its cost has no bound."""
+    """Call ID, or 0 if the call was rejected before requesting funds."""
     purse: int
-    """0: the whole run's, otherwise a part."""
+    """Purse ID: 0 for the run, otherwise a sub-budget."""
     call: CallRecord
     amount: Amount
     """The reservation, the true cost, or the smallest reservation of a refused call."""
     left: tuple[int | None, int | None] = (None, None)
-    """Of a refused call: the energy and the money that there was for it."""
+    """Energy and money available when the call was refused."""
     overrun: Amount = NOTHING
     """The part of a settled call's cost that exceeded a limit."""
 

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from maxwell.gateway.upstream import Upstream
 
 GONE_S_MAX: Final = 60.0
-"""So long an answer is still read for its usage when its client has gone."""
+"""How long to keep reading a response for its usage after the client disconnects."""
 STILL_S_MAX: Final = 60.0
-"""A client that takes nothing for so long counts as gone: its reserve must not be held for ever."""
+"""Client write timeout, so that a stalled client cannot hold a reservation forever."""
 _SSE: Final = "text/event-stream"
 _NDJSON: Final = "application/x-ndjson"
 
@@ -204,7 +204,7 @@ class Call:
 
 
 class _Client:
-    """A client that may go away, or stand still, while its answer is read."""
+    """Streams a response to a client that may disconnect or stall."""
 
     def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         self._request = request
@@ -213,7 +213,7 @@ class _Client:
 
     @property
     def gone_s(self) -> float:
-        """For how long it has been away."""
+        """Seconds since the client disconnected, or 0."""
         now = asyncio.get_running_loop().time()
         return 0.0 if self._gone_at is None else now - self._gone_at
 
@@ -229,7 +229,7 @@ class _Client:
             await self._try(self._response.write_eof())
 
     def cut(self) -> None:
-        """Ends the connection; an answer that breaks off must not look whole."""
+        """Aborts the connection so that a truncated response does not look complete."""
         if self._gone_at is None:
             self._gone_at = asyncio.get_running_loop().time()
         if self._request.transport is not None:

@@ -51,34 +51,33 @@ if TYPE_CHECKING:
     from maxwell.gateway.bill import ModelBill
 
 PARTS_MAX: Final = 1_000
-"""A purse of a few hundred bytes each."""
+"""Maximum number of open sub-budgets; each uses a few hundred bytes."""
 SILENCE_S_MAX: Final = 600.0
-"""A provider that sends nothing for so long is given up; official clients wait as long."""
+"""Provider read timeout, matching the official SDKs."""
 _BACKLOG: Final = 128
 _READ_BYTES: Final = 1 << 16
 _SEND_S_MAX: Final = 5.0
-"""The gateway always reads; one that does not has been stopped from outside."""
+"""Control socket send timeout; reached only if the gateway was stopped externally."""
 _CLOSE_S_MAX: Final = 2.0
 
 
 class Gateway:
-    """The local endpoint of a run for model calls, all of them paid from one purse.
+    """Supervises a run's gateway process and pays for its calls from one purse.
 
     Args:
-        purse: whose funds calls are paid from; other costs of the run may be charged to it too,
-            from the thread that calls `poll`.
-        tariff: a table of one's own; None: the one that `tariff_file` finds.
-        silence_s_max: how long a provider may send nothing.
-        on_step: called with whatever is booked of a call, from the thread that calls `poll`.
-        has_socket: whether the program is confined: it gets a Unix socket and never a real key.
-        owner: hooks for a purse that is shared or persisted.
+        purse: Pays for calls. Charge other costs to it only from the thread that calls `poll`.
+        tariff: Tariff file path; defaults to `tariff_file`.
+        silence_s_max: Provider read timeout.
+        on_step: Called from `poll` for each reservation, settlement and refusal.
+        has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
+        owner: Hooks for a shared or persisted purse.
 
     Attributes:
-        port: of the address on 127.0.0.1.
-        socket_path: the same endpoint as a Unix socket, for programs without a network.
-        key: what programs show; good for this purse only.
-        providers: names of those that the caller can use.
-        failure: why its process cannot be started; nobody can connect then.
+        port: TCP port on 127.0.0.1.
+        socket_path: Unix socket for programs without network access.
+        key: API key that is valid only for this purse.
+        providers: Names of the configured providers.
+        failure: The error from spawning the process, after which the listeners are closed.
     """
 
     def __init__(
@@ -117,13 +116,12 @@ class Gateway:
         self.failure: OSError | None = None
 
     def start(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Opens the endpoint and returns the variables that lead official clients to it.
+        """Binds the listeners and returns the variables that point SDKs at them.
 
-        The caller's own keys are in none of them; `without_keys` removes those that a program
-        would inherit.
+        The variables contain no real keys; use `without_keys` to remove inherited ones.
 
         Raises:
-            ConfigError: MX1050 for a variable, MX1001 to MX1006 for the table of one's own.
+            ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
         own = read_own_table(path, wanted=self._tariff is not None)
@@ -181,7 +179,7 @@ class Gateway:
 
     @property
     def in_flight(self) -> int:
-        """How many calls have left and are not settled."""
+        """Number of reserved calls that are not yet settled."""
         return len(self._held)
 
     @property
@@ -190,7 +188,7 @@ class Gateway:
         return bool(self._waiting or self._uncommitted)
 
     def poll(self) -> None:
-        """Answers what the gateway has asked since the last call; never waits."""
+        """Handles pending requests from the gateway process without blocking."""
         for descriptor, _ in self._epoll.poll(0):
             if self._control is None:
                 self._launch()
@@ -199,10 +197,10 @@ class Gateway:
         self._serve_waiting()
 
     def close(self) -> list[ModelBill]:
-        """Ends the endpoint and returns what calls did cost, by model.
+        """Shuts down the gateway and returns per-model bills.
 
-        A call in flight is cut off, and charged all that was reserved for it: what the provider
-        does with it from now on nobody will tell.
+        Calls in flight are aborted and charged their full reservation, since their usage is
+        unknown.
         """
         self._close_listeners()
         self._drop_waiting()
@@ -219,7 +217,7 @@ class Gateway:
                 self._read()
         self._epoll.close()
         for number in [number for number in self._purses if number]:
-            # What helpers have left is the run's again.
+            # Return unspent sub-budgets to the run.
             self._purses.pop(number).close()
         if self._folder is not None:
             shutil.rmtree(self._folder, ignore_errors=True)
@@ -232,10 +230,10 @@ class Gateway:
         self._listeners.clear()
 
     def bill(self) -> list[ModelBill]:
-        """Returns what calls did cost so far, by model."""
+        """Returns the per-model bills so far."""
         return self._bill.models()
 
-    # Its process.
+    # Process lifecycle.
 
     def _await_first(self) -> None:
         for listener in self._listeners:
@@ -263,8 +261,8 @@ class Gateway:
         self._send(self._setup)
 
     def _spawn(self, descriptors: list[int]) -> subprocess.Popen[bytes]:
-        # -P: a file in the working folder must not stand in for a module. A session of its own:
-        # Ctrl-C is for the program, whose last calls still have to be paid.
+        # -P stops files in the working directory from shadowing modules. A new session shields the
+        # gateway from Ctrl-C so that it can settle the program's last calls.
         return subprocess.Popen(  # noqa: S603 - the arguments are ours
             [sys.executable, "-P", "-m", "maxwell.gateway.serve", *map(str, descriptors)],
             pass_fds=descriptors,
@@ -275,7 +273,7 @@ class Gateway:
         )
 
     def _lose(self) -> None:
-        """Charges all that is reserved, and is ready for another process."""
+        """Kills and reaps the gateway process, charging calls in flight in full."""
         assert self._control is not None
         assert self._process is not None
         with suppress(OSError):
@@ -306,7 +304,7 @@ class Gateway:
         overrun = held.purse.pay(held.funds, call.used)
         self._book(CallStep("settled", number, held.number, call, call.used, overrun=overrun))
 
-    # What it says.
+    # Control messages.
 
     def _send(self, message: ToGateway) -> None:
         assert self._control is not None
@@ -359,7 +357,7 @@ class Gateway:
         self._send(Granted(asked.id, NOTHING, _left(part), self._parts))
 
     def _serve_waiting(self) -> None:
-        """Grants what fits now, in the order of asking, and refuses what never will."""
+        """Grants pending reservations in FIFO order and rejects unaffordable ones."""
         if not self._listeners or not self._release_committed():
             return
         blocked: set[int] = set()
@@ -400,7 +398,7 @@ class Gateway:
         return not self._uncommitted
 
     def _book(self, step: CallStep) -> None:
-        """Puts a call on the bill, and tells of it."""
+        """Updates the bill and invokes the `on_step` callback."""
         if step.step != "reserved":
             cost = NOTHING if step.step == "refused" else step.amount
             self._bill.add(step.call, cost, step.overrun)
@@ -432,7 +430,7 @@ class _Held(NamedTuple):
     """A call in flight."""
 
     number: int
-    """Of the purse."""
+    """Purse ID."""
     purse: Purse
     funds: Reservation
     call: CallRecord

@@ -1,8 +1,8 @@
-"""The small TOML table in which people say what a model costs them; it goes before published data.
+"""Parses the user's TOML tariff file, which overrides published model costs.
 
     "llama3.2" = { input = "0 USD", output = "0 USD", output_energy = "0.5 J" }
 
-Money is for a million tokens, energy for one token or one call.
+Prices are per million tokens. Energy is per token or per call.
 """
 
 from __future__ import annotations
@@ -37,20 +37,16 @@ ENERGY_EXAMPLE: Final = 'output_energy = "… J"'
 
 
 def tariff_file(environ: Mapping[str, str]) -> Path:
-    """Returns where a table of one's own is looked for: `MAXWELL_TARIFF`, or the settings."""
+    """Returns `MAXWELL_TARIFF`, or the default path in the user's config directory."""
     given = environ.get(VARIABLE)
     return Path(given) if given else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
 
 
 def read_own_table(file: Path, *, wanted: bool) -> dict[str, OwnModel]:
-    """Returns what a table says, by the model's name in lower case.
-
-    Args:
-        file: its path.
-        wanted: whether somebody named it; otherwise it need not exist.
+    """Loads tariff entries by lower-case model name. The file must exist if `wanted`.
 
     Raises:
-        ConfigError: MX1001 to MX1006, with the file, the model and the key.
+        ConfigError: MX1001 to MX1006, naming the file, model and key.
     """
     if not wanted and not file.exists():
         return {}

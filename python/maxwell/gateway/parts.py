@@ -1,9 +1,9 @@
-"""Parts of a purse for helpers: a program asks for a key that is good for a part of its own.
+"""Sub-budgets: gateway keys limited to a share of a run's purse.
 
     POST /parts {"budget": "10 kJ", "spend_max": "0.10 USD"}
 
-answers with the variables that a helper is started with. `DELETE /parts` with the part's key gives
-back what is left; otherwise the end of the run does.
+The response holds environment variables for a subprocess. Unspent funds are returned on `DELETE
+/parts` with the sub-budget's key, or when the run ends.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Account(NamedTuple):
 
 
 class Wish(msgspec.Struct, forbid_unknown_fields=True):
-    """What a part may have; what is left out is shared with the rest of the run."""
+    """Requested sub-budget limits. An omitted limit is shared with the parent."""
 
     budget: str | None = None
     spend_max: str | None = None
@@ -48,14 +48,14 @@ class Parts:
         self._accounts = {setup.key: Account(0, setup.requires)}
 
     def find(self, key: str) -> Account | None:
-        """Returns the purse that a key is good for."""
+        """Returns the account for a key, or None if the key is unknown."""
         return self._accounts.get(key)
 
     async def split(self, key: str, data: bytes) -> dict[str, str]:
-        """Returns the variables of a helper with a part of the key's purse.
+        """Creates a sub-budget and returns the environment variables that select it.
 
         Raises:
-            Refusal: the wish is not readable, or there is not so much left.
+            Refusal: The request is invalid or funds are insufficient.
         """
         try:
             wish = msgspec.json.decode(data or b"{}", type=Wish)
@@ -80,10 +80,10 @@ class Parts:
         return {name: text.replace(self._whole, part) for name, text in self._variables.items()}
 
     def join(self, key: str) -> None:
-        """Gives a part back; its key is good for nothing from now on.
+        """Releases a sub-budget and revokes its key.
 
         Raises:
-            Refusal: the key is the whole purse's.
+            Refusal: The key is the run's root key.
         """
         if key == self._whole:
             raise Refusal("request", "this is the key of the whole run, not of a part")

@@ -1,4 +1,4 @@
-"""Headers and bodies on their way between a client and a provider."""
+"""Header filtering and size-limited body reads for proxied requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from aiohttp import ClientResponse
 
 BODY_BYTES_MAX: Final = 64 << 20
-"""Providers take 32 to 50 MB."""
+"""Body size limit. Providers accept 32 to 50 MB."""
 _HOP: Final = frozenset(
     {
         "connection",
@@ -35,7 +35,7 @@ _HOP: Final = frozenset(
         "upgrade",
     }
 )
-"""For one connection only, or written anew."""
+"""Headers that are hop-by-hop or that the gateway regenerates."""
 KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
 _OURS: Final = frozenset({"accept-encoding", "cookie", "expect"})
 _THEIRS: Final = frozenset({"alt-svc", "date", "server", "set-cookie", "strict-transport-security"})
@@ -66,13 +66,13 @@ def to_provider(
         if name.lower() not in left_out and KEY_PREFIX not in value
     )
     kept.update(own)
-    # What is compressed would have to be unpacked before its usage can be read.
+    # Disable compression so that usage can be parsed directly.
     kept["Accept-Encoding"] = "identity"
     return kept
 
 
 def to_client(answer: ClientResponse) -> CIMultiDict[str]:
-    """Returns a provider's headers without those that are for its connection."""
+    """Returns a provider's response headers without connection-specific ones."""
     left_out = _HOP | _THEIRS
     return CIMultiDict(
         (name, value) for name, value in answer.headers.items() if name.lower() not in left_out
@@ -110,7 +110,7 @@ async def read_answer(answer: ClientResponse) -> bytes:
 
 
 def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
-    """Returns a refusal as official clients understand it; they repeat none that cannot help."""
+    """Builds an SDK-compatible error response, disabling retries if it is permanent."""
     return web.Response(
         status=refusal.status,
         body=refusal.body(protocol),

@@ -1,7 +1,7 @@
-"""Published figures: dollars from `genai-prices`, joules from `ecologits`. Neither asks a network.
+"""Offline model data: prices from `genai-prices`, energy from `ecologits`.
 
-Both are loaded by the gateway's own process only. Without `ecologits`, an extra, no joules are
-known but those of a table of one's own.
+Only the gateway process loads these packages. Without the optional `ecologits`, energy estimates
+come only from the user's tariff file.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _JOULES_PER_KWH: Final = 3_600_000
 _TOKENS: Final = 1_000
-"""The estimate is a line in the number of tokens; two points give it."""
+"""Sampling step for the energy estimate, which is linear in the token count."""
 NAME_LENGTH_MAX: Final = 200
 _ENERGY_PROVIDERS: Final = (
     "openai", "anthropic", "google_genai", "mistralai", "cohere", "huggingface_hub"
@@ -105,7 +105,7 @@ def find_joules(model: str) -> Joules | None:
         from ecologits.tracers.utils import llm_impacts
     except ImportError:
         return None
-    # It would write its doubts to the program's terminal; they are in the spread below.
+    # Keep its warnings off the program's terminal; `spread` reports the uncertainty.
     logging.getLogger("ecologits").disabled = True
     bare = model.rpartition("/")[2]
     # OpenRouter writes "claude-sonnet-4.5" for "claude-sonnet-4-5".
@@ -141,21 +141,15 @@ def has_joules() -> bool:
 
 
 def _kwh(impacts: Any) -> tuple[float, float]:  # noqa: ANN401 - of a package without types
-    """Returns the least and the most of an estimated energy."""
+    """Returns the lower and upper bounds of an energy estimate in kWh."""
     value = impacts.energy.value
     return cast("tuple[float, float]", (getattr(value, "min", value), getattr(value, "max", value)))
 
 
 def read_usage(provider: str, flavor: str, answer: Mapping[str, object]) -> dict[str, int] | None:
-    """Returns the tokens that a provider reports, by the names of `genai_prices.Usage`.
+    """Extracts token counts from a response; returns None if missing or invalid.
 
-    Args:
-        provider: whose interface was spoken.
-        flavor: which of its forms, as `genai_prices` calls it.
-        answer: the answer, or of a stream what stands for it.
-
-    Returns:
-        The counts, or None when there are none that make sense.
+    `provider`, `flavor` and the result's keys use the names of `genai_prices`.
     """
     try:
         found = get_snapshot().find_provider(None, provider, None)

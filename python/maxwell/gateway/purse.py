@@ -1,15 +1,15 @@
-"""The purse of a run: joules and dollars, reserved before they are spent.
+"""A run's energy and dollar budget, with reservations for calls in flight.
 
-One process owns a purse and changes it in one thread, so that parallel calls cannot slip past its
-ceiling: whoever wants to spend reserves the most that it can cost, and settles what it did cost.
+A single thread owns each purse. Callers reserve a call's maximum cost and then settle its actual
+cost, so concurrent calls cannot exceed the limit.
 
     purse = Purse(energy_uj=100_000_000_000, cost_microusd=500_000)
-    held = purse.reserve(Amount(2_000_000_000, 40_000))     # None: it does not fit
-    purse.settle(held, Amount(900_000_000, 12_000))         # the rest is free again
-    lacking = purse.charge(Amount(energy_uj=35_000))        # used already, such as CPU time
+    held = purse.reserve(Amount(2_000_000_000, 40_000))  # None if insufficient
+    purse.settle(held, Amount(900_000_000, 12_000))  # releases the remainder
+    unpaid = purse.charge(Amount(energy_uj=35_000))  # past use, such as CPU time
 
-A part for a helper is a purse of its own whose ceiling is taken out of this one's free funds. A
-purse may also take its energy from funds that somebody else keeps, such as a command's budget.
+A sub-budget is a child purse funded from its parent's free funds. A purse can also draw on external
+funds, such as a command's budget.
 """
 
 from __future__ import annotations
@@ -38,26 +38,26 @@ NOTHING: Final = Amount()
 
 
 class Funds(Protocol):
-    """What a balance without a ceiling of its own takes from; see `Balance` for the words."""
+    """The parent funding source of a `Balance`."""
 
     @property
     def ceiling(self) -> int | None:
-        """What may be spent in all; None when nothing limits it."""
+        """Total spending limit, or None if unlimited."""
         ...
 
     @property
     def free(self) -> int | None:
-        """What nobody has a claim on."""
+        """Funds that are neither spent nor reserved."""
         ...
 
     @property
     def room(self) -> int | None:
-        """What can be reserved."""
+        """Funds available for new reservations."""
         ...
 
     @property
     def left(self) -> int | None:
-        """What is not spent."""
+        """Unspent funds, including reservations."""
         ...
 
     @property
@@ -79,13 +79,13 @@ class Funds(Protocol):
 
 
 class Balance:
-    """One kind of funds of a purse: granted = spent + reserved + free, checked on each step.
+    """One currency of a purse. Each update checks granted = spent + reserved + free.
 
     Attributes:
-        granted: the ceiling; None when there is none of its own.
-        spent: what is gone.
-        reserved: what calls in flight, or parts, may still spend.
-        lacking: what was used although no funds were left for it; never part of `spent`.
+        granted: The limit, or None if inherited or unlimited.
+        spent: Total paid.
+        reserved: Funds held for calls in flight and sub-budgets.
+        lacking: Usage that could not be paid; excluded from `spent`.
     """
 
     __slots__ = ("_closed", "_free", "_kept", "_parent", "granted", "lacking", "reserved", "spent")
@@ -105,14 +105,14 @@ class Balance:
 
     @property
     def ceiling(self) -> int | None:
-        """What may be spent, here or in the funds that it shares; None when nothing limits it."""
+        """The own or inherited spending limit, or None if unlimited."""
         if self.granted is not None or self._parent is None:
             return self.granted
         return self._parent.ceiling
 
     @property
     def free(self) -> int | None:
-        """What nobody has a claim on; None when nothing limits it."""
+        """Funds that are neither spent nor reserved, or None if unlimited."""
         if self.granted is not None:
             return self._free
         return None if self._parent is None else self._parent.free
@@ -126,20 +126,20 @@ class Balance:
 
     @property
     def room(self) -> int | None:
-        """What can be reserved: free and not kept for `charge`; None when nothing limits it."""
+        """Free funds minus the headroom for `charge`, or None if unlimited."""
         if self.granted is not None:
             return max(0, self._free - self._kept)
         return None if self._parent is None else self._parent.room
 
     @property
     def left(self) -> int | None:
-        """What is not spent: free and reserved; None when nothing limits it."""
+        """Free plus reserved funds, or None if unlimited."""
         if self.granted is not None:
             return self._free + self.reserved
         return None if self._parent is None else self._parent.left
 
     def hold(self, units: int) -> None:
-        """Reserves free funds; the caller has looked that they are there."""
+        """Reserves funds. The caller must first check that they are available."""
         self.reserved += units
         if self.granted is not None:
             self._free -= units
@@ -159,7 +159,7 @@ class Balance:
             self.close()
 
     def spend(self, units: int) -> None:
-        """Spends what was reserved, here and in the purse that this one is a part of."""
+        """Spends reserved funds in this balance and its parent."""
         self.reserved -= units
         self.spent += units
         if self._parent is not None:
@@ -167,7 +167,7 @@ class Balance:
         self._check()
 
     def close(self) -> None:
-        """Gives the free funds of a part back; the rest of what is in flight follows."""
+        """Returns free funds to the parent; open reservations follow when released."""
         self._closed = True
         if self._parent is not None and self.granted is not None:
             self._parent.release(self._free)
@@ -196,18 +196,18 @@ class Reservation:
 
 
 class Purse:
-    """Energy and money under one ceiling each.
+    """Tracks spending against an energy limit and a dollar limit.
 
     Args:
-        energy_uj: the ceiling in microjoules; None: no ceiling.
-        cost_microusd: the ceiling in millionths of a dollar; None: no ceiling.
-        kept_uj: energy that only `charge` may use, so that model calls in flight never stop a
-            program for want of CPU time.
-        energy_from: who keeps the energy, when it is not this purse; `energy_uj` is None then.
-        cost_from: likewise for the money.
+        energy_uj: Energy limit, or None for no limit.
+        cost_microusd: Dollar limit, or None for no limit.
+        kept_uj: Headroom that only `charge` may use, so that reservations never starve a program of
+            CPU time.
+        energy_from: External energy source, used with `energy_uj=None`.
+        cost_from: External dollar source, used with `cost_microusd=None`.
 
     Attributes:
-        overrun: the cost that exceeded the ceilings. After an overrun nothing can be reserved.
+        overrun: Cost in excess of the limits. An overrun blocks further reservations.
     """
 
     def __init__(
@@ -236,23 +236,18 @@ class Purse:
 
     @property
     def spent(self) -> Amount:
-        """What is gone, that of parts included."""
+        """Total spent, including by sub-budgets."""
         return Amount(self.energy.spent, self.cost.spent)
 
     @property
     def reserved(self) -> Amount:
-        """What calls in flight and parts may still spend."""
+        """Funds held for calls in flight and sub-budgets."""
         return Amount(self.energy.reserved, self.cost.reserved)
 
     def reserve(self, most: Amount, *, least: Amount | None = None) -> Reservation | None:
-        """Sets funds apart before they are spent.
+        """Reserves `most`, or as much as is available down to `least` if given.
 
-        Args:
-            most: the most that the call can cost.
-            least: when given, anything between it and `most` will do: as much as there is.
-
-        Returns:
-            What is set apart, or None when it does not fit; nothing has changed then.
+        Returns None and changes nothing if funds are insufficient.
         """
         floor = most if least is None else least
         energy_uj = _fit(self.energy, floor.energy_uj, most.energy_uj)
@@ -264,15 +259,10 @@ class Purse:
         return Reservation(Amount(energy_uj, microusd))
 
     def settle(self, held: Reservation, used: Amount, *, beyond: bool = False) -> Amount:
-        """Ends a reservation: what was used is spent, the rest is free again.
+        """Spends `used`, releases the rest of a reservation and returns any unpaid cost.
 
-        Args:
-            held: what `reserve` returned; it can be settled once.
-            used: what the call did cost.
-            beyond: whether it may be more than was reserved; the rest comes from the free funds.
-
-        Returns:
-            What was used and could not be paid: nothing, unless `beyond`.
+        A reservation can be settled once. With `beyond`, `used` may exceed it, and the excess is
+        paid from free funds.
         """
         if not held.open:
             raise InternalError("a reservation was settled twice")
@@ -313,9 +303,9 @@ class Purse:
         return self.settle(Reservation(NOTHING), used, beyond=True)
 
     def part(self, energy_uj: int | None = None, cost_microusd: int | None = None) -> Purse | None:
-        """Returns a purse whose ceilings are taken from this one; None when they do not fit.
+        """Creates a sub-budget, or returns None if funds are insufficient.
 
-        Where no ceiling is given, the part shares what this purse has. `close` ends it.
+        An omitted limit is shared with this purse. Call `close` to release the funds.
         """
         for balance, wanted in ((self.energy, energy_uj), (self.cost, cost_microusd)):
             if wanted is not None and _fit(balance, wanted, wanted) is None:
@@ -323,7 +313,7 @@ class Purse:
         return Purse(energy_uj, cost_microusd, _of=self)
 
     def close(self) -> None:
-        """Gives the free funds of a part back to the purse that it came from."""
+        """Returns a sub-budget's free funds to its parent."""
         self.energy.close()
         self.cost.close()
         self.collect()
@@ -339,7 +329,7 @@ def _fit(balance: Balance, least: int, most: int) -> int | None:
 
 
 def _pay(balance: Balance, held: int, used: int) -> int:
-    """Spends `used` of what was `held` and then of what is free; returns what is lacking."""
+    """Pays `used` from the reservation, then free funds; returns the shortfall."""
     if used < 0:
         raise InternalError(f"{used} was used")
     if used <= held:

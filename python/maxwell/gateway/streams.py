@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.protocols.base import Api
 
 EVENT_BYTES_MAX: Final = 32 << 20
-"""A whole response comes in the last event of `responses`; requests are bounded alike."""
+"""Event size limit. The Responses API's last event holds the whole response."""
 _END: Final = re.compile(rb"\n(?:\r\n?|\n)|\r\r\n?")
 """The end of a line and an empty one; lines end in LF, CR LF or CR."""
 _NEWLINE: Final = re.compile(rb"\n")
@@ -36,15 +36,15 @@ class Events:
         self._searched = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Takes what has come and returns the events that are whole now.
+        """Buffers data and returns the complete events.
 
         Raises:
-            TooLong: an event is longer than 32 MiB.
+            TooLong: An event exceeds 32 MiB.
         """
         self._buffer += data
         events: list[bytes] = []
         begin = 0
-        # An end may lie across two reads; it has at most four bytes.
+        # A terminator of up to four bytes may span two reads.
         for match in self._end.finditer(self._buffer, max(0, self._searched - 3)):
             events.append(bytes(self._buffer[begin : match.end()]))
             begin = match.end()
@@ -56,7 +56,7 @@ class Events:
         return events
 
     def rest(self) -> bytes:
-        """Returns what has come of an event that is not whole."""
+        """Returns the buffered bytes of an incomplete event."""
         return bytes(self._buffer)
 
 

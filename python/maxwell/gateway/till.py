@@ -1,4 +1,4 @@
-"""The gateway's side of the purse: it asks the owner before each call, and pays afterwards."""
+"""The gateway's client for reserving and settling funds with the purse owner."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Till:
-    """Talks to the owner of the purse. `run` ends when the owner has gone."""
+    """Sends budget requests to the purse owner over the control socket."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -39,14 +39,14 @@ class Till:
 
     @classmethod
     async def open(cls, control: socket.socket) -> tuple[Till, Setup]:
-        """Returns the till and what the owner says first."""
+        """Returns a connected client and the owner's initial `Setup` message."""
         reader, writer = await asyncio.open_unix_connection(sock=control, limit=LINE_BYTES_MAX)
         setup = read_by_gateway(await reader.readline())
         assert isinstance(setup, Setup)
         return cls(reader, writer), setup
 
     async def run(self) -> None:
-        """Hands answers to whoever asked, until the owner closes."""
+        """Dispatches replies to pending requests until the owner disconnects."""
         while line := await self._reader.readline():
             granted = read_by_gateway(line)
             assert isinstance(granted, Granted)
@@ -57,29 +57,29 @@ class Till:
     async def reserve(
         self, purse: int, most: Amount, least: Amount, call: CallRecord, mode: ReserveMode
     ) -> Granted:
-        """Asks for the most that a call can cost; waits while calls in flight may leave enough."""
+        """Requests a reservation, possibly waiting for other calls to release funds."""
         number = next(self._numbers)
         return await self._ask(Reserve(number, purse, most, least, call, mode), number)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
-        """Asks for a part of a purse."""
+        """Requests a sub-budget."""
         number = next(self._numbers)
         return await self._ask(Split(number, purse, energy_uj, cost_microusd), number)
 
     def settle(self, number: int, call: CallRecord) -> None:
-        """Says what a reserved call did cost."""
+        """Reports a reserved call's actual cost."""
         self._say(Settle(number, call))
 
     def refused(self, call: CallRecord) -> None:
-        """Says that a call never left."""
+        """Reports a call that was rejected before it was forwarded."""
         self._say(Refused(call))
 
     def join(self, purse: int) -> None:
-        """Gives a part back."""
+        """Releases a sub-budget."""
         self._say(Join(purse))
 
     async def close(self) -> None:
-        """Sees to it that all was said."""
+        """Flushes pending messages and closes the connection."""
         await self._writer.drain()
         self._writer.close()
         await self._writer.wait_closed()

@@ -1,7 +1,7 @@
-"""What the gateway's process and the owner of the purse say to each other: a JSON record a line.
+"""The JSON Lines protocol between the gateway process and the purse owner.
 
-The gateway asks and the owner answers in the order in which the purse allows, so that each call
-costs one round trip before it leaves and none afterwards.
+Replies may arrive out of order, as funds become available. A reservation takes a round trip;
+settlement needs no reply.
 """
 
 from __future__ import annotations
@@ -14,23 +14,20 @@ from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.purse import Amount
 
 LINE_BYTES_MAX: Final = 4 << 20
-"""A table of one's own may be long (`own_table`); everything else is a few hundred bytes."""
+"""Message size limit. Only `Setup`, which includes the tariff file, can be large."""
 
 
 class OwnModel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What somebody says that a model costs.
-
-    Money is for a million tokens, energy for one token or one call.
-    """
+    """A tariff file entry. Prices are per million tokens, energy per token or call."""
 
     input_microusd: int | None = None
-    """None: the table has no money for this model."""
+    """Input price, or None if the entry has no prices."""
     cached_microusd: int | None = None
     cache_write_microusd: int | None = None
     cache_write_long_microusd: int | None = None
     output_microusd: int = 0
     input_uj: int | None = None
-    """None: the table has no energy for this model."""
+    """Energy per input token, or None if the entry has no energy values."""
     output_uj: int = 0
     call_uj: int = 0
     model: str = ""
@@ -62,10 +59,10 @@ class Provider(msgspec.Struct, frozen=True):
 
 
 class Setup(msgspec.Struct, tag="setup", kw_only=True):
-    """What the gateway needs to begin."""
+    """Initial configuration for the gateway process."""
 
     key: str
-    """Good for the whole purse."""
+    """API key for the root purse."""
     variables: dict[str, str]
     """The environment variables that contain the key."""
     is_confined: bool
@@ -74,7 +71,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     providers: dict[str, Provider]
     own: dict[str, OwnModel]
     tariff_file: str
-    """Where a line for another model belongs."""
+    """Tariff file path, for error messages."""
     silence_s_max: float
 
 
@@ -83,9 +80,9 @@ class Granted(msgspec.Struct, tag="granted"):
 
     id: int
     amount: Amount | None
-    """None: it does not fit, and nothing in flight could change that."""
+    """Reserved amount, or None if the request was denied."""
     left: tuple[int | None, int | None] = (None, None)
-    """What the purse still has for calls: energy and money."""
+    """Energy and money still available for calls."""
     purse: int = 0
     reason: str = ""
     """The message for the client of a refused call."""
@@ -105,12 +102,12 @@ class Reserve(msgspec.Struct, tag="reserve"):
     most: Amount
     least: Amount
     call: CallRecord
-    """What is known of it so far, for a gateway that dies before it settles."""
+    """Provisional record, billed if the gateway exits before settling."""
     mode: ReserveMode = "final"
 
 
 class Settle(msgspec.Struct, tag="settle"):
-    """Says what a reserved call did cost; there is no answer."""
+    """Reports a reserved call's actual cost. Has no reply."""
 
     id: int
     call: CallRecord
@@ -123,7 +120,7 @@ class Refused(msgspec.Struct, tag="refused"):
 
 
 class Split(msgspec.Struct, tag="split"):
-    """Asks for a part of a purse."""
+    """Requests a sub-budget."""
 
     id: int
     purse: int
@@ -132,7 +129,7 @@ class Split(msgspec.Struct, tag="split"):
 
 
 class Join(msgspec.Struct, tag="join"):
-    """Gives a part back."""
+    """Releases a sub-budget."""
 
     purse: int
 
