@@ -1,8 +1,6 @@
-"""A made-up run: figures of the right size and shape, consistent with each other, from a seed.
+"""Generates a seeded, self-consistent synthetic run for plots, tables and explanations.
 
-For pictures, tables and explanations. Nothing here resembles the scheduler; it only makes purses
-fall, rewards come in, and insolvents die, so that every part of `maxwell.observe` has something
-to show.
+It simulates spending, rewards and bankruptcies without modelling the real scheduler.
 """
 
 from __future__ import annotations
@@ -66,7 +64,7 @@ class Guest:
 
 
 def small_fleet() -> list[Guest]:
-    """Eight guests with every common fate."""
+    """Returns eight guests that cover the common outcomes."""
     return [
         Guest("nextpnr-1", 1.0, 225, results_per_j=0.25, pay_uj=3_000_000, finish_j=26.0),
         Guest("nextpnr-2", 0.9, 225, results_per_j=0.22, pay_uj=3_000_000, finish_j=31.0),
@@ -80,7 +78,7 @@ def small_fleet() -> list[Guest]:
 
 
 def large_fleet(count: int, seed: int) -> list[Guest]:
-    """Many guests of mixed fates."""
+    """Returns `count` guests with mixed outcomes."""
     chance = random.Random(seed)
     return [
         Guest(
@@ -186,7 +184,7 @@ class MadeUpRun:
         )
 
     def view(self) -> NodeView:
-        """Returns what is seen now."""
+        """Returns a snapshot of the node."""
         return NodeView(
             elapsed_ns=self.elapsed_ns,
             duration_ns=self.epochs * EPOCH_NS,

@@ -1,5 +1,4 @@
-"""Goal: the last lines of a single run are a bill that adds up, and that contradict nothing.
-Method: real guests that end well, that end with an empty purse, and that never began."""
+"""The final bill adds up for guests that finish, go bankrupt or never start."""
 
 from __future__ import annotations
 

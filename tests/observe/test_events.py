@@ -1,7 +1,6 @@
-"""The event log: what it writes, and what it does when the disk does not.
+"""Tests the event log's output and its handling of write failures.
 
-Method: the real file system where it can fail on demand (`/dev/full` answers ENOSPC to every
-write), and a sink that fails after a given number of bytes where it cannot.
+Failures come from `/dev/full` (ENOSPC) or a sink that fails after a given number of bytes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`why`: the figures in its sentences follow from the record; each outcome has its own story."""
+"""`maxwell why` explains each outcome with values that match the record."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def rendered(report: Report, name: str, width: int = 90) -> str:
 
 
 def test_a_purse_is_drawn_over_the_time_that_is_known(report: Report) -> None:
-    """A node that stays up keeps the last second of a process."""
+    """A daemon retains only the last second of a process's history."""
     explanation = explain_process(report, "leech")
 
     def titles(balances: tuple[tuple[int, int], ...]) -> list[str]:

@@ -1,7 +1,4 @@
-"""Goal: a named output file is overwritten as `cp` does it; devices, FIFOs and links stay.
-
-Method: real files of each kind, and `cp` itself as the oracle for what is left.
-"""
+"""Output files are overwritten like `cp` does, preserving devices, FIFOs and links."""
 
 from __future__ import annotations
 
@@ -44,7 +41,7 @@ def absent(path: Path) -> None:
 
 
 def state(folder: Path) -> dict[str, tuple[int, int, bytes, str]]:
-    """Names, rights, number of names, content, and where links lead."""
+    """Returns the mode, link count, contents and symlink target of each file."""
     return {
         path.name: (
             path.stat().st_mode,

@@ -1,4 +1,4 @@
-"""The run folder: names stay inside it, strangers' files survive, output is bounded."""
+"""The run directory prevents path escapes, preserves user files and limits output."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_folder_that_cannot_be_made_is_a_config_error(tmp_path: Path) -> None:
 
 
 def test_a_read_only_file_system_is_a_config_error() -> None:
-    """Nobody, not even root, makes folders in `/proc`."""
+    """Even root cannot create directories in `/proc`."""
     with pytest.raises(ConfigError, match="cannot write a run folder: /proc/maxwell-run"):
         RunFolder(Path("/proc/maxwell-run")).create()
 
@@ -54,7 +54,7 @@ def test_runs_are_numbered_and_the_newest_is_found(tmp_path: Path) -> None:
 
 
 def test_runs_that_start_together_get_folders_of_their_own(tmp_path: Path) -> None:
-    """Eight threads ask at the same moment, ten times each: nobody shares a folder."""
+    """Eight threads request ten directories each, and all are distinct."""
 
     def ask(number: int) -> RunFolder:
         del number
@@ -68,7 +68,7 @@ def test_runs_that_start_together_get_folders_of_their_own(tmp_path: Path) -> No
 
 
 def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
-    """The other run is another process: it is refused while ours holds it, and not after."""
+    """A second process is rejected only while the first holds the directory."""
     code = (
         "import sys\nfrom pathlib import Path\nfrom maxwell.records.folder import RunFolder\n"
         "from maxwell.errors import ConfigError\n"
@@ -172,7 +172,7 @@ def test_a_disk_that_fails_loses_output_and_not_the_run(tmp_path: Path) -> None:
 
 
 def descriptors_in(folder: Path) -> int:
-    """Of this process; what other tests left open may be closed at any time."""
+    """Counts this process's open files in `folder`; other descriptors may close meanwhile."""
     found = 0
     for descriptor in os.listdir("/proc/self/fd"):
         with suppress(OSError):

@@ -1,4 +1,4 @@
-"""The course of a run: every death found, memory bounded, order kept."""
+"""Run history records every exit, preserves order and uses bounded memory."""
 
 from __future__ import annotations
 

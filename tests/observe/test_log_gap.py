@@ -1,5 +1,4 @@
-"""Goal: a log that was cut, emptied or removed after its run does not pass for whole.
-Method: the files of one run, of which `events.jsonl` is cut at several places."""
+"""A truncated, empty or missing `events.jsonl` is reported as incomplete."""
 
 from __future__ import annotations
 

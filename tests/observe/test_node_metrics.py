@@ -1,6 +1,7 @@
-"""Goal: `/metrics` of a node is as Prometheus wants it, and so is the board over it. Method: its
-own checker, `promtool`, where it is installed, and its own parser everywhere; the board names no
-metric that a node has not."""
+"""`/metrics` is valid, and the dashboard uses only exported metrics.
+
+Validated with the official Prometheus parser, and with `promtool` if installed.
+"""
 
 from __future__ import annotations
 

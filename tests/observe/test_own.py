@@ -1,7 +1,4 @@
-"""Goal: `--out` replaces an earlier run, whatever became of it, and never a file of the user's.
-
-Method: folders of made-up runs and of people's own files, each looked at whole before and after.
-"""
+"""`--out` replaces an earlier run in any state, but never a user's files."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Goal: collectors take what is written for them, with help for each metric, and the last figures
-of a run are its report's. Method: the official parser reads the file of real runs, and the figures
-of a heat node; runs that end before their first settlement leave figures and a picture, too."""
+"""Exported metrics parse, have help text and end with the report's values.
+
+Covers real runs, heat nodes and runs that end before their first settlement.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +31,7 @@ def families(text: str) -> dict[str, Metric]:
 
 
 def exported(tmp_path: Path, count: int, *, deterministic: bool) -> tuple[Run, dict[str, Metric]]:
-    """Runs so many short programs and returns the run and what its file says at the end."""
+    """Runs `count` short programs and returns the run and its final metrics."""
     file = PrometheusFile(tmp_path / "run.prom")
     programs = [process(f"p{n}", "samples:hello.wasm", funds="1 J") for n in range(count)]
     finished = run(
@@ -48,7 +49,7 @@ def exported(tmp_path: Path, count: int, *, deterministic: bool) -> tuple[Run, d
 @pytest.mark.parametrize("deterministic", [True, False])
 @pytest.mark.parametrize("count", [1, 70])
 def test_the_last_figures_are_the_reports(tmp_path: Path, count: int, deterministic: bool) -> None:
-    """Seventy are settled once a second, and have ended long before."""
+    """With 70 processes, settlement runs once per second, long after they exit."""
     finished, metrics = exported(tmp_path, count, deterministic=deterministic)
     record = finished.report.record
     parts = {s.labels["part"]: s.value for s in metrics["maxwell_energy_joules"].samples}

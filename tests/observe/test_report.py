@@ -1,4 +1,4 @@
-"""The report: lossless, of the documented schema, and honest about what it could not keep."""
+"""The report round-trips, matches its schema and warns about lost data."""
 
 from __future__ import annotations
 

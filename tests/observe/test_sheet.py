@@ -1,5 +1,4 @@
-"""Goal: a run's processes open in a spreadsheet, with every figure and no formula. Method: the file
-of a real run, read back with `csv`; texts that a spreadsheet would compute with."""
+"""`processes.csv` contains every metric and escapes spreadsheet formulas."""
 
 from __future__ import annotations
 

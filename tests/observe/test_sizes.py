@@ -1,5 +1,7 @@
-"""Goal: a file that is larger than Maxwell reads is refused by its size, with the limit, unread; a
-pipe is not waited for. Method: sparse files of 64 GiB; the kernel counts the bytes read."""
+"""Oversized files are rejected without being read, and pipes do not block.
+
+Uses sparse 64 GiB files and the kernel's count of bytes read.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ HUGE: int = 64 << 30
 
 
 def bytes_read() -> int:
-    """What all reads of this process returned so far."""
+    """Returns the total bytes that this process has read."""
     return int(Path("/proc/self/io").read_text().split()[1])
 
 
@@ -70,7 +72,7 @@ def test_a_pipe_is_not_waited_for(tmp_path: Path, name: str) -> None:
 
 
 def test_files_without_a_size_are_bounded_too(tmp_path: Path) -> None:
-    """Those of the kernel say 0."""
+    """Files in procfs report a size of 0."""
     status = Path("/proc/self/status")
     assert status.stat().st_size == 0
     assert read_file(status, 1 << 20).startswith(b"Name:")
@@ -81,7 +83,7 @@ def test_files_without_a_size_are_bounded_too(tmp_path: Path) -> None:
 
 
 def test_the_kernel_has_the_same_limit_for_modules() -> None:
-    """One rule in two languages: what Python refuses unread is what the kernel would refuse."""
+    """Python and Rust enforce the same module size limit."""
     source = Path(__file__).parents[2] / "crates/kernel/src/admission.rs"
     mib = MODULE_BYTES_MAX >> 20
     assert f"MODULE_BYTES_MAX: u64 = {mib} << 20;" in source.read_text()

@@ -91,7 +91,7 @@ def test_what_a_standard_terminal_shows() -> None:
 
 
 def test_a_purse_that_went_back_is_not_an_empty_one() -> None:
-    """The finished show what their account got; the bankrupt have nothing to show."""
+    """Finished processes show their refund; bankrupt ones show zero."""
     run = MadeUpRun(seconds=30)
     view = list(run.views())[-1]
     lines = rendered(live_table(view, [1], width=140, rows_max=30), 140)

@@ -1,5 +1,4 @@
-"""Goal: spreadsheets open what `maxwell report --csv` prints, and run nothing of it. Method: names
-of accounts that would be formulas, and sums read back."""
+"""`maxwell report --csv` has correct totals and escapes formulas in account names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A board for Grafana over the metrics of nodes: what `maxwell up --board` prints."""
+"""Generates the Grafana dashboard that `maxwell up --board` prints."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 SCHEMA: Final = 39
-"""Of Grafana 11; later versions read it, too."""
+"""Dashboard schema version of Grafana 11; later versions accept it."""
 WIDTH: Final = 24
-"""Of Grafana's grid."""
+"""Number of columns in Grafana's grid."""
 _SOURCE: Final = {"type": "prometheus", "uid": "${datasource}"}
 _NODE: Final = 'instance=~"$node"'
 
 
 class Panel(NamedTuple):
-    """One picture.
+    """A dashboard panel.
 
-    Queries stand by their legends. `#` in a query is where the node is chosen, `@` the time over
-    which a rate is taken.
+    Queries are keyed by legend. In a query, `#` expands to the node selector and `@` to the rate
+    interval.
     """
 
     title: str
@@ -32,7 +32,7 @@ class Panel(NamedTuple):
     stacked: bool = False
     bars: bool = False
     red_from: float | None = None
-    """Where a figure alone is alarming."""
+    """Threshold at which a single value turns red."""
 
 
 def _sum(label: str, query: str, then: str = "") -> str:
@@ -47,7 +47,7 @@ _COMMITS: Final = _sum("le", "rate(maxwell_store_commit_seconds_bucket#[@])")
 
 
 class Row(NamedTuple):
-    """Pictures under one title."""
+    """A titled row of panels."""
 
     title: str
     height: int
@@ -240,7 +240,7 @@ ROWS: Final = (
 
 
 def board_text() -> str:
-    """Returns the board as Grafana imports it."""
+    """Returns the dashboard as JSON for import into Grafana."""
     board: dict[str, object] = {
         "uid": "maxwell",
         "title": "Maxwell",
@@ -345,7 +345,7 @@ def _panel(panel: Panel) -> dict[str, object]:
 
 
 def _drawn(panel: Panel) -> dict[str, object]:
-    """Returns how lines look."""
+    """Returns a panel's line style options."""
     return {
         "drawStyle": "bars" if panel.bars else "line",
         "lineWidth": 1,
@@ -356,6 +356,6 @@ def _drawn(panel: Panel) -> dict[str, object]:
 
 
 def _expression(query: str) -> str:
-    """Writes a query out."""
+    """Expands a query's placeholders into PromQL."""
     chosen = query.replace("#", f"{{{_NODE}}}").replace("{$,", f"{{{_NODE},")
     return chosen.replace("[@]", "[$__rate_interval]")

@@ -1,4 +1,4 @@
-"""Tables that fit: columns give way by their rank until the rest fits the terminal's width."""
+"""Fits tables to the terminal width by dropping low-priority columns."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     """Columns of the highest rank are the first to go; rank 0 stays."""
     justify: Literal["left", "right"] = "right"
     fixed: int | None = None
-    """Characters of the column whatever its cells hold: a table that is drawn again and again
-    keeps its shape. None takes what the widest cell needs."""
+    """Fixed width, which keeps a live table stable. None uses the widest cell."""
 
     @property
     def width(self) -> int:

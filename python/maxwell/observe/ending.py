@@ -75,7 +75,7 @@ def _worked(process: ProcessRecord) -> str:
 
 
 def _paid(process: ProcessRecord) -> str:
-    """Writes what it paid, and for what: the parts add up to the whole."""
+    """Formats a process's total charges and their breakdown."""
     parts = [
         ("joules", process.energy_uj - process.uncollected_uj),
         ("premium", process.premium_credits),
@@ -89,10 +89,10 @@ def _paid(process: ProcessRecord) -> str:
 
 
 def _left(process: ProcessRecord) -> str:
-    """Writes what went back to its account.
+    """Formats the refund to a process's account.
 
-    A guest is bankrupt with an empty purse; what it gets back then is the bond on its memory, with
-    which it could not pay. A command has no bond, and is ended with a tenth of its budget left.
+    A bankrupt guest has an empty purse and gets back only its memory bond, which it could not
+    spend. A command has no bond and is stopped with a tenth of its budget left.
     """
     back = format_energy(process.returned_credits)
     if process.outcome != "bankrupt" or process.metered_by:

@@ -27,7 +27,7 @@ MIB: Final = 1 << 20
 
 RENT_CREDITS_PER_MIB_S: Final = 400
 RENT_CREDITS_PER_S: Final = 2_000
-"""Rent of memory and of existing; docs/concepts/economy.md."""
+"""Memory rent plus base rent; see docs/concepts/economy.md."""
 
 RATE_WINDOW_NS: Final = 5 * NS
 """Spending rates are those of the last five seconds of life, or of all of it when shorter."""
@@ -51,15 +51,15 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     process: str
     outcome: str
     reason: str
-    """The node's own words."""
+    """The exit reason as reported by the node."""
     lived_ns: int
     died_ns: int
     rule: str
-    """The rule that ended it, in general."""
+    """General statement of the rule that ended the process."""
     what_happened: tuple[str, ...]
-    """The rule applied, with the figures."""
+    """Sentences that apply the rule to this process's measurements."""
     counterfactuals: tuple[str, ...]
-    """What would have changed the end; empty when nothing about money would have."""
+    """Changes that would have altered the outcome; empty if funding made no difference."""
     costs: tuple[Cost, ...]
     """Largest first."""
     opening_credits: int
@@ -72,7 +72,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     balances: tuple[tuple[int, int], ...]
     """Time in ns and purse in credits, over the whole life."""
     log_gap: str = ""
-    """What is missing of the events that bids, prices and the purse's course come from."""
+    """Description of any gap in the event log, the source of bids, prices and balances."""
 
 
 RULES: Final = {
@@ -111,7 +111,7 @@ def explain_process(report: Report, name: str) -> Explanation:
 
 
 def _log_gap(report: Report) -> str:
-    """Says how far the events of a finished run go; empty when all are there."""
+    """Describes where a finished run's event log is truncated; empty if it is complete."""
     from maxwell.records.folder import EVENTS_FILE
 
     history, wall_ns = report.history, report.record.wall_ns
@@ -140,7 +140,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
     explained = explain_record(process, read_history(events).process(name))
     if process.reason != REASON:
         return explained
-    # No cell reported its end: slices and what it left are not known.
+    # No cell reported the exit, so the slice count and refund are unknown.
     fact = (
         f"By then it had lived {moment(process.died_ns - process.born_ns)}, burned "
         f"{joules(process.energy_uj)}, paid {joules(process.paid_credits)}, {_earned(process)}, "
@@ -153,7 +153,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
 
 
 def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanation:
-    """Explains the end of a process, given its account and its course."""
+    """Explains a process's outcome from its record and history."""
     spending, income = _rates(process, history)
     if process.metered_by:
         rule, facts = explain_command.RULES[process.outcome], explain_command.what_happened(process)
@@ -195,7 +195,7 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
 
 
 def _last(history: ProcessHistory) -> tuple[Sample, ...]:
-    """Returns the last epochs in which it ran, then the last of its life."""
+    """Returns the samples of a process's last running epochs, then its final sample."""
     if history.final is None or history.final in history.last:
         return tuple(history.last)
     return (*history.last, history.final)
@@ -254,7 +254,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
     income = process.earned_credits * NS // lived_ns
     ended_ns = process.died_ns if history.died_ns is None else history.died_ns
     window = [s for s in history.samples if s.t_ns >= ended_ns - RATE_WINDOW_NS]
-    # At the very end a bankrupt pays rent only; its rate is that of the time before its runway.
+    # A nearly bankrupt process pays only rent, so exclude samples from its runway.
     runway = _rent_per_s(process)
     window = [s for s in window if s.balance_credits > 2 * runway] or window
     if len(window) >= 2 and window[-1].t_ns > window[0].t_ns:
@@ -274,7 +274,7 @@ def _rent_per_s(process: ProcessRecord) -> int:
 
 
 def _what_happened(process: ProcessRecord) -> list[str]:
-    """States the facts of the end."""
+    """Returns sentences that describe how a process ended."""
     lived = moment(process.died_ns - process.born_ns)
     burned = joules(process.energy_uj)
     facts: list[str] = []
@@ -324,7 +324,7 @@ def _what_happened(process: ProcessRecord) -> list[str]:
 
 
 def _inferences(process: ProcessRecord) -> str:
-    """Says what the host ran and proved for it, and what of that was paid."""
+    """Describes a process's inferences and proofs, and the payments for them."""
     text = (
         f"The host ran {_count(process.inferences, 'inference')} for it for "
         f"{joules(process.inference_uj)}, and proved and checked for {joules(process.proof_uj)}"
@@ -336,7 +336,7 @@ def _inferences(process: ProcessRecord) -> str:
 
 
 def _rent_short(process: ProcessRecord, lived: str) -> str:
-    """Says how much rent a purse was short."""
+    """Describes a process's rent shortfall."""
     return (
         f"After {lived} the purse could not pay its rent, about {_rent_per_s(process):,} "
         f"credits/s for {format_bytes(process.memory_bytes_max)} at most: "
@@ -345,7 +345,7 @@ def _rent_short(process: ProcessRecord, lived: str) -> str:
 
 
 def _erased(process: ProcessRecord) -> list[str]:
-    """Says what was erased by which tier, when it cost anything worth a line."""
+    """Describes erased bits by tier, if any erasure tax was charged."""
     if process.tax_credits == 0 or process.freed_bits + process.discarded_bits == 0:
         return []
     left_bits = process.erased_bits - process.freed_bits - process.discarded_bits
@@ -359,7 +359,7 @@ def _erased(process: ProcessRecord) -> list[str]:
 
 
 def _count(number: int, noun: str) -> str:
-    """Writes a number of things.
+    """Formats a count with a pluralised noun.
 
     >>> _count(1, "credit"), _count(2_000, "slice")
     ('1 credit', '2,000 slices')
@@ -368,7 +368,7 @@ def _count(number: int, noun: str) -> str:
 
 
 def _earned(process: ProcessRecord) -> str:
-    """Writes what rewards brought."""
+    """Formats a process's reward income."""
     if process.earned_credits == 0:
         return "earned nothing"
     results = _count(process.results, "result")
@@ -379,7 +379,7 @@ def _earned(process: ProcessRecord) -> str:
 
 
 def _information(process: ProcessRecord) -> list[str]:
-    """Writes what its beliefs and results were worth."""
+    """Describes the information value of a process's predictions and results."""
     facts: list[str] = []
     rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""
@@ -406,7 +406,7 @@ def _information(process: ProcessRecord) -> list[str]:
 
 
 def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list[str]:
-    """States what would have changed the end."""
+    """Suggests changes that would have altered a process's outcome."""
     if process.died_ns <= process.born_ns:
         return []
     if process.outcome == "bankrupt":
@@ -425,7 +425,7 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
 
 
 def _against_bankruptcy(process: ProcessRecord, spending: int, income: int) -> list[str]:
-    """States what would have kept a bankrupt alive, each with its price."""
+    """Suggests ways to avoid the bankruptcy, with the cost of each."""
     net = spending - income
     texts: list[str] = []
     if net > 0:
@@ -473,7 +473,7 @@ def _against_bankruptcy(process: ProcessRecord, spending: int, income: int) -> l
 
 
 def _less(income: int) -> str:
-    """Names the income that spending is set against."""
+    """Formats the income to subtract from spending; empty if there is none."""
     return f" less {joules(income)}/s of income" if income else ""
 
 

@@ -1,4 +1,4 @@
-"""What `maxwell why` says of a Linux command, which no auction and no cell had a part in."""
+"""Builds the `maxwell why` explanation for a Linux command."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ RULES: Final = {
 
 
 def what_happened(process: ProcessRecord) -> list[str]:
-    """States the facts."""
+    """Returns sentences that describe how a command ended."""
     lived = moment(process.died_ns - process.born_ns)
     burned, rent = joules(process.energy_uj), joules(process.rent_credits)
     facts = [
@@ -54,11 +54,10 @@ def call_facts(process: ProcessRecord) -> list[str]:
 
 
 def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
-    """States what would have changed its end.
+    """Suggests changes that would have altered a command's outcome.
 
     Args:
-        process: its account.
-        spending: credits a second at the end.
+        spending: final spending rate, in credits per second.
     """
     if process.outcome == "deadline":
         left = joules(process.returned_credits)

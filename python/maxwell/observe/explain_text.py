@@ -24,12 +24,7 @@ AXIS_WIDTH: Final = 9
 
 
 def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
-    """Draws an explanation.
-
-    Args:
-        explanation: What to draw.
-        width: Characters of the terminal.
-    """
+    """Renders an explanation for a terminal of `width` columns."""
     from rich.console import Group
     from rich.padding import Padding
     from rich.text import Text
@@ -74,14 +69,14 @@ def _item(text: str) -> Text:
 
 
 def _span(explanation: Explanation) -> str:
-    """Names the time that the purse's course covers: a node that stays up keeps its end only."""
+    """Labels the period that the balance history covers; a daemon retains only the end."""
     points = explanation.balances
     known_ns = explanation.died_ns - points[0][0] if points else 0
     return f"last {moment(known_ns)}" if known_ns * 2 < explanation.lived_ns else "life"
 
 
 def _curve(explanation: Explanation, width: int) -> list[Text]:
-    """Draws the purse from birth to death, with its scale."""
+    """Plots a process's balance over time, with a scale."""
     from rich.text import Text
 
     points = explanation.balances
@@ -104,7 +99,7 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
 
 
 def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
-    """Draws what was spent."""
+    """Renders the cost breakdown."""
     columns = [
         Column(title="", cells=[cost.name for cost in costs], rank=0, justify="left"),
         Column(title="", cells=[joules(cost.credits) for cost in costs], rank=0),

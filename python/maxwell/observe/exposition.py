@@ -12,20 +12,18 @@ HEAT_HELP: Final = {
     "temperature_celsius": "Temperature of the node's hottest part",
     "predicted_celsius": "That temperature 20 seconds ahead, which prices follow",
 }
-"""Of what a run and a heat node both tell."""
+"""Help text for metrics that both runs and heat nodes export."""
 
 
 def metric_lines(
     name: str, kind: Kind, text: str, samples: Iterable[tuple[Mapping[str, str], str]]
 ) -> list[str]:
-    r"""Writes a metric.
+    r"""Formats a metric in the Prometheus text format.
 
     Args:
-        name: with its unit, and `_total` for a counter.
-        kind: whether it only grows.
-        text: what it says, in a sentence without a full stop. Collectors refuse files that explain
-            one name in two ways.
-        samples: labels and value of each.
+        name: metric name, including its unit and `_total` for a counter.
+        text: help text without a full stop. Collectors reject conflicting help for one name.
+        samples: pairs of labels and value.
 
     >>> metric_lines("x_watts", "gauge", "Power", [({"part": 'a"b'}, "1.5")])[2]
     'x_watts{part="a\\"b"} 1.5'
@@ -40,14 +38,14 @@ def metric_lines(
 def histogram_lines(
     name: str, text: str, counts: Mapping[float, int], bounds: Iterable[float], total: str
 ) -> list[str]:
-    """Writes a histogram.
+    """Formats a histogram in the Prometheus text format.
 
     Args:
-        name: with its unit.
-        text: as for `metric_lines`.
-        counts: how many values there were by their upper bound.
-        bounds: those that are shown; the same each time.
-        total: the sum of all values.
+        name: metric name, including its unit.
+        text: see `metric_lines`.
+        counts: number of observations by upper bound.
+        bounds: bucket bounds to export; must not change between scrapes.
+        total: sum of all observations.
 
     >>> histogram_lines("x_seconds", "Time", {0.5: 2, 4.0: 1}, (0.5, 1.0), "3.1")[2:4]
     ['x_seconds_bucket{le="0.5"} 2', 'x_seconds_bucket{le="1.0"} 2']

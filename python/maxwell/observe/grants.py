@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def grant_lines(grants: Sequence[Grant], width: int | None) -> list[str]:
-    """Returns a line a grant, after the titles."""
+    """Returns a header and one line per grant."""
     columns = [
         Column(title="id", cells=[g.id for g in grants], rank=0, justify="left"),
         Column(title="for", cells=[g.holder for g in grants], rank=1, justify="left"),

@@ -1,7 +1,7 @@
-"""The course of a run, read back from `events.jsonl`: prices, power, purses, deaths.
+"""Reconstructs a run's prices, power, balances and exits from `events.jsonl`.
 
-Memory: a series keeps at most `POINTS_MAX` samples a process; when it is full, every second sample
-goes and from then on every second epoch is skipped, so a day of run costs what an hour does.
+To bound memory, each series holds at most `POINTS_MAX` samples. When it is full, every second
+sample is dropped and the sampling rate is halved.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 POINTS_MAX: Final = 2_000
-"""Samples kept a series: more than a plot has pixels across."""
+"""Maximum samples per series; exceeds the pixel width of a plot."""
 
 LAST_SAMPLES: Final = 10
 """Epochs kept at full rate before each process's end."""
@@ -39,14 +39,14 @@ class ProcessHistory(msgspec.Struct):
 
     name: str
     funds_credits: int = 0
-    """What its purse opened with; 0 when the file does not say."""
+    """Opening balance; 0 if it was not logged."""
     spawned_ns: int | None = None
     samples: list[Sample] = msgspec.field(default_factory=list[Sample])
-    """Thinned, in order."""
+    """Downsampled series, in chronological order."""
     last: list[Sample] = msgspec.field(default_factory=list[Sample])
     """The last `LAST_SAMPLES` epochs in which it ran, never thinned."""
     final: Sample | None = None
-    """The last epoch of its life."""
+    """Sample of the process's final epoch."""
     died_ns: int | None = None
     outcome: str | None = None
     result_ns: list[int] = msgspec.field(default_factory=list[int])
@@ -54,11 +54,11 @@ class ProcessHistory(msgspec.Struct):
     refused: int = 0
     """Results that were refused."""
     refused_why: str = ""
-    """Why the last of them was."""
+    """Reason for the most recent rejected result."""
     repeated_ns: int | None = None
-    """When it first printed what it had printed before, where that lowers its weight."""
+    """Time of the first repeated output, if repetition lowers the process's weight."""
     repeated: int = 0
-    """How often it did, at least."""
+    """Lower bound on the number of repeated outputs."""
 
 
 class NodeSample(msgspec.Struct, frozen=True):
@@ -85,10 +85,10 @@ class History(msgspec.Struct):
 
 
 def read_history(path: Path) -> History:
-    """Reads a run's course from `events.jsonl`.
+    """Reads a run's history from `events.jsonl`.
 
     Raises:
-        ConfigError: The file cannot be read or is damaged before its last line.
+        ConfigError: The file is unreadable, or corrupt before its last line.
     """
     history = History()
     stride, epoch = 1, 0
@@ -106,12 +106,12 @@ def read_history(path: Path) -> History:
 
 
 def _process(history: History, name: str) -> ProcessHistory:
-    """Returns the history of a process, which it creates."""
+    """Returns a process's history, creating it if needed."""
     return history.processes.setdefault(name, ProcessHistory(name=name))
 
 
 def _add_event(history: History, event: Event) -> None:
-    """Takes an event that is about one process."""
+    """Adds a process event to the history."""
     name = event.text("process")
     if event.name == "spawned":
         process = _process(history, name)
@@ -139,7 +139,7 @@ def _add_event(history: History, event: Event) -> None:
 
 
 def _add_sample(history: History, event: Event, *, keep: bool) -> None:
-    """Takes one epoch."""
+    """Adds one epoch's sample to the history."""
     if keep:
         history.node.append(
             NodeSample(event.t_ns, event.integer("price_ppm"), event.integer("power_mw"))

@@ -1,7 +1,6 @@
-"""Model calls of a command, in lines: how many, of what size, and what they drew and did cost.
+"""Formats the count, size, energy and cost of a command's model calls.
 
-Their joules are estimates of what was drawn elsewhere; those of this machine are never added to
-them without a word.
+Call energy is an estimate of remote consumption and is never silently added to local energy.
 """
 
 from __future__ import annotations
@@ -118,10 +117,10 @@ class CallEvents:
         self._bill = Bill()
         self._open: dict[int, tuple[CallRecord, Amount, int]] = {}
         self.paid_credits = 0
-        """What the budget had paid, that of calls in flight included once `models` is called."""
+        """Credits paid from the budget; includes in-flight calls after `models` is called."""
 
     def take(self, event: Event) -> None:
-        """Takes a `model_call`."""
+        """Applies a `model_call` event."""
         number = event.integer("number")
         amount = Amount(event.integer("energy_uj"), event.integer("cost_microusd"))
         paid = event.integer("paid_credits")

@@ -1,4 +1,4 @@
-"""What `/metrics` of a node says, in the text format of Prometheus."""
+"""Renders a daemon's `/metrics` response in the Prometheus text format."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
 
 
 def metrics_text(measured: Measured) -> str:
-    """Returns all figures of a node."""
+    """Renders a metrics snapshot."""
     lines = [
         *_node(measured),
         *_money(measured),
@@ -208,7 +208,7 @@ def _table(
     columns: Mapping[str, tuple[Kind, str, Callable[[T], str]]],
     labels: Callable[[T], Mapping[str, str]],
 ) -> list[str]:
-    """Writes a metric a column, with a sample for each row."""
+    """Formats one metric per column, with one sample per row."""
     named = [(labels(row), row) for row in rows]
     lines: list[str] = []
     for name, (kind, text, write) in columns.items():

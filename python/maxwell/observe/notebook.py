@@ -56,7 +56,7 @@ def _row(cells: tuple[str, ...]) -> str:
 
 
 def _plot(report: Report) -> str:
-    """Returns the plot as an image, so that its styles and ids stay its own."""
+    """Embeds the plot as an image, isolating its styles and IDs from the page."""
     from maxwell.observe.prices import prices_svg
 
     if not report.history.node:

@@ -1,4 +1,4 @@
-"""What guests of a fleet wrote: one bounded file a process and stream, in the run folder."""
+"""Stores guest output in the run directory, in one size-limited file per stream."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from maxwell.records.folder import RunFolder
 
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Kept of each stream: 100 processes then fill at most 3.2 GiB."""
+"""Size limit per stream, so that 100 processes use at most 3.2 GiB."""
 
 OPEN_FILES_MAX: Final = 64
 """Files kept open at once; well below the usual limit of 1,024 descriptors."""
@@ -37,7 +37,7 @@ class OutputFiles:
         self._open: dict[tuple[str, str], int] = {}
 
     def write(self, process: str, stream: str, data: bytes, lost_bytes: int = 0) -> None:
-        """Takes what a process wrote, and how many bytes the cell had to drop before it."""
+        """Appends output. `lost_bytes` counts the bytes that the cell dropped before it."""
         assert stream in {"stdout", "stderr"}, f"BUG: no stream {stream!r}; please report"
         assert lost_bytes >= 0
         key = (process, stream)
@@ -83,7 +83,7 @@ class OutputFiles:
         return done
 
     def _descriptor(self, key: tuple[str, str]) -> int:
-        """Opens the file of a stream, closing the one that was opened first when there are many."""
+        """Opens a stream's file, closing the oldest one if too many are open."""
         if key not in self._open:
             if len(self._open) >= OPEN_FILES_MAX:
                 os.close(self._open.pop(next(iter(self._open))))

@@ -1,4 +1,4 @@
-"""Processes that a node has forgotten: what its records still tell of them."""
+"""Reconstructs exited processes from a daemon's audit records."""
 
 from __future__ import annotations
 
@@ -21,16 +21,12 @@ _WORDS: Final = frozenset({"outcome", "reason", "exit_code"})
 
 
 def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
-    """Returns the account of the last process of a name that has ended, and its course.
+    """Returns the record and history of the last exited process named `name`.
 
-    Nothing is verified; `maxwell audit` does that.
-
-    Args:
-        records: of the node.
-        name: of the process.
+    The records are not verified; `maxwell audit` does that.
 
     Raises:
-        ConfigError: MX1001 when nobody of that name has ended there.
+        ConfigError: MX1001 if no exited process has that name.
     """
     born: Event | None = None
     died: Event | None = None
@@ -62,12 +58,9 @@ def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistor
 
 
 def _life_in(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Event | None]:
-    """Returns the beginning and the end of the last life of a name in a segment.
+    """Returns the spawn and exit events of a process's last attempt in a segment.
 
-    Args:
-        path: of the events.
-        name: of the process.
-        is_over: whether only a life counts that ends here.
+    With `is_over`, considers only attempts that exit in this segment.
     """
     spawned: Event | None = None
     found: tuple[Event | None, Event | None] = (None, None)
@@ -83,7 +76,7 @@ def _life_in(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Eve
 
 
 def _signed_figures(path: Path, name: str) -> dict[str, int]:
-    """Returns what the last receipt says of who was lost, for whom no cell has spoken."""
+    """Returns the totals in the last receipt of a lost process, which no cell reported."""
     from maxwell.token.report_audit import account_of
     from maxwell.token.single import receipts_in
     from maxwell.token.store import read_file

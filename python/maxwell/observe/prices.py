@@ -30,7 +30,7 @@ NAMED_MAX: Final = 10
 """Processes that get a colour and a line of the legend; the others are grey."""
 
 FAINT_MAX: Final = 200
-"""Grey lines drawn; more would be a smear of megabytes."""
+"""Maximum number of grey lines; more are unreadable and add megabytes."""
 
 WIDTH_IN: Final = 9.6
 HEIGHT_IN: Final = 6.0
@@ -63,7 +63,7 @@ MARKERS: Final = {
     "killed": "D",
     "lost": "P",
 }
-"""How a line ends, by outcome."""
+"""End-of-line marker for each outcome."""
 
 STYLE: Final = {
     "svg.hashsalt": "maxwell",
@@ -90,7 +90,7 @@ class _Line(msgspec.Struct, frozen=True):
 
     @property
     def ended_ns(self) -> int:
-        """Its end, on the run's clock where the events say it, else on its cell's."""
+        """Exit time on the run's clock if it was logged, otherwise on the cell's clock."""
         died_ns = self.history.died_ns
         return self.record.died_ns if died_ns is None else died_ns
 
@@ -105,7 +105,7 @@ class _Line(msgspec.Struct, frozen=True):
             purses.insert(0, self.history.funds_credits / 1e6)
         if self.history.died_ns is not None and times:
             times.append(self.history.died_ns / NS)
-            # A bankrupt's purse is empty; another's is what it gave back.
+            # The final balance is zero after bankruptcy, and otherwise the refund.
             left = 0 if self.record.outcome == "bankrupt" else self.record.returned_credits
             purses.append(left / 1e6)
         return times, purses
@@ -181,7 +181,7 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
 
 
 def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
-    """Draws each purse until its owner's end; named ones in colour, above the grey ones."""
+    """Plots each balance until exit, with labelled processes in colour on top."""
     named = _named(lines)
     names = {line.record.name for line in named}
     others = [line for line in lines if line.record.name not in names]

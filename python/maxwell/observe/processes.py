@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from maxwell.serve.api import Account, Process
 
 WHAT_WIDTH_MIN: Final = 12
-"""Of a module or a command, so much is shown, or nothing."""
+"""Minimum width of the command column; it is hidden if less space is left."""
 WHAT_WIDTH_CLEAR: Final = 24
-"""So much mostly tells who it is; for less, an account that all have gives way."""
+"""Preferred width of the command column. A uniform account column is dropped to make room."""
 
 
 def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
-    """Returns a line a process, after the titles."""
+    """Returns a header and one line per process."""
     columns = [
         Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
@@ -40,7 +40,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         return plain_lines(columns, None)
     taken = sum(column.width + GAP for column in columns)
     if width - taken < WHAT_WIDTH_CLEAR and len({p.account for p in processes}) == 1:
-        # What they run tells more than the one account that all of them have.
+        # The command is more informative than an account that all processes share.
         taken -= columns.pop().width + GAP
     if width - taken >= WHAT_WIDTH_MIN:
         columns.append(_whats(processes, width - taken))
@@ -48,7 +48,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
 
 
 def _whats(processes: Sequence[Process], room: int | None) -> Column:
-    """Returns the column of what they run, in so many characters."""
+    """Returns the command column, truncated to `room` characters."""
     cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
     if room is not None:
         cells = [_cut(cell, room) for cell in cells]
@@ -56,7 +56,7 @@ def _whats(processes: Sequence[Process], room: int | None) -> Column:
 
 
 def _cut(what: str, room: int) -> str:
-    """Shortens what a process runs: first goes the folder of its program.
+    """Truncates a command line, dropping the program's directory first.
 
     >>> _cut("/home/ada/agent/.venv/bin/python3 agent.py", 20)
     'python3 agent.py'
@@ -70,7 +70,7 @@ def _cut(what: str, room: int) -> str:
 
 
 def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
-    """Returns a line an account, after the titles."""
+    """Returns a header and one line per account."""
     columns = [
         Column(title="name", cells=[a.name for a in accounts], rank=0, justify="left"),
         Column(title="balance", cells=[joules(a.balance_credits) for a in accounts], rank=0),
@@ -94,7 +94,7 @@ def ending_text(process: Process) -> str:
 
 
 def bill_text(process: Process) -> str:
-    """Says what a process burned, paid and earned; what it left is its account's again."""
+    """Summarises a process's energy, charges and earnings."""
     earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
     text = f"burned {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
     cost = format_cost(sum(model.cost_microusd for model in process.models))
@@ -102,7 +102,7 @@ def bill_text(process: Process) -> str:
 
 
 def bid_text(process: Process) -> str:
-    """Says what a process has and bids."""
+    """Formats a process's balance and bid."""
     bids = f"bids {price(process.bid_ppm)}"
     if 0 < process.bid_ppm < RESERVE_PPM_DEFAULT:
         least = price(RESERVE_PPM_DEFAULT)
@@ -113,14 +113,14 @@ def bid_text(process: Process) -> str:
 
 
 def state(process: Process) -> str:
-    """Names how a process stands, or how it ended."""
+    """Returns a process's state, or its outcome if it has exited."""
     if process.outcome == "finished" and process.exit_code:
         return f"exit {process.exit_code}"
     return (process.outcome or process.state).replace("_", " ")
 
 
 def broke_in(process: Process) -> str:
-    """Formats the time to bankruptcy; a dash for the dead, and for purses that do not fall."""
+    """Formats the time to bankruptcy; a dash after exit or if the balance is not falling."""
     if process.outcome is not None or process.bankrupt_in_ms is None:
         return "–"
     return seconds(process.bankrupt_in_ms / 1_000)

@@ -1,4 +1,4 @@
-"""A run for Prometheus: a text file for a collector, rewritten once a second."""
+"""Exports a run's metrics for the Prometheus textfile collector, once per second."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _gauge(
 
 
 def _heat_lines(heat: HeatView) -> list[str]:
-    """A temperature that nobody measured has another label, so that no alarm takes it for one."""
+    """Formats thermal metrics, labelled by source so that alerts can skip simulated ones."""
     labels = {"source": "simulated" if heat.simulated else "sensor"}
     lines: list[str] = []
     for name, value in (("temperature", heat.temperature_mc), ("predicted", heat.predicted_mc)):
@@ -110,13 +110,11 @@ def _value(process: ProcessView | ProcessRecord, field: str) -> str:
 
 
 class PrometheusFile:
-    """A file that holds the last second of a run, whole at any moment.
-
-    Args:
-        path: in an existing folder.
+    """A metrics file that is replaced atomically every second.
 
     Raises:
-        ConfigError: MX1000 when it cannot be written; nothing later raises because of it.
+        ConfigError: MX1000 if `path` is not writable or its directory is missing. Later write
+            errors are ignored.
     """
 
     def __init__(self, path: Path) -> None:
@@ -140,12 +138,12 @@ class PrometheusFile:
         self._write_lines(prometheus_lines(view))
 
     def on_end(self, record: RunRecord) -> None:
-        """Writes the figures of the report."""
+        """Writes the final metrics from the run's record."""
         if self._last is not None:
             self._write_lines(prometheus_lines(self._last, record))
 
     def _write_lines(self, lines: list[str]) -> None:
-        # What watches a run must not end it.
+        # A monitoring failure must not stop the run.
         with suppress(OSError):
             self._write("\n".join(lines) + "\n")
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord, RunRecord
 
 REPORT_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""A report has about 1 KiB a process; a larger file is no report."""
+"""Size limit for loading a report, which takes about 1 KiB per process."""
 
 TEXT_WIDTH: Final = 100
 """Characters of a line of `str(report)`."""
@@ -54,12 +54,12 @@ class Report:
 
     @property
     def record(self) -> RunRecord:
-        """Every figure of the run."""
+        """The run's complete measurements."""
         return self._record
 
     @property
     def run_dir(self) -> Path | None:
-        """Where the run's files are."""
+        """The run's output directory, if any."""
         return self._run_dir
 
     @property
@@ -69,12 +69,12 @@ class Report:
 
     @property
     def energy(self) -> EnergySplit:
-        """Where the node's microjoules went."""
+        """Breakdown of the node's energy, in microjoules."""
         return self._record.energy
 
     @property
     def credits(self) -> Credits:
-        """Where the minted credits are."""
+        """Breakdown of the minted credits."""
         return self._record.credits
 
     @cached_property
@@ -84,7 +84,7 @@ class Report:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """What a reader must know before trusting the figures."""
+        """Warnings about the accuracy or completeness of the report."""
         return (*self._record.warnings, *self._later_warnings)
 
     @cached_property
@@ -124,14 +124,14 @@ class Report:
         return report_text(self._with_warnings())
 
     def save(self, run_dir: Path) -> None:
-        """Writes `report.json`, whole or not at all, `processes.csv`, and a picture of the history.
+        """Writes `report.json` atomically, plus `processes.csv` and `prices.svg`.
 
-        In the folder of its run the summary of the receipts is signed over it. A table or picture
-        that cannot be written is a warning, not a failure: the figures matter more.
+        In the run's own directory, also signs the receipt summary over the report. Failure to write
+        the CSV or the plot is only a warning.
 
         Raises:
-            ConfigError: `report.json` cannot be written; MX1020 when one of them would replace a
-                file that Maxwell did not write.
+            ConfigError: `report.json` cannot be written; MX1020 if a file that Maxwell did not
+                create would be overwritten.
         """
         from maxwell.records.own import check_files
 

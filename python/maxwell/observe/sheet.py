@@ -33,7 +33,7 @@ def sheet(record: RunRecord) -> bytes:
 
 
 def _row(process: ProcessRecord) -> dict[str, object]:
-    """Returns the plain figures and texts of a process; what has parts is left to the report."""
+    """Returns a process's scalar fields; nested fields appear only in the report."""
     plain = cast("dict[str, object]", msgspec.to_builtins(process))
     plain["lived_ms"] = (process.died_ns - process.born_ns) // 1_000_000
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
@@ -46,7 +46,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
 
 
 def as_text(text: str) -> str:
-    """Returns a text that no spreadsheet takes for a formula.
+    """Escapes text so that spreadsheets do not evaluate it as a formula.
 
     >>> as_text("=1+1"), as_text("leech"), as_text("")
     ("'=1+1", 'leech', '')

@@ -1,4 +1,4 @@
-"""All credits of a node in words: what `maxwell mint` prints."""
+"""Formats a node's credit supply for `maxwell mint`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def supply_lines(supply: Supply) -> list[str]:
-    """Returns where they are from, and where they are."""
+    """Describes the origin and current distribution of the credits."""
     kind = "measured" if supply.provenance == "silicon" else supply.provenance
     cap = f"of {format_energy(supply.cap_uj)} that the cap allowed; joules are {kind}"
     rows = [

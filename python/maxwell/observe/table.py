@@ -35,13 +35,13 @@ STATE_STYLES: Final = {"blocked": "dim", "pending": "dim", "broke": "red", "unkn
 
 SPARK_WIDTH: Final = 24
 HEAT_WIDTH: Final = 6
-"""Characters of the price's course."""
+"""Width of the price sparkline, in characters."""
 
 SPARK_TERMINAL_WIDTH_MIN: Final = 96
-"""Below it the course of the price would break the line."""
+"""Minimum terminal width for showing the price sparkline."""
 
 PADDED_WIDTH_MIN: Final = 72
-"""Below it the parts of the first line move, so that they fit."""
+"""Minimum terminal width for padding header fields to fixed positions."""
 
 ENERGY_NAMES: Final = (
     ("processes", "idle", "system", "unattributed"),
@@ -106,14 +106,12 @@ def report_table(report: Report, *, width: int) -> RenderableType:
 def energy_text(
     energy: EnergySplit, setup: EnergySplit, setup_ns: int, *, width: int | None = None
 ) -> str:
-    """Writes where the node's joules went; what came before the start is a part of its own.
+    """Formats the node's energy breakdown, listing setup separately.
 
     Args:
-        energy: Of the whole run.
-        setup: The part of it before the start.
-        setup_ns: How long that took.
-        width: Characters of a line; where one does not hold all, the names become shorter and what
-            came before the start gets a second line. None writes one line of any length.
+        energy: total for the run, including `setup`.
+        width: line width. If it is too narrow, labels are shortened and setup moves to a second
+            line. None means unlimited.
     """
     run = (
         energy.processes - setup.processes,
@@ -135,7 +133,7 @@ def energy_text(
 
 
 def energy_line(energy: EnergySplit, setup: EnergySplit, setup_ns: int, *, width: int) -> Text:
-    """Writes where the node's joules went, with its label; two lines where one is too narrow."""
+    """Renders the labelled energy breakdown, on two lines if needed."""
     from rich.text import Text
 
     label = "energy "
@@ -196,7 +194,7 @@ def summary(
 
 
 def _head(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
-    """Writes the first line: time, price and its course, power, processes."""
+    """Renders the header: time, price with sparkline, power and process count."""
     limit = "" if view.duration_ns is None else f" of {seconds(view.duration_ns / NS)}"
     alive = sum(process.outcome is None for process in view.processes)
     parts = [
@@ -211,7 +209,7 @@ def _head(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
 
 
 def price_parts(ppm: int, course_ppm: Sequence[int], *, width: int) -> list[tuple[str, str]]:
-    """Returns the price for a first line, with its course where there is room."""
+    """Returns the header's price field, with a sparkline if it fits."""
     parts = [("price", f"{price(ppm):<6}")]
     if width >= SPARK_TERMINAL_WIDTH_MIN:
         spark = sparkline(course_ppm, width=SPARK_WIDTH, floor=min(course_ppm, default=0))
@@ -220,7 +218,7 @@ def price_parts(ppm: int, course_ppm: Sequence[int], *, width: int) -> list[tupl
 
 
 def head_line(parts: Sequence[tuple[str, str]], *, width: int) -> Text:
-    """Writes figures with their names, each at its place while they change."""
+    """Renders labelled values at stable positions on one line."""
     from rich.text import Text
 
     text = Text(no_wrap=True, overflow="ellipsis")
@@ -232,7 +230,7 @@ def head_line(parts: Sequence[tuple[str, str]], *, width: int) -> Text:
 
 
 def heat_text(heat: HeatView) -> str:
-    """Writes a node's temperature; one that no sensor measured says so."""
+    """Formats a node's temperature, marking simulated values."""
     shown = "blind" if heat.temperature_mc is None else f"{heat.temperature_mc / 1_000:.0f} °C"
     return f"{shown} simulated" if heat.simulated else shown
 
@@ -276,16 +274,16 @@ def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) 
 
 
 def _state(process: ProcessView) -> str:
-    """Names how a process stands, or how it ended."""
+    """Returns a process's state, or its outcome if it has exited."""
     state = process.outcome or process.state
     return STATES_SHORT.get(state, state.replace("_", " "))
 
 
 def _purse(process: ProcessView) -> int:
-    """Returns what is in a purse; of one that has ended, what was in it then."""
+    """Returns a process's current balance, or its balance at exit."""
     if process.outcome is None:
         return process.balance_credits
-    # What a bankrupt gets back is the bond on its memory.
+    # A bankrupt process is refunded only its memory bond.
     return 0 if process.outcome == "bankrupt" else process.returned_credits
 
 
@@ -334,7 +332,7 @@ def _information_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord])
 
 
 def _proof_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord]) -> list[Column]:
-    """Makes the columns of what the host ran: its joules, and those of proofs over them."""
+    """Builds the columns for inference energy and relative proof overhead."""
     if not any(p.inference_uj or p.proof_uj for p in shown):
         return []
     return [
@@ -358,7 +356,7 @@ def proof_ratio(process: ProcessView | ProcessRecord) -> str:
 def _pick(
     processes: Sequence[ProcessView], rows_max: int
 ) -> tuple[Sequence[ProcessView], Sequence[ProcessView]]:
-    """Splits processes into those shown and those hidden; the living that burn most are shown."""
+    """Splits processes into shown and hidden, favouring live ones that use most energy."""
     assert rows_max > 0
     if len(processes) <= rows_max:
         return processes, ()
@@ -379,7 +377,7 @@ def _pick(
 
 
 def _hidden(hidden: Sequence[ProcessView]) -> str:
-    """Counts what the table does not show."""
+    """Summarises the hidden processes by state."""
     counts = Counter((p.outcome or p.state).replace("_", " ") for p in hidden)
     return f"… {len(hidden)} more: " + ", ".join(
         f"{count} {state}" for state, count in counts.most_common()
@@ -394,24 +392,23 @@ def _per_joule(results: float, energy_uj: int) -> str:
 
 
 def _broke_in(process: ProcessView) -> str:
-    """Formats the time to bankruptcy; a dash for the dead, and for purses that do not fall."""
+    """Formats the time to bankruptcy; a dash after exit or if the balance is not falling."""
     if process.outcome is not None or process.bankrupt_in_s is None:
         return "–"
     return seconds(process.bankrupt_in_s)
 
 
 def _if_lives(process: ProcessView, text: str) -> str:
-    """Returns the text; a dash for the dead."""
+    """Returns `text`, or a dash if the process has exited."""
     return "–" if process.outcome is not None else text
 
 
 def _if_ran(process: ProcessView, text: str) -> str:
-    """Returns the text; a dash for those that never paid a price."""
+    """Returns `text`, or a dash if the process never paid for a slice."""
     return text if process.price_ppm else "–"
 
 
 def _dim(text: str) -> Text:
-    """Writes a remark."""
     from rich.text import Text
 
     return Text(text, style="dim")

@@ -54,7 +54,7 @@ def quantity(value: float, unit: str) -> str:
 
 
 def joules(uj: int) -> str:
-    """Formats an energy, or credits by what they can draw.
+    """Formats microjoules, or the equivalent credits, as energy.
 
     >>> joules(20_000_000), joules(1_250), joules(7)
     ('20.0 J', '1.25 mJ', '7.00 µJ')

@@ -1,6 +1,6 @@
-"""A process of a run that was killed before it wrote its report: what its events still tell.
+"""Reconstructs a process from the events of a run that was killed before its report.
 
-Whoever was alive at the last event is `lost`; its figures are those of the last epoch.
+A process still alive at the last event is `lost` and has the totals of the last epoch.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ REASON: Final = "the run was ended from outside before it wrote its report"
 FIGURES: Final = tuple(
     name for name in DEATH_FIGURES if name not in {"outcome", "reason", "exit_code"}
 )
-"""Figures of a record that `died` carries."""
+"""Record fields that the `died` event carries."""
 
 
 class _Life:
-    """What the events say of one process."""
+    """Accumulates one process's state from events."""
 
     def __init__(self) -> None:
         self.texts: dict[str, str] = {"outcome": "lost", "reason": REASON}
@@ -43,7 +43,7 @@ class _Life:
         self.calls = CallEvents()
 
     def take(self, event: Event) -> None:
-        """Takes an event that names the process."""
+        """Applies an event about this process."""
         match event.name:
             case "admitted":
                 self.texts["digest"] = event.text("module_digest")
@@ -103,7 +103,7 @@ class _Life:
                 pass
 
     def see(self, t_ns: int, row: list[object]) -> None:
-        """Takes the process's row of a sample."""
+        """Applies this process's row of a sample event."""
         if self.dead:
             return
         bid_ppm, price_ppm, balance, energy_uj = (
@@ -119,14 +119,10 @@ class _Life:
 
 
 def unfinished_process(events: Path, name: str) -> ProcessRecord:
-    """Returns the account of a process, as far as the events of its run go.
-
-    Args:
-        events: the run's `events.jsonl`.
-        name: of the process.
+    """Rebuilds a process's record from a run's `events.jsonl`.
 
     Raises:
-        ConfigError: MX1001 when the run had no such process; MX1000 when the file is damaged.
+        ConfigError: MX1001 if the run had no such process; MX1000 if the file is corrupt.
     """
     life = _Life()
     fleet: list[str] = []

@@ -1,4 +1,4 @@
-"""What accounts used by day, as a table for people and one for spreadsheets."""
+"""Formats daily usage per account as a text table or CSV."""
 
 from __future__ import annotations
 
@@ -26,16 +26,15 @@ TITLES: Final = (
     "model_cost_microusd",
 )
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
-"""What makes a spreadsheet take a cell for a formula when it stands first."""
+"""Leading characters that make a spreadsheet treat a cell as a formula."""
 _BYTE_ORDER_MARK: Final = "\ufeff"
 
 
 def csv_text(days: Sequence[AccountDay]) -> str:
-    """Returns a line a day and account, with titles; exact figures.
+    """Returns CSV with a header and one row of exact values per day and account.
 
-    No name becomes a formula: one that could has an apostrophe in front. Some spreadsheets take a
-    file for one of their own old alphabet unless a mark stands at its beginning; it has one where
-    that matters.
+    Names that look like formulas are prefixed with an apostrophe. A byte order mark is added when
+    needed, since some spreadsheets otherwise assume a legacy encoding.
     """
     text = StringIO()
     writer = csv.writer(text)
@@ -64,7 +63,7 @@ def _harmless(name: str) -> str:
 
 
 def _decimal(value: int, digits: int) -> str:
-    """Returns a whole number of smaller units in larger ones, exactly.
+    """Formats `value / 10**digits` as an exact decimal.
 
     >>> _decimal(1_500_000, 6), _decimal(-1, 6)
     ('1.500000', '-0.000001')
@@ -74,7 +73,7 @@ def _decimal(value: int, digits: int) -> str:
 
 
 def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
-    """Returns a line a day and account, after the titles and before their sum."""
+    """Returns a header, one line per day and account, and a total."""
     rows = list(days)
     if len(rows) > 1:
         total = AccountDay(day="all", account="")
