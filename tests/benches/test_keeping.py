@@ -1,5 +1,4 @@
-"""Goal: what `make bench` measured is kept, bench by bench, and has its place in the manual.
-Method: the runner on the quickest bench, with a file that has lines of others."""
+"""Tests that results are stored per benchmark and included in the manual."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Goal: the benchmarks keep running and keep their output format. Method: each is run as short as
-it can be; its lines are checked, its figures are not."""
+"""Runs each benchmark briefly and checks its output format, not its values."""
 
 from __future__ import annotations
 

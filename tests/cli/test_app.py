@@ -1,4 +1,4 @@
-"""The program itself: verbs, messages, exit codes, and what it costs to ask for the version."""
+"""Tests subcommand dispatch, errors, exit codes and start-up imports."""
 
 from __future__ import annotations
 

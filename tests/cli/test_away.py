@@ -1,5 +1,4 @@
-"""Goal: from another machine the verbs work as here; files go along, and folders are refused.
-Method: the product's child behind TLS on loopback, and once a whole node that is started again."""
+"""Tests remote CLI access over TLS: files are uploaded, directories rejected."""
 
 from __future__ import annotations
 

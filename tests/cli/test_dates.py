@@ -1,4 +1,4 @@
-"""Goal: days as people type them. Method: a table of texts, seen from one Wednesday."""
+"""Tests date parsing relative to a fixed Wednesday."""
 
 from __future__ import annotations
 

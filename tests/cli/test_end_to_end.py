@@ -1,7 +1,6 @@
-"""The whole product from the command line, with the native module: runs, deaths, equality, Ctrl-C.
+"""End-to-end CLI tests with the native module and the bundled samples.
 
-Method: processes of their own (`python -m`-like), the shipped samples, the real hypervisor. What is
-asserted holds on any machine and under load; figures are for the benchmarks.
+Assertions do not depend on host speed or load.
 """
 
 from __future__ import annotations

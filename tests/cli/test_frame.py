@@ -1,4 +1,4 @@
-"""The repository's frame: one version, pins that agree, files that say the same."""
+"""Checks that versions, dependency pins and repository files are consistent."""
 
 from __future__ import annotations
 

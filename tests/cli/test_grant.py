@@ -1,5 +1,4 @@
-"""Goal: `maxwell grant` and `maxwell mint` say, do and exit as their help tells.
-Method: the product's HTTP child, whose engine answers as a test says; tokens are real ones."""
+"""Tests `maxwell grant` and `mint` with the real API server and a fake engine."""
 
 from __future__ import annotations
 

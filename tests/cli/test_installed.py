@@ -1,9 +1,7 @@
-"""Maxwell as its users get it: a wheel, and a git URL, each in a fresh environment.
+"""Tests installation from a wheel and from a git URL into fresh environments.
 
-Method: the files of this working tree become a git repository of the test's own, which pip installs
-by its URL: it builds in isolation, with nothing of the checkout that git does not know. The other
-environment gets the wheel of `make wheel`. Both run with a PATH without cargo and, where the system
-lets us, in a network namespace with nothing in it.
+The git install uses a temporary repository built from the working tree. Both installs run without
+cargo on PATH and, where supported, without a network.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Goal: Ctrl-Z stops a run with all that works for it, `fg` continues it, and nothing stays behind.
-
-Method: runs in a job of their own, as under a shell, whose processes are looked at in /proc; and a
-run within this process, whose terminal is played by a handler.
-"""
+"""Tests that Ctrl-Z and `fg` stop and resume all of a run's processes."""
 
 from __future__ import annotations
 

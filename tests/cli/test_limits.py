@@ -1,5 +1,4 @@
-"""Goal: the limits that hold for this process are seen, wherever its control groups are.
-Method: `/proc/self/cgroup` and trees as the kernel, systemd and containers make them."""
+"""Tests cgroup limit detection with kernel, systemd and container layouts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is shown while a run goes on: on a terminal a table that leaves nothing behind."""
+"""Tests live progress output and terminal cleanup."""
 
 from __future__ import annotations
 

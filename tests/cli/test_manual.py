@@ -1,7 +1,6 @@
-"""Every command of tutorial and how-to pages works as it is typed.
+"""Runs the tutorial and how-to commands offline, in one shell per page.
 
-Method: the real program in a shell, one folder and one shell a page, the commands in their order.
-What takes minutes runs with `make test-slow`; nothing here needs a network.
+Commands that take minutes run only in `make test-slow`.
 """
 
 from __future__ import annotations

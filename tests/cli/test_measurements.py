@@ -1,4 +1,4 @@
-"""Goal: measured lines read as tables: peers, bounds, what was missed, and what was never run."""
+"""Tests benchmark tables, including baselines, missed targets and absent results."""
 
 from __future__ import annotations
 

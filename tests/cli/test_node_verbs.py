@@ -1,5 +1,4 @@
-"""Goal: the verbs that speak with a node say, do and exit as their help tells.
-Method: the product's HTTP child; processes of its engine live, print and end when a test says."""
+"""Tests daemon subcommands with the real API server and a fake engine."""
 
 from __future__ import annotations
 

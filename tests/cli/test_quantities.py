@@ -1,4 +1,4 @@
-"""Options with a unit of their own take a bare number in it, and a quantity in any other."""
+"""Tests options that accept a bare number or a quantity with a unit."""
 
 from __future__ import annotations
 

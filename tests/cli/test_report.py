@@ -1,5 +1,4 @@
-"""Goal: `maxwell report` says what accounts used, of a node that runs and of one that does not.
-Method: a node's database, read by the product's HTTP child and from its folder."""
+"""Tests `maxwell report` against running and stopped nodes."""
 
 from __future__ import annotations
 

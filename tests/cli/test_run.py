@@ -1,4 +1,4 @@
-"""`maxwell run` and `maxwell demo`, with a made-up hypervisor: what is shown, written, returned."""
+"""Tests `maxwell run` and `maxwell demo` with a fake hypervisor."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Goal: `maxwell up` prints what runs and watches a node as a service, with the options beside it,
-and starts none then. Method: its command line, as people type it."""
+"""Tests that `maxwell up` prints units and dashboards without starting a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What comes with the program: manual, examples, headers; and no message names what does not."""
+"""Checks the bundled manual, examples and headers, and references to them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Standard streams in any state: closed, full, not blocking, in an old locale.
+"""Tests the CLI with closed, full or non-blocking stdio and legacy locales.
 
-Method: the program as a shell starts it. None of this may cost a guest's byte, show a failure of
-ours, or turn into another exit code.
+These must not lose guest output, cause a traceback or alter the exit code.
 """
 
 from __future__ import annotations

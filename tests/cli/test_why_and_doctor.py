@@ -1,4 +1,4 @@
-"""`maxwell why` and `maxwell doctor`: from files and from the machine, nothing else."""
+"""Tests `maxwell why` and `maxwell doctor`."""
 
 from __future__ import annotations
 

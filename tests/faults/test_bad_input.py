@@ -1,9 +1,4 @@
-"""Goal: bad input is answered with an error that a person can act on, or accounted for; nothing
-hangs and nobody sees our insides.
-
-Method: the command line as a program of its own, as its users start it. For each input: the exit
-code of docs/reference/command-line.md, `error:` and `hint:` on standard error, no traceback.
-"""
+"""Tests that bad input yields an actionable error, never a hang or traceback."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Goal: terminals and words in another encoding than UTF-8 are served, and no bug is reported.
-Method: the program as a shell starts it, a word in Latin-1, an output that lacks characters."""
+"""Tests the CLI with non-UTF-8 terminals, arguments and paths."""
 
 from __future__ import annotations
 

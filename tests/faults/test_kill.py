@@ -1,8 +1,4 @@
-"""Goal: SIGKILL of a cell or of the parent, and Ctrl-C, leave correct accounts and nothing running.
-
-Method: real processes, real signals, on the command line and in this process. What is waited for is
-waited for by looking, never by guessing how long it takes.
-"""
+"""Tests that SIGKILL and Ctrl-C leave correct accounts and no orphan processes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""What a machine or its user takes away: cores, a home, the current folder, a run's folder.
-
-Method: the program in such surroundings. It runs with what is left and says what is missing, or it
-answers why it cannot.
-"""
+"""Tests the CLI when cores or the home, working or run directory are missing."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""Goal: official clients work through the gateway as they do without it, and every call is billed.
-
-Method: unchanged `openai` and `anthropic` clients, a provider of this test that follows the
-published formats, and the purse and the bill afterwards.
-"""
+"""Tests that the OpenAI and Anthropic SDKs work and are billed via the gateway."""
 
 from __future__ import annotations
 

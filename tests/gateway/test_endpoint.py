@@ -1,7 +1,4 @@
-"""Goal: the gateway's process costs a command nothing that does not use it, and outlives nobody.
-
-Method: the real process, started as `maxwell run` starts it.
-"""
+"""Tests lazy start-up and shutdown of the real gateway process."""
 
 from __future__ import annotations
 

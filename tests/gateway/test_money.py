@@ -1,8 +1,4 @@
-"""Goal: never more is spent than the purse held, and no call is lost in the bill, however it ends.
-
-Method: a provider that breaks off, says nothing or withholds usage, clients that go away, and many
-calls at once; then what the purse says against what reached the provider.
-"""
+"""Tests limits and billing under provider failures, disconnects and concurrency."""
 
 from __future__ import annotations
 

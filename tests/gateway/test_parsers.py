@@ -1,7 +1,4 @@
-"""Goal: whatever a program or a provider sends is read in one way or refused, and nothing else.
-
-Method: hypothesis over streams, requests and usages, seeded; and the examples that matter most.
-"""
+"""Property and example tests for the stream, request and usage parsers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Goal: a helper gets a part of the purse and not more, and what it leaves comes back.
-
-Method: an agent asks for parts as any program can, by HTTP, and calls models with their keys.
-"""
+"""Tests that sub-budgets enforce their limits and return unspent funds."""
 
 from __future__ import annotations
 

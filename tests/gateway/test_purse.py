@@ -1,7 +1,4 @@
-"""Goal: no order of calls, parts and metered use takes more from a purse than it held.
-
-Method: examples, and seeded random orders that are compared with plain sums.
-"""
+"""Tests that no sequence of calls, sub-budgets and charges overdraws a purse."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""Goal: a call never costs more than was reserved for it, and a table of one's own reads as meant.
-
-Method: random calls within their bounds on models with plain prices, tiers and paid caches; TOML as
-people type it.
-"""
+"""Tests tariff file parsing and that a call's cost never exceeds its reservation."""
 
 from __future__ import annotations
 
