@@ -50,9 +50,9 @@ OnTrial: TypeAlias = "Callable[[Trying], None]"
 
 
 class Process:
-    """A process of a `Hypervisor`: what it was given, how it stands, how it ended.
+    """A handle to a process spawned on a `Hypervisor`.
 
-    `view` is None until the first epoch after `run` began; `record` is None until the run ended.
+    `view` is None until the first epoch ends, and `record` is None until the run ends.
     """
 
     def __init__(self, hypervisor: Hypervisor, name: str) -> None:
@@ -61,18 +61,18 @@ class Process:
 
     @property
     def view(self) -> ProcessView | None:
-        """How it stood at the end of the last epoch."""
+        """The process's state at the end of the last epoch."""
         return self._hypervisor.view_of(self.name)
 
     @property
     def record(self) -> ProcessRecord | None:
-        """The account of its life."""
+        """The process's final outcome and usage record."""
         report = self._hypervisor.report
         return None if report is None else report.processes.get(self.name)
 
     @property
     def outcome(self) -> str | None:
-        """How it ended; None while it lives."""
+        """The process's outcome, or None if it has not exited."""
         if self.record is not None:
             return self.record.outcome
         return None if self.view is None else self.view.outcome
@@ -90,10 +90,10 @@ class Process:
         return 0 if self.view is None else self.view.balance_credits
 
     def kill(self, reason: str = "killed by its owner") -> None:
-        """Ends it at the end of this epoch; only while the hypervisor runs.
+        """Kills the process at the end of the current epoch.
 
         Raises:
-            ConfigError: MX1000 when nothing runs.
+            ConfigError: MX1000 if the hypervisor is not running.
         """
         self._hypervisor.kill(self.name, reason)
 
@@ -105,21 +105,21 @@ class Hypervisor:
     """Runs WebAssembly processes under an energy budget or a power cap.
 
     Args:
-        budget: energy minted once, such as `"60 J"`; the default when no `power` is given.
-        power: power cap, such as `"10 W"`; excludes `budget`.
-        duration: end of the run; None runs until every process has ended.
-        cells: cores that processes run on.
-        seed: of the auction's draws.
-        deterministic: virtual time; equal runs give equal results, bit by bit.
-        temperature_log2: temperature of the auction, T = 2^-n.
-        out: folder for `report.json`, `events.jsonl` and `prices.svg`; None keeps no files.
+        budget: total energy, such as `"60 J"`, which is the default without `power`.
+        power: a power cap, such as `"10 W"`; mutually exclusive with `budget`.
+        duration: the time limit; None runs until every process has exited.
+        cells: the number of cores to run processes on.
+        seed: the auction's random seed.
+        deterministic: use virtual time, which makes results bit-for-bit reproducible.
+        temperature_log2: the auction temperature, T = 2^-n.
+        out: directory for `report.json`, `events.jsonl` and `prices.svg`; None writes no files.
         on_epoch: called ten times a second with a `NodeView`; may call `Process.kill`.
-        on_output: called with process, stream, data and the bytes lost before it.
-        progress: draw a progress line; None does so on a terminal and in a notebook.
-        node: further keys of `[node]`.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        progress: show a progress bar; None enables it in terminals and notebooks.
+        node: additional `[node]` settings.
 
     Raises:
-        ConfigError: an argument makes no sense; see its code and hint.
+        ConfigError: an argument is invalid.
     """
 
     def __init__(
@@ -187,17 +187,17 @@ class Hypervisor:
         pays: Quantity,
         **options: object,
     ) -> None:
-        """Lets a sponsor pay for results.
+        """Defines a reward that a sponsor pays for results.
 
         Args:
-            name: what processes subscribe to.
-            sponsor: who pays.
-            resolver: `"prime"`, `"regex"`, `"python:module:function"`, or a function that gets a
-                result line and returns whether it is worth paying, or its bits; `"stream"` or
-                `"predicate"` pay by the bit.
-            pays: for each distinct result, such as `"5 mJ"`, or for each bit; `"2x"` is twice what
-                one costs its worker alone on this machine.
-            options: the resolver's own keys, such as `pattern` and `direction`.
+            name: the name by which processes subscribe.
+            sponsor: the paying sponsor.
+            resolver: `"prime"`, `"regex"`, `"python:module:function"`, or a function that takes a
+                result line and returns whether to pay, or its value in bits. `"stream"` and
+                `"predicate"` pay per bit.
+            pays: the payment per distinct result or bit, such as `"5 mJ"`. `"2x"` pays twice the
+                cost measured in a trial run on this machine.
+            options: resolver settings, such as `pattern` and `direction`.
         """
         if not isinstance(resolver, str):
             from maxwell.market.resolvers import function_resolver
@@ -229,30 +229,30 @@ class Hypervisor:
         top_up: bool = False,
         energy_max: Quantity | None = None,
     ) -> Process:
-        """Adds a process; it runs when `run` is called.
+        """Adds a process, which starts when `run` is called.
 
         Args:
             module: a path, `pypi:package/file.wasm` or `samples:file.wasm`.
-            name: unique; from the module's file name when None.
-            args: arguments after the program's name.
+            name: a unique name; derived from the module's file name by default.
+            args: arguments after the program name.
             env: environment variables.
-            dirs: guest path to host folder; append `:ro` to the host path for read-only.
-            stdin: what it reads as standard input: a file's path, or bytes.
-            funds: opening purse; 5 J when None, or an equal share of what its account or the
-                budget leaves where that is less.
-            urgency: 0 to 1; the proxy bids urgency × purse / horizon.
-            bid_ppm: an explicit bid instead, in millionths of a credit per microjoule.
-            horizon: own consumption that the purse is spread over.
-            account: who pays; an account of its own when None.
-            rewards: names of rewards it works for.
-            memory_max: limit of its memory.
-            start_after: when to start it.
-            deadline: when to end it, after its start.
-            top_up: whether its account refills its purse.
-            energy_max: limit on everything it pays for, top-ups and rewards included.
+            dirs: maps guest paths to host directories; append `:ro` to the latter for read-only.
+            stdin: standard input, as a file path or bytes.
+            funds: the opening balance. Defaults to 5 J, or to an equal share of the remaining
+                account balance or budget if that is less.
+            urgency: 0 to 1; the automatic bid is urgency × purse / horizon.
+            bid_ppm: an explicit bid, in millionths of a credit per microjoule.
+            horizon: the energy consumption over which the purse is spread.
+            account: the paying account; a dedicated one by default.
+            rewards: the names of the rewards that the process can earn.
+            memory_max: the memory limit.
+            start_after: the start delay.
+            deadline: the time limit, measured from the process's start.
+            top_up: whether the account refills the purse.
+            energy_max: the limit on total spending, including top-ups and rewards.
 
         Raises:
-            ConfigError: MX1000 while running, or the name is taken.
+            ConfigError: MX1000 if the hypervisor is running or the name is taken.
         """
         self._require_idle("spawn")
         if name is None:
@@ -300,11 +300,11 @@ class Hypervisor:
         )
 
     def run(self) -> Report:
-        """Runs all processes to the end of the run and returns the report.
+        """Runs the processes until the run ends and returns the report.
 
         Raises:
-            ConfigError: nothing was spawned, or the configuration makes no sense.
-            GuestError: a module was refused; nothing has run then.
+            ConfigError: no process was spawned, or the configuration is invalid.
+            GuestError: a module was rejected before any process started.
             InternalError: an invariant failed.
         """
         self._require_idle("run")
@@ -342,7 +342,7 @@ class Hypervisor:
         return self.report
 
     def view_of(self, name: str) -> ProcessView | None:
-        """Returns how a process stood at the end of the last epoch; None before there was one."""
+        """Returns a process's state after the last epoch, or None before the first."""
         if self._seen is not self.last_view:
             self._seen = self.last_view
             views = () if self._seen is None else self._seen.processes
@@ -403,25 +403,24 @@ def run_fleet(
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
 ) -> Report:
-    """Runs a fleet and returns its report; Ctrl-C, SIGTERM and SIGHUP settle first.
+    """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
 
     Args:
-        config: checked, see `maxwell.config`.
-        out: the run's folder, which exists; None keeps no events.
-        on_view: called once an epoch.
-        on_output: called with process, stream, data and bytes lost before it.
-        resolvers: resolvers by reward name, in place of what the configuration names.
-        until: called once an epoch; the run ends like one whose duration is over when it is True.
-        on_compile: called before the start for each module that takes time to compile.
-        on_measure: called before the start when this machine is measured, which is done once, and
-            takes more than a second; by another thread.
-        on_start: called when nothing can refuse the run any more, before anything is written.
-        on_trial: called before the start for each trial that finds what a result costs.
-        streams: this program's standard streams, for a fleet of one process.
+        config: a validated configuration; see `maxwell.config`.
+        out: an existing run directory; None disables the event log.
+        on_view: called once per epoch.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        resolvers: resolvers by reward name that override the configured ones.
+        until: called once per epoch; True ends the run as if its duration had expired.
+        on_compile: called during startup for each module that is slow to compile.
+        on_measure: called from another thread if the one-time calibration takes over a second.
+        on_start: called after all validation has passed, before any file is written.
+        on_trial: called before each pricing trial.
+        streams: the caller's standard streams, for a single-process fleet.
 
     Raises:
-        ConfigError: the fleet or the folder makes no sense; nothing has run then.
-        GuestError: a module was refused; nothing has run then.
+        ConfigError: the fleet or directory is invalid. No process has started.
+        GuestError: a module was rejected. No process has started.
         InternalError: an invariant failed.
     """
     return _run(
@@ -489,14 +488,14 @@ def priced_fleet(
     on_measure: Callable[[], None] | None = None,
     on_trial: OnTrial | None = None,
 ) -> FleetConfig:
-    """Returns the fleet with what its rewards pay, its escrows and its budget in credits.
+    """Returns the fleet with its reward prices, escrows and budget resolved to credits.
 
-    `run_fleet` does this by itself; a fleet without a reward such as `pays = "2x"` is returned as
-    it is. The trials that this takes are kept for later runs on this machine.
+    `run_fleet` calls this automatically. A fleet without relative prices such as `pays = "2x"` is
+    returned unchanged. Trial results are cached per machine.
 
     Raises:
-        ConfigError: MX1021 when a reward cannot be priced by a trial.
-        GuestError: a module was refused.
+        ConfigError: MX1021 if a reward cannot be priced by a trial.
+        GuestError: a module was rejected.
     """
     if config.is_priced:
         return config
@@ -524,9 +523,10 @@ def priced_fleet(
 
 @contextmanager
 def _signals(node: Node) -> Generator[None]:
-    """Lets Ctrl-C, SIGTERM and a closed terminal end the run instead of this process.
+    """Installs handlers that stop the run gracefully on SIGINT, SIGTERM and SIGHUP.
 
-    A second Ctrl-C or SIGTERM does not wait. That a terminal is closed is often said twice.
+    A second SIGINT or SIGTERM aborts immediately. SIGHUP is not counted, since it often arrives
+    twice.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

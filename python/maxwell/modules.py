@@ -1,9 +1,8 @@
-"""Finding the WebAssembly files and the folders that a fleet names.
+"""Resolves the module, file and directory references in a fleet configuration.
 
-Four forms: a path relative to the fleet file; `pypi:package/file.wasm`, a file of an installed
-Python distribution (many compilers and tools are published that way, YoWASP's for example);
-`cache:path`, below Maxwell's cache folder (`MAXWELL_CACHE_DIR`), where tools prepare large inputs;
-and, for modules, `samples:file.wasm`, a guest that comes with Maxwell. Nothing is ever downloaded.
+A reference is a path relative to the fleet file; `pypi:package/file.wasm`, in an installed Python
+distribution such as YoWASP's; `cache:path`, under the cache directory (`MAXWELL_CACHE_DIR`); or
+`samples:file.wasm`, a bundled module. Nothing is downloaded.
 """
 
 from __future__ import annotations
@@ -25,18 +24,14 @@ _SAMPLES: Final = "samples"
 
 
 def resolve_module(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None = None) -> Path:
-    """Returns the file that a module reference names; it exists.
+    """Resolves a module reference to an existing file.
 
-    Args:
-        ref: a path, `pypi:package/file.wasm`, `cache:path/file.wasm` or `samples:file.wasm`. A
-            file of a package may be named by the end of its path, as far as it is unique.
-        base_dir: folder that a relative path starts from: the fleet file's.
-        environ: the environment; the process's own when None.
+    Relative paths start at `base_dir`. A file in a package may be named by a unique path suffix.
 
     Raises:
-        ModuleError: MX1100 for a malformed reference, MX1101 when a path names no file, MX1102
-            when the package is not installed, MX1103 when it has no such file or several, MX1104
-            for an unknown sample.
+        ModuleError: MX1100 for a malformed reference, MX1101 for a missing file, MX1102 for a
+            missing package, MX1103 for a missing or ambiguous package file, MX1104 for an unknown
+            sample.
     """
     scheme, colon, rest = ref.partition(":")
     if not ref or "\0" in ref:
@@ -62,16 +57,13 @@ def resolve_module(ref: str, base_dir: Path, *, environ: Mapping[str, str] | Non
 
 
 def resolve_folder(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None = None) -> Path:
-    """Returns the folder that a fleet names for a guest to see; it exists.
+    """Resolves a path, `cache:` or `pypi:` reference to an existing directory.
 
-    Args:
-        ref: a path, `cache:path`, or `pypi:package/folder`, where the folder may be named by the
-            end of its path; of several the one nearest to the top is meant.
-        base_dir: folder that a relative path starts from: the fleet file's.
-        environ: the environment; the process's own when None.
+    Relative paths start at `base_dir`. A directory in a package may be named by a path suffix; the
+    shallowest match wins.
 
     Raises:
-        ModuleError: MX1100 to MX1103, as `resolve_module`.
+        ModuleError: MX1100 to MX1103, as for `resolve_module`.
     """
     scheme, colon, rest = ref.partition(":")
     variables = os.environ if environ is None else environ
@@ -89,15 +81,10 @@ def resolve_folder(ref: str, base_dir: Path, *, environ: Mapping[str, str] | Non
 
 
 def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None = None) -> Path:
-    """Returns a file that a fleet names for the host to read; it exists.
-
-    Args:
-        ref: a path, or `cache:path`.
-        base_dir: folder that a relative path starts from: the fleet file's.
-        environ: the environment; the process's own when None.
+    """Resolves a path relative to `base_dir`, or a `cache:` reference, to an existing file.
 
     Raises:
-        ModuleError: MX1100 for a malformed path, MX1101 when it names no file.
+        ModuleError: MX1100 for a malformed path, MX1101 for a missing file.
     """
     scheme, colon, rest = ref.partition(":")
     if colon and scheme == "cache":
@@ -112,11 +99,10 @@ def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None 
 
 
 def cache_dir(environ: Mapping[str, str]) -> Path:
-    """Returns Maxwell's cache folder.
+    """Returns Maxwell's cache directory.
 
-    That is `$MAXWELL_CACHE_DIR`, which may be relative to the current folder; else, when this
-    package lies in a checkout, the checkout's `.cache/maxwell`, where `make` prepares the inputs of
-    the example fleet; else the user's.
+    In order of precedence: `$MAXWELL_CACHE_DIR`, which may be relative; `.cache/maxwell` in a
+    source checkout, where `make` prepares the example inputs; the user's cache directory.
     """
     given = environ.get(CACHE_VARIABLE, "")
     if given:
@@ -130,10 +116,10 @@ def cache_dir(environ: Mapping[str, str]) -> Path:
 
 
 def make_cache(folder: Path) -> None:
-    """Makes the cache folder, or a folder in it, and writes a file there to see that it can.
+    """Creates a cache directory and checks that it is writable.
 
     Raises:
-        ConfigError: MX1017 when it cannot be written to.
+        ConfigError: MX1017 if it is not writable.
     """
     import tempfile
 
@@ -171,12 +157,12 @@ def _from_path(ref: str, base_dir: Path) -> Path:
 
 
 def _normal(path: Path) -> Path:
-    """Returns the path without `..`, which may lead through links; others stay as written."""
+    """Resolves a path only if it contains `..`, which may cross a symlink."""
     return path.resolve() if ".." in path.parts else path
 
 
 def _start_hint(ref: str, base_dir: Path) -> str:
-    """Says where a path of a fleet starts from."""
+    """Returns an error hint that names the base directory of relative paths."""
     if Path(ref).expanduser().is_absolute():
         return "the path is absolute: check it"
     return f"relative paths start from {base_dir}"

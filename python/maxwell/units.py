@@ -1,12 +1,11 @@
-"""Quantities with units: text in, integers out, and back again for people.
+"""Parses and formats quantities with units.
 
-Maxwell counts energy in microjoules, power in milliwatts, time in nanoseconds, memory in bytes and
-money in millionths of a dollar. A bare number is refused everywhere, since 5 could be joules or
-watt-hours. Parsing is exact (decimal arithmetic); a text finer than the unit counted in is refused,
-never rounded. Digits may stand in groups of three (`10 000 J`, `10_000 J`); a comma is refused,
-since half of the world writes 1,500 for one and a half.
+Values are integers: microjoules, milliwatts, nanoseconds, bytes and microdollars. Numbers without a
+unit are rejected as ambiguous. Parsing is exact, so excess precision is an error and is never
+rounded. Digits may be grouped (`10 000 J`, `10_000 J`), but commas are rejected because their
+meaning depends on the locale.
 
-Formatting for people keeps three significant digits, rounded half up; `exact=True` keeps all.
+Formatting rounds half up to three significant digits unless `exact=True`.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _QUANTITY: Final = re.compile(
     re.ASCII,
 )
 _COMMAS: Final = re.compile(r"(?P<number>[+-]?\d(?:[\d.,_' ]*\d)?)\s*(?P<unit>[^\W\d_]*)", re.ASCII)
-"""What is a number to somebody, though not here."""
+"""Matches numbers with unsupported separators, to provide a specific hint."""
 _SIGN: Final = re.compile(r"\$\s*([^$]+)|([^$]+?)\s*\$")
 _SPAN: Final = re.compile(r"(?:\d+(?:\.\d+)?\s*[a-z]+\s*){2,6}", re.ASCII)
 _SPAN_PART: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)", re.ASCII)
@@ -82,7 +81,7 @@ _MEANT: Final = {
     "dollar": "USD",
     "dollars": "USD",
 }
-"""Other words for units, of which none could be another unit."""
+"""Unambiguous aliases for units."""
 _BYTES: Final[dict[str, int]] = {
     "B": 1,
     "KiB": 2**10,
@@ -176,7 +175,7 @@ def parse_cost_microusd(text: str | float, *, what: str) -> int:
 
 
 def format_energy(uj: int, *, exact: bool = False) -> str:
-    """Returns an energy for people, such as `12.3 J`; signed.
+    """Formats a signed energy for display, such as `12.3 J`.
 
     >>> format_energy(12_345_678), format_energy(-1500), format_energy(20_000_000)
     ('12.3 J', '-1.5 mJ', '20 J')
@@ -189,7 +188,7 @@ def format_energy(uj: int, *, exact: bool = False) -> str:
 
 
 def format_power(mw: int, *, exact: bool = False) -> str:
-    """Returns a power for people, such as `3.2 W`; signed.
+    """Formats a signed power for display, such as `3.2 W`.
 
     >>> format_power(3200)
     '3.2 W'
@@ -198,7 +197,7 @@ def format_power(mw: int, *, exact: bool = False) -> str:
 
 
 def format_bytes(n: int, *, exact: bool = False) -> str:
-    """Returns a memory size for people, such as `64 MiB`.
+    """Formats a memory size for display, such as `64 MiB`.
 
     >>> format_bytes(64 << 20), format_bytes(1536)
     ('64 MiB', '1.5 KiB')
@@ -207,7 +206,7 @@ def format_bytes(n: int, *, exact: bool = False) -> str:
 
 
 def format_duration(ns: int, *, exact: bool = False) -> str:
-    """Returns a duration for people, such as `1.5 s` or `75 s`; minutes from 600 s on.
+    """Formats a duration for display, switching to minutes at 600 s.
 
     >>> format_duration(75 * 10**9), format_duration(250_000)
     ('75 s', '250 µs')
@@ -221,13 +220,13 @@ def format_duration(ns: int, *, exact: bool = False) -> str:
 
 
 def format_cost(microusd: int, *, exact: bool = False) -> str:
-    """Returns money for people, in dollars however little it is; signed.
+    """Formats a signed cost for display, always in dollars.
 
     >>> format_cost(500_000), format_cost(1_234_567), format_cost(12_345), format_cost(7)
     ('0.50 USD', '1.23 USD', '0.0123 USD', '0.000007 USD')
     """
     size = abs(microusd)
-    # Three digits of what is there, and cents at least.
+    # Three significant digits, and at least two decimal places.
     places = 6 if exact else min(6, max(2, 9 - len(str(size))))
     unit = 10 ** (6 - places)
     scaled = (size * 2 + unit) // (2 * unit)  # rounded half up
@@ -304,7 +303,7 @@ def _beyond(text: str, kind: str, what: str, value_max: int) -> ConfigError:
 
 
 def _plain(text: str) -> str:
-    """Strips the text, and writes both micro signs as `u` and every kind of blank as one."""
+    """Normalizes whitespace and replaces both micro signs with `u`."""
     return " ".join(text.split()).replace("\u00b5", "u").replace("\u03bc", "u")
 
 
@@ -320,12 +319,12 @@ def _span_parts(text: str) -> list[str]:
 
 
 def _meant(unit: str) -> str:
-    """Returns the unit that a word stands for, whose case matters in single letters only."""
+    """Resolves a unit alias. Only single-letter aliases are case-sensitive."""
     return _MEANT.get(unit.lower() if len(unit) > 1 else unit, unit)
 
 
 def _separators_hint(number: str, unit: str) -> str:
-    """Says how to write a number that has commas, or points between its digits."""
+    """Suggests how to rewrite a number that has unsupported separators."""
     whole = re.sub(r"[^\d+-]", "", number)
     head, mark, tail = re.sub(r"[_' ]", "", number).rpartition("," if "," in number else ".")
     if "." in tail:  # 1,234.5
@@ -373,7 +372,7 @@ def _format_by_kind(value: int, kind: str) -> str:
 
 
 def _format(value: int, steps: tuple[tuple[str, int], ...], *, exact: bool) -> str:
-    """Writes `value` in the largest unit that leaves at least one before the point."""
+    """Formats `value` in the largest unit for which its magnitude is at least 1."""
     size = abs(value)
     index = max((i for i, (_, step) in enumerate(steps) if size >= step), default=0)
     unit, step = steps[index]

@@ -1,4 +1,4 @@
-"""Inferences in a run: money set apart, the prover, claims, orders, and what is told of them."""
+"""The inference subsystem: issues orders, runs prover jobs and pays verified claims."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
     from maxwell.node.wire import CellEvent, Message
 
 PENDING_MAX: Final = 64
-"""Jobs that wait for the prover; a further one is refused with EAGAIN."""
+"""Limit on queued prover jobs. Further calls fail with EAGAIN."""
 PENDING_BYTES_MAX: Final = 64 << 20
-"""Bytes of inputs and proofs among them."""
+"""Limit on the total size of queued inputs and proofs."""
 ACCOUNT_PENDING_NS_MAX: Final = 10_000_000_000
-"""The same of all that an account waits for, beyond one call."""
+"""Limit on an account's queued CPU time, as estimated. Its first call is exempt."""
 OUTPUT_EVENT_BYTES_MAX: Final = 16 << 10
-"""A longer output is in the events by its commitment only."""
+"""Larger outputs are logged only as a commitment."""
 _TIERS: Final = {number: tier for tier, number in TIER_NUMBERS.items()}
 
 _EAGAIN, _EALREADY, _EBADMSG, _EDQUOT, _EINVAL, _EIO = 6, 7, 9, 19, 28, 29
@@ -63,36 +63,35 @@ _ERRNOS: Final = {
     "MX1713": _ETIMEDOUT,
     "MX1714": _EALREADY,
 }
-"""What a guest sees of an error; the others are EIO."""
+"""Maps error codes to the guest's errno. All other errors become EIO."""
 
 
 class _Answered(msgspec.Struct, frozen=True, kw_only=True):
-    """An answer, its money booked."""
+    """A settled response that is ready to be sent to the guest."""
 
     entry: Entry
     id: int
     fund_credits: int
-    """Refund and payment, which the purse must be told of."""
+    """The refund plus any payment, to be added to the purse."""
     errno: int = 0
     data: bytes = b""
 
 
 class Inferences(Part):
-    """The inferences of a node.
+    """Handles the guests' order, infer and deliver calls.
 
     Args:
         host: the engine.
-        fleet: checked, with models.
-        model: prices CPU time.
-        folder: a private folder of the run.
-        environ: of the prover's process.
-        epoch_ns: of the node.
-        secret: returns 32 bytes for a purpose from the run's seed, in deterministic mode; None
-            draws them.
-        give_up: whether the user wants a deterministic run to end, though the prover works.
+        fleet: the validated configuration, including models.
+        model: converts CPU time to energy.
+        folder: a private directory for model files.
+        environ: the prover's environment.
+        epoch_ns: the node's epoch length.
+        secret: derives 32 bytes from the seed in deterministic mode; None uses random bytes.
+        give_up: returns whether the user has cancelled, to abort waiting for the prover.
 
     Raises:
-        MaxwellError: a model or the inputs of an order cannot be used.
+        MaxwellError: a model or an order's inputs are invalid.
     """
 
     hears = (Inferred,)
@@ -156,7 +155,7 @@ class Inferences(Part):
 
     @property
     def charged_uj(self) -> int:
-        """Of the prover's joules, those that processes answer for."""
+        """The prover energy attributed to processes."""
         return self._bill.charged_uj
 
     @property
@@ -169,7 +168,7 @@ class Inferences(Part):
         self.prover.close()
 
     def announce(self) -> None:
-        """Tells of every model."""
+        """Logs a `model` event for each loaded model."""
         for model in self._models.values():
             self._journal.event(
                 "model",
@@ -183,13 +182,13 @@ class Inferences(Part):
             )
 
     def terms(self, entry: Entry) -> Message:
-        """Returns what a process may have run, and what its cell takes in advance."""
+        """Returns the process's permitted models and prepayments for its spawn message."""
         return {"inference_terms": self._terms.of(entry)}
 
-    # What cells say.
+    # Guest calls.
 
     def hear(self, entry: Entry, event: CellEvent) -> None:
-        """Sets the price in advance apart and begins what a process asked."""
+        """Reserves a call's prepayment and dispatches the call."""
         if not isinstance(event, Inferred):
             raise InternalError(f"inferences hear {event!r}")
         slice_id = self._host.settle(entry).slices
@@ -324,7 +323,7 @@ class Inferences(Part):
         self._open[key] = call
         call.epoch = self._host.epoch
         if call.event.call == "deliver" and call.issued is not None:
-            # Handed in in time, and so it stays.
+            # Delivered on time, so the order must not expire during verification.
             call.issued.is_checked = True
         self.prover.ask(key, job, lane=account)
 
@@ -335,10 +334,10 @@ class Inferences(Part):
             return shapes.infer_ns(tier, batch)
         return shapes.check_ns(tier, batch)
 
-    # What the prover says.
+    # Prover results.
 
     def turn(self) -> None:
-        """Books what was done since the last turn, and hands the answers on."""
+        """Settles completed prover jobs and sends the responses."""
         if self._virtual:
             self._finish()
         for key, done in self.prover.take():
@@ -349,17 +348,16 @@ class Inferences(Part):
         for answered in ready:
             entry = answered.entry
             if entry.is_alive:
-                # The money first: the guest may spend it as soon as it runs.
+                # Fund first, since the guest may spend the credits as soon as it resumes.
                 self._host.fund(entry, answered.fund_credits)
                 fields = {"id": answered.id, "errno": answered.errno, "data": answered.data}
                 self._host.tell(entry, {"op": "answer", "pid": entry.pid, **fields})
 
     def _finish(self) -> None:
-        """Waits for all that is open and books it, in the order in which it was asked.
+        """Waits for all pending calls and settles them in request order.
 
-        In deterministic mode it must not matter how fast the prover is. When the run is
-        interrupted, what is open stays open, and its process pays for it by its model's shapes when
-        it ends.
+        This makes deterministic runs independent of prover speed. After an interrupt, the remaining
+        calls are billed at their estimated cost when their process exits.
         """
         for key in list(self._open):
             while (call := self._open.get(key)) is not None:
@@ -438,7 +436,7 @@ class Inferences(Part):
         entry, issued, signed = call.entry, call.issued, call.signed
         assert issued is not None
         assert signed is not None
-        # It cannot have expired, nor been handed to somebody else, while it was checked.
+        # An order cannot expire or be reassigned during verification.
         assert self._orders.held(entry.pid) is issued
         try:
             verified = signed.check().digest()
@@ -470,14 +468,14 @@ class Inferences(Part):
         output = call.output if issued.tier is Tier.SECRET_VECTOR else b""
         self._close(call, data=pack_paid(payment.credits, output), paid=payment.credits)
 
-    # Answers and their money.
+    # Responses and billing.
 
     def _refuse(self, entry: Entry, event: Inferred, errno: int) -> None:
-        """Answers something that cost nothing."""
+        """Rejects a call free of charge."""
         self._answer(entry, event, errno=errno)
 
     def _refuse_form(self, call: Call, code: str, why: str) -> None:
-        """Answers a delivery of no use, which no prover saw."""
+        """Rejects a malformed delivery without involving the prover, and charges a fee."""
         call.fee_credits = self._bill.fee(call.event)
         self._fail(call, code, why)
 
@@ -520,24 +518,24 @@ class Inferences(Part):
             _Answered(entry=entry, id=event.id, fund_credits=rest, errno=errno, data=data)
         )
 
-    # Ends.
+    # Expiry and process exit.
 
     def epoch(self) -> None:
-        """Takes orders back that were not delivered in time."""
+        """Expires overdue orders."""
         self._orders.expire(self._host.epoch)
 
     def let_go(self, entry: Entry) -> None:
-        """Settles what a process that ends still waited for, before its lease is closed.
+        """Settles an exiting process's pending calls before its lease is closed.
 
-        A job that is done is paid as metered, one that runs as its model's shapes say; one that did
-        not begin costs nothing, except in deterministic mode.
+        Completed jobs are billed as metered and running jobs at their estimated cost. Queued jobs
+        are free, except in deterministic mode.
         """
         self._orders.give_back(entry.pid)
         self._bill.let_go(entry)
         for key in [key for key in self._open if key[0] == entry.pid]:
             call = self._open.pop(key)
-            # The node waits for nobody: what runs is paid by its shapes, and in deterministic mode
-            # what did not begin, which is no function of the seed.
+            # Bill an estimate instead of blocking. Deterministic mode always does so, because
+            # whether a job has started depends on timing.
             done, is_running = self.prover.cancel(key)
             if is_running or self._virtual:
                 done = Done(cpu_ns=self._bill.cpu_ns(call))
@@ -547,6 +545,6 @@ class Inferences(Part):
             self._bill.note(call, _EIO, "its process ended", charged, uncollected_uj)
 
     def forget(self, entry: Entry) -> None:
-        """Drops the key that claims of a process were signed with, and which orders it had."""
+        """Discards a process's claim signing key and order history."""
         self._desk.forget(entry.pid)
         self._orders.forget(entry.pid)
