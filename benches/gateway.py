@@ -1,13 +1,12 @@
-"""What the gateway adds to a model call, beside the same call made directly.
+"""Measures the latency that the gateway adds to a model call.
 
-Goal: the gateway adds at most four times what the direct call takes to a provider that answers at
-once, and the first event of a stream is not held back. It adds at most 5 ms to a call whose output
-maximum it has to lower, the slowest path that needs no token count.
+Targets: overhead is at most four times a direct call to an instant provider, and a stream's first
+event is not delayed. Lowering the output maximum, the slowest path without a token count, adds at
+most 5 ms.
 
-Method: a client, the owner of the purse, the gateway and a provider that answers at once, each a
-process of its own on this machine. Direct calls and calls through the gateway take turns on kept
-connections; the figures are medians and 99th percentiles. A stream's first event is timed while the
-provider holds the second one back.
+Client, purse owner, gateway and provider are separate local processes. Direct and proxied calls
+alternate on persistent connections; results are medians and p99. The first event is timed while the
+provider withholds the second.
 
 `python benches/gateway.py [--smoke]`
 """
@@ -38,7 +37,7 @@ ANSWER = {"id": "1", "choices": [{"index": 0, "message": MESSAGE}], "usage": USA
 CHUNK = {"id": "1", "choices": [{"index": 0, "delta": MESSAGE}]}
 HELD_S = 0.02
 WARM_CALLS = 20
-"""The first ones open connections and load prices."""
+"""Warm-up calls, which open connections and load prices."""
 ADDED_TIMES_DIRECT = 4
 ADDED_MS_MAX = 5
 UNAFFORDABLE = {"max_completion_tokens": 10**10}
@@ -83,7 +82,7 @@ def provide(told: Connection) -> None:
 
 
 def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
-    """Makes the same calls each way in turns; tells the milliseconds of each."""
+    """Alternates calls between routes and reports latencies in milliseconds."""
     messages = [{"role": "user", "content": "two plus two? " * 100}]
     body = {"model": "gpt-4o-mini", "messages": messages, "max_completion_tokens": 100}
     found: dict[str, list[float]] = {}

@@ -20,7 +20,7 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 
 
 class Done(NamedTuple):
-    """What a command line did."""
+    """Exit code and output of a CLI invocation."""
 
     code: int
     out: str
@@ -38,9 +38,9 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.delenv(name)
     for name in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
-    # The user's own key is none of the tests' business.
+    # Do not use the user's signing key.
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(tmp_path / "data"))
-    # Nor is a node that runs on this machine.
+    # Do not connect to a real daemon on this host.
     monkeypatch.setenv("MAXWELL_NODE", str(tmp_path / "no-node"))
     return tmp_path
 

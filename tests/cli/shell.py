@@ -29,7 +29,7 @@ C_PAGE_FILES = {"agent.c": blocks(C_PAGE, "c")[0], "fleet.toml": blocks(C_PAGE, 
 
 
 class Typed(NamedTuple):
-    """A command of a page, and what became of it."""
+    """A command from the manual and its result."""
 
     command: str
     shown: str
@@ -63,14 +63,11 @@ def commands(page: str | Path) -> list[str]:
 
 
 def person(binaries: Path, home: Path | None = None) -> dict[str, str]:
-    """Returns the variables of somebody who knows nothing of Make.
-
-    With a `home` of their own they have no settings, models or keys yet.
-    """
+    """Returns an environment without Make's variables, optionally with a fresh home."""
     ours = ("MAXWELL_", "MAKE", "PYTHON", "CARGO")
     variables = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
     variables["PATH"] = f"{binaries}:{variables['PATH']}"
-    # A node that runs on this machine is none of theirs.
+    # Do not connect to a real daemon on this host.
     variables["MAXWELL_NODE"] = os.environ["MAXWELL_NODE"]
     if home is not None:
         # Only the C library, which takes a minute to compile, is kept between tests.

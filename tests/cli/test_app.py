@@ -26,7 +26,7 @@ def test_version(maxwell: Maxwell) -> None:
 
 
 def test_version_is_little_more_than_a_bare_start_of_python(tmp_path: Path) -> None:
-    """Counted in modules, of which Python itself starts with 25: a time would be the machine's."""
+    """Counts imported modules (bare Python has 25), since timings vary by host."""
     done = subprocess_maxwell("--version", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
     imported = {line.split("|")[-1].strip() for line in done.stderr.splitlines()}
     assert imported.isdisjoint(HEAVY)

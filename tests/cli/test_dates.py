@@ -51,7 +51,7 @@ def test_a_day(text: str, first: str, last: str) -> None:
     ["", "soon", "02/03/2026", "2026-02-30", "2026-13", "31 Feb", "12", "feb 2 3 4 x", "0d."],
 )
 def test_no_day(text: str) -> None:
-    """Nobody can say which of 02/03 is the month."""
+    """Ambiguous dates such as 02/03 are rejected."""
     with pytest.raises(ConfigError, match="--since: not a day") as refused:
         parse_days(text, what="--since", today=TODAY)
     assert "yesterday" in str(refused.value.hint)

@@ -23,7 +23,7 @@ TOKEN = Mint(bytes(32)).sign(
 
 @pytest.fixture
 def node(served: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> Served:
-    """A node that verbs find."""
+    """A node that the CLI discovers by default."""
     monkeypatch.setenv("MAXWELL_NODE", str(served.path))
     monkeypatch.delenv("MAXWELL_GRANT", raising=False)
     return served

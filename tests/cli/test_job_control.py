@@ -86,7 +86,7 @@ def test_a_stopped_run_that_is_killed_leaves_no_cell(tmp_path: Path) -> None:
 
 
 def test_a_pause_is_no_part_of_the_duration() -> None:
-    """Whoever stands still for longer than the run may take still has its whole time."""
+    """Time spent suspended does not count toward the run's duration."""
     pauses: list[int] = []
 
     def stand_still(*_: object) -> None:

@@ -35,13 +35,13 @@ LONG = {
     "maxwell lab thinker-vs-miner": "a minute",
     "maxwell run examples/inferences.toml": "a how-to page has it too",
 }
-"""What a page's quick test leaves out, and why."""
+"""Commands skipped in the quick test, with reasons."""
 NODE_PAGE = "how-to/run-a-node.md"
-"""Its reader has left a node in another terminal."""
+"""The page assumes a running daemon."""
 AWAY_PAGE = "how-to/use-a-node-from-another-machine.md"
-"""Its reader is on another machine than that."""
+"""The page assumes a remote daemon."""
 GRANT_PAGE = "how-to/hand-over-energy.md"
-"""Its reader has one that can pay for models."""
+"""The page assumes a daemon that can pay for model calls."""
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 
 WHOLE = {
@@ -101,7 +101,7 @@ def node(environment: dict[str, str], *options: str) -> Generator[None]:
 
 
 def check(page: str, folder: Path, without: dict[str, str]) -> None:
-    """Follows a page as somebody who has the program, its examples and a key of a provider."""
+    """Runs a page's commands with the examples and a provider key available."""
     here, home = folder / "here", folder / "home"
     here.mkdir()
     home.mkdir()
@@ -127,7 +127,7 @@ def check(page: str, folder: Path, without: dict[str, str]) -> None:
     refused = refusal()
     for step in done:
         if refused is not None and refused.message in step.output:
-            continue  # this kernel confines nothing, and the program says so
+            continue  # The kernel does not support sandboxing.
         assert not step.fault, (step.command, step.code, step.output[-3_000:])
 
 

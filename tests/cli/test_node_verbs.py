@@ -32,7 +32,7 @@ __all__ = ["child", "served"]
 
 @pytest.fixture
 def node(served: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> Served:
-    """A node that verbs find."""
+    """A node that the CLI discovers by default."""
     monkeypatch.setenv("MAXWELL_NODE", str(served.path))
     return served
 
@@ -113,7 +113,7 @@ def test_processes_are_funded_rebid_and_ended(node: Served, maxwell: Maxwell) ->
     assert maxwell("bid", "a").code == 2
     idle = maxwell("bid", "a", "0.5").out
     assert "bids 0.500, below the lowest price of 1.000: it gets no slice" in idle
-    # Who is not there does not keep the others alive.
+    # An unknown name does not prevent killing the other processes.
     done = maxwell("kill", "nobody", "a", "b", "--reason", "enough")
     assert (done.code, done.out) == (1, "a\nb\n")
     assert "MX2002" in done.err
@@ -348,7 +348,7 @@ def test_events_are_told_as_they_happen(node: Served) -> None:
         readers = [threading.Thread(target=read, args=(client,)) for client in (text, lines)]
         for reader in readers:
             reader.start()
-        # Nothing tells when somebody follows: it happens until both have heard of it.
+        # Subscription is not observable, so repeat until both subscribers get the event.
         count = 0
         while any(reader.is_alive() for reader in readers):
             node.engine.add(f"p{(count := count + 1)}")

@@ -242,7 +242,7 @@ def test_a_command_line_that_makes_no_sense(
 
 @pytest.mark.parametrize("name", ["x.toml", "x.wasm", "x"])
 def test_what_is_no_regular_file_is_refused(tmp_path: Path, name: str) -> None:
-    """A pipe that nobody writes to, and a device without an end: neither may be waited for."""
+    """Neither a FIFO without a writer nor an endless device may cause a hang."""
     os.mkfifo(tmp_path / name)
     assert_refused(maxwell("run", name, cwd=tmp_path), 2 if "toml" in name else 127)
     (tmp_path / name).unlink()
@@ -290,7 +290,7 @@ def test_output_that_is_not_utf8(tmp_path: Path) -> None:
 
 
 def test_a_gigabyte_of_output(tmp_path: Path) -> None:
-    """It is bounded, charged, counted and visible: kept + lost is what was printed."""
+    """Output is capped and charged; retained plus dropped bytes equal bytes written."""
 
     module = REPOSITORY / "build/guests/chatty.wasm"
     (tmp_path / "f.toml").write_text(
@@ -340,7 +340,7 @@ def test_a_reader_that_goes_away(tmp_path: Path, unbuffered: str) -> None:
 
 
 def test_a_disk_that_fills_up(tmp_path: Path) -> None:
-    """64 KiB for the run's folder: the run goes on, and what is missing is said."""
+    """With 64 KiB of disk space, the run continues and reports what was lost."""
     import subprocess
 
     small = tmp_path / "small"

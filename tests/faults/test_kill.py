@@ -116,7 +116,7 @@ def test_a_killed_cell_loses_its_processes_and_nobody_elses(
 
 
 def test_deaths_of_cells_do_not_add_up_to_an_end(tmp_path: Path) -> None:
-    """One cell killed whenever it is there again; the other one's processes never notice."""
+    """Repeatedly killing one cell does not affect processes on the other."""
     killed: list[int] = []
 
     def kill_last(view: NodeView) -> bool:
@@ -257,7 +257,7 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
 
 
 def assert_receipts_hold_as_far_as_they_go(cwd: Path) -> None:
-    """What was signed before the kill verifies; that the rest is missing is the violation."""
+    """Asserts that existing receipts verify and the audit reports the truncation."""
     done = maxwell("audit", "run", cwd=cwd)
     assert_refused(done, 1, "MX1611", "summary.cbor is missing")
     assert b"receipts  ok " in done.out
@@ -286,7 +286,7 @@ def test_a_killed_parent_takes_idle_cells_along(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
-    """99,999 functions take seconds to compile; whoever asked for it is gone meanwhile."""
+    """Kills the parent during a slow compilation of 99,999 functions."""
     (tmp_path / "x.wasm").write_bytes(slow_module())
     cache = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     with started("run", "x.wasm", cwd=tmp_path, env=cache) as child:
@@ -300,8 +300,7 @@ def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_an_admission_process_dies_with_its_parent() -> None:
-    """Goal: not even one that hangs is left. Method: a parent whose helper asks as admission does
-    and then sleeps is killed; a helper that comes too late sees that its parent has gone."""
+    """A hung admission process dies with its parent, even if it starts too late."""
     helper = (
         "import os, time; from maxwell.node.admit import die_with_parent; "
         "print(os.getpid(), die_with_parent(os.getppid()), die_with_parent(1 << 30), flush=True); "
@@ -341,8 +340,7 @@ def test_an_interrupted_fleet_settles_first(tmp_path: Path, number: signal.Signa
 
 
 def test_a_terminal_interrupts_the_whole_group(tmp_path: Path) -> None:
-    """Ctrl-C reaches the parent and, if they were in its group, the cells: these must not die of
-    it before the parent has settled."""
+    """Ctrl-C must not kill the cells before the parent has settled accounts."""
     (tmp_path / "f.toml").write_text(ENDLESS)
     code = "import sys; from maxwell.cli import main; sys.exit(main())"
     with (tmp_path / "err").open("wb") as err:

@@ -31,7 +31,7 @@ KILOJOULE = 1_000_000_000
 
 
 class _Thread:
-    """Stands for the gateway's process."""
+    """Runs the gateway in a thread in place of a subprocess."""
 
     pid = os.getpid()
 
@@ -108,7 +108,7 @@ def provider() -> Iterator[Provider]:
 
 @pytest.fixture
 def start(provider: Provider) -> StartRun:
-    """Returns what starts a run: `with start(Purse(...)) as run`."""
+    """Returns a run factory: `with start(Purse(...)) as run`."""
 
     @contextmanager
     def started(purse: Purse, environ: dict[str, str] | None = None, **options: Any) -> Any:

@@ -138,7 +138,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class Provider(ThreadingHTTPServer):
-    """What reached it, and how many calls it had at once."""
+    """A mock provider that records requests and their concurrency."""
 
     daemon_threads = True
     request_queue_size = 128
@@ -339,7 +339,7 @@ EVENTS = {
 
 @contextmanager
 def serving() -> Iterator[Provider]:
-    """Has a provider answer from a thread of its own."""
+    """Runs the mock provider in a background thread."""
     server = Provider()
     thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
