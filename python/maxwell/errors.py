@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
 CHOICES_MAX: Final = 32
-"""Names that a hint lists."""
+"""Maximum number of names listed in a hint."""
 WORD_LENGTH_MAX: Final = 64
-"""A longer word is not looked for among the known ones."""
+"""Longer words get no spelling suggestion."""
 
 
 class MaxwellError(Exception):
@@ -33,7 +33,7 @@ class MaxwellError(Exception):
 
     default_code: ClassVar[str] = "MX1900"
     exit_code: ClassVar[int] = 125
-    """What the command line exits with, see the table of exit codes in the documentation."""
+    """The CLI exit code for this error; see the exit code table in the manual."""
 
     code: str
     message: str
@@ -47,7 +47,7 @@ class MaxwellError(Exception):
         super().__init__(message)
 
     def with_more(self, others: Sequence[MaxwellError]) -> Self:
-        """Returns this error with others that were found with it; a traceback shows them too."""
+        """Attaches related errors, which also appear in tracebacks, and returns this error."""
         self.more = tuple(others)
         self.__notes__ = [f"also: {other.message}" for other in others]
         return self
@@ -62,7 +62,7 @@ def _rebuild(kind: type[MaxwellError], message: str, code: str, hint: str | None
 
 
 class ConfigError(MaxwellError):
-    """What the user asked for is not possible as written: a file, an option or a value."""
+    """A configuration file, option or value is invalid."""
 
     default_code = "MX1000"
     exit_code = 2
@@ -76,7 +76,7 @@ class ModuleError(ConfigError):
 
 
 class NodeError(MaxwellError):
-    """A node that stays up is not there, or does not do what was asked."""
+    """The daemon is unreachable or rejected a request."""
 
     default_code = "MX2000"
     exit_code = 1
@@ -104,33 +104,33 @@ class GuestBankrupt(GuestError):
 
 
 class GuestOutOfMemory(GuestError):
-    """The guest hit its memory limit and ended for it."""
+    """The guest was terminated for exceeding its memory limit."""
 
     default_code = "MX1203"
     exit_code = 137
 
 
 class LedgerError(MaxwellError):
-    """The ledger refused an entry; nothing was booked."""
+    """The ledger rejected an entry and is unchanged."""
 
     default_code = "MX1300"
 
 
 class InsufficientEnergy(LedgerError):
-    """The paying side holds fewer credits than the booking asks for; nothing was booked."""
+    """The payer has insufficient credits. The ledger is unchanged."""
 
     default_code = "MX1301"
 
 
 class BadReceipt(LedgerError):
-    """A receipt, or the folder of a run, does not verify: it is not what its node signed."""
+    """A receipt or run directory does not match what its node signed."""
 
     default_code = "MX1600"
     exit_code = 1
 
 
 class GrantError(LedgerError):
-    """A grant is not good for what its holder wants."""
+    """A grant does not authorize the requested operation."""
 
     default_code = "MX1620"
     exit_code = 1
@@ -149,7 +149,7 @@ class AuctionError(MaxwellError):
 
 
 class LabError(MaxwellError):
-    """An experiment of `maxwell lab` could not be run to its end."""
+    """A `maxwell lab` experiment failed to complete."""
 
     default_code = "MX1950"
 
@@ -161,7 +161,7 @@ class ProofError(MaxwellError):
 
 
 class HeatError(MaxwellError):
-    """A heat node could not start or speak as asked."""
+    """A thermal control node failed to start or communicate."""
 
     default_code = "MX1800"
 
@@ -179,7 +179,7 @@ class InternalError(MaxwellError):
 
 
 def error_of(code: str, message: str, *, hint: str | None = None) -> MaxwellError:
-    """Returns the error that a code stands for: of its own class, else of its subject's.
+    """Builds the exception for an error code, falling back to its category's class.
 
     >>> type(error_of("MX1301", "too little")).__name__, type(error_of("MX1109", "x")).__name__
     ('InsufficientEnergy', 'ModuleError')
@@ -190,7 +190,7 @@ def error_of(code: str, message: str, *, hint: str | None = None) -> MaxwellErro
 
 
 def _kinds(kind: type[MaxwellError]) -> Iterator[type[MaxwellError]]:
-    """Yields a class, then those below it."""
+    """Yields a class and all its subclasses, recursively."""
     yield kind
     for below in kind.__subclasses__():
         yield from _kinds(below)
@@ -796,4 +796,4 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "it with the run's seed, its fleet file and `events.jsonl`."
     ),
 }
-"""One paragraph a code. A test checks that every code that the sources raise is here."""
+"""Explanations by error code. A test checks that every code in the sources has one."""
