@@ -102,6 +102,12 @@ class NodeMode(Mode):
 
         arguments = ("wait", run.name, "--json", "--node", self.home.state)
         waited = cli(*arguments, invariant=is_not_restarted_forever)
+        # `wait` may return after each attempt. Only the last one is reported twice.
+        while run.job.restart:
+            previous, waited = waited, cli(*arguments, invariant=is_not_restarted_forever)
+            if waited == previous:
+                break
+            assert all(job["restarts"] <= RESTARTS_MAX for job in json.loads(waited.out))
         done = attached or waited
         records = json.loads(waited.out or "[]")
         assert records, done.err

@@ -85,6 +85,10 @@ class Result:
         local_uj = int(self.record["energy_uj"]) if self.run.job.module else self.cpu_uj(cpu_ns)
         return local_uj + self.billed("energy_uj")
 
+    @property
+    def slice_uj(self) -> int:
+        return self.cpu_uj(PREEMPTION_CPU_NS)
+
     def cpu_uj(self, cpu_ns: int) -> int:
         return cpu_ns * self.core_power_mw // 1_000_000
 
@@ -117,7 +121,7 @@ class Result:
             if outcome == "finished":
                 assert self.record["exit_code"] == expected
             self._verify_model_bill(crashed=crashed)
-            self._verify_cpu_bill()
+            self._verify_cpu_bill(crashed=crashed)
             self.mode.audit(self.run)
         except AssertionError as error:
             errors = {call["text"] for call in self.run.events("call") if call["status"] != 200}
@@ -136,7 +140,7 @@ class Result:
         if job.energy_max:
             limit_uj = millionths(job.energy_max)
             assert self.billed("energy_uj") <= limit_uj
-            assert self.drawn_uj <= limit_uj + self.cpu_uj(PREEMPTION_CPU_NS)
+            assert self.drawn_uj <= limit_uj + self.slice_uj
             assert int(self.record.get("energy_max_uj", -1)) == limit_uj
 
     def _verify_model_bill(self, *, crashed: bool) -> None:
@@ -160,13 +164,16 @@ class Result:
         if tariff_lines == lines:
             assert self.billed("energy_uj") == tariff_uj
 
-    def _verify_cpu_bill(self) -> None:
-        """A record's `energy_uj` is that of the job's last attempt."""
-        starts = self.run.events("start")
-        if self.run.job.module or self.run.job.restart:
-            return
-        assert len(starts) == 1
-        total_ns = self.run.events()[-1]["cpu_ns"]
+    def _verify_cpu_bill(self, *, crashed: bool) -> None:
+        """A record's `energy_uj` covers the last attempt; `used_uj` covers the whole job."""
         low_uj = self.cpu_uj(self.run.cpu_ns()) * (1 - METERING_TOLERANCE)
+        if self.run.job.module:
+            return
+        if self.run.job.restart:
+            cpu_uj = self.record["used_uj"] - self.billed("energy_uj")
+            assert crashed or cpu_uj >= low_uj
+            return
+        assert len(self.run.events("start")) == 1
+        total_ns = self.run.events()[-1]["cpu_ns"]
         high_uj = self.cpu_uj(total_ns + UNJOURNALED_CPU_NS) * (1 + METERING_TOLERANCE)
         assert low_uj <= int(self.record["energy_uj"]) <= high_uj

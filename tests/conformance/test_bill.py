@@ -64,7 +64,7 @@ def verify_overrun(mode, model, **limit):
     runaway = chat(prompt(output_tokens=16_000, ignore_maximum=True), model=model, max_tokens=100)
     plan = [runaway, ignore_refusal(chat(model=model, max_tokens=1))]
     result = mode.run(Job(plan, **limit)).verify("bankrupt", overrun=True)
-    assert result.statuses == [200, 402]
+    assert len(result.invoice.lines) == 1
     for text in (result.summary, mode.why(result.run), mode.audit(result.run)):
         assert "overrun" in text.replace(str(mode.root), "")
     return result
@@ -73,11 +73,13 @@ def verify_overrun(mode, model, **limit):
 def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     result = verify_overrun(mode, "gpt-4o", spend_max="0.05USD")
     assert result.billed("overrun_microusd") == result.invoice.total_microusd - 50_000
+    assert result.statuses == [200, 402]
     assert "0.16" in result.summary
 
 
 @extended
 def test_energy_above_the_energy_limit_is_an_overrun(private_mode):
+    """The job has no energy left for CPU time, so it may be stopped before its second call."""
     result = verify_overrun(private_mode(), steps.TARIFF_MODEL, energy_max="1kJ")
     # CPU time and the reserve for a graceful shutdown also come out of the limit.
     assert 15_000e6 <= result.billed("overrun_uj") <= 15_110e6

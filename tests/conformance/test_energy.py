@@ -9,7 +9,6 @@ from conformance import extended, only
 from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import DAEMON_MODES
-from conformance.result import PREEMPTION_CPU_NS
 from conformance.steps import PAUSE, call_drawing, on_sigterm, parallel, sleep, spin
 from support import guests
 
@@ -29,7 +28,7 @@ def spinning_module(tmp_path):
 def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds="3J", services=()))
     result.verify("bankrupt")
-    assert result.drawn_uj <= millionths("3J") + result.cpu_uj(PREEMPTION_CPU_NS)
+    assert result.drawn_uj <= millionths("3J") + result.slice_uj
 
 
 def test_energy_max_covers_calls_and_cpu_together(mode):
@@ -128,4 +127,4 @@ def test_inherited_signal_mask_does_not_disable_preemption(private_mode, spinnin
     with blocked_signals():
         result = private_mode().run(Job(module=spinning_module, funds="1J"))
     result.verify("bankrupt")
-    assert result.drawn_uj <= millionths("1J") + result.cpu_uj(PREEMPTION_CPU_NS)
+    assert result.drawn_uj <= millionths("1J") + result.slice_uj

@@ -12,10 +12,10 @@ from support.program import await_true
 
 LIMITS = pytest.mark.parametrize(
     ("call", "limit"),
-    [(one_cent_call(), {"spend_max": "0.10USD"}), (call_drawing(100), {"energy_max": "1kJ"})],
+    [(one_cent_call(), {"spend_max": "0.10USD"}), (call_drawing(100), {"energy_max": "1.15kJ"})],
     ids=["spend_max", "energy_max"],
 )
-"""Each limit pays for ten of its calls."""
+"""Each limit pays for ten of its calls. A tenth of an energy limit is reserved for shutdown."""
 SIGNALS = pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL], ids=lambda s: s.name)
 
 
@@ -45,7 +45,8 @@ def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
 def test_energy_max_spans_restarts_of_a_module(mode):
     job = Job(module="samples:spin.wasm", funds="1J", energy_max="2.5J", restart="always")
     result = mode.run(job).verify("bankrupt")
-    assert result.record["restarts"] == 2
+    assert millionths("2.4J") <= result.record["used_uj"] <= millionths("2.5J") + result.slice_uj
+    assert result.record["paid_credits"] <= millionths("0.6J"), "the last attempt gets the rest"
 
 
 @extended

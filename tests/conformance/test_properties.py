@@ -81,10 +81,13 @@ def check_random_job(mode, mode_name, seed):
         [random_attempt(random) for _ in range(restarts)],
         services=SERVICES,
         funds=random.choice([None, "10MJ"]),
-        spend_max=f"{10 ** random.uniform(-1.3, 0.4):.6f}USD",
+        spend_max=f"{10 ** random.uniform(-1.3, 0.4) + restarts / 2:.6f}USD",
         restart="always" if restarts else None,
     )
-    result = mode.run(job).verify("bankrupt")
+    result = mode.run(job)
+    # An earlier attempt that reaches the limit handles the refusal, exits 0 and is not restarted.
+    result.verify("finished" if result.run.events()[-1].get("code") == 0 else "bankrupt")
+    assert 402 in result.statuses
     assert len(result.invoice.lines) >= 2
     rejected = [call["text"] for call in result.run.events("call") if call["status"] in (400, 404)]
     assert [text for text in rejected if "The request failed." not in text] == []

@@ -113,7 +113,7 @@ class Workload:
         os.write(1, f"{text}\n".encode())
 
     def exit(self, code):
-        self.log("exit")
+        self.log("exit", code=code)
         os._exit(code)
 
 
