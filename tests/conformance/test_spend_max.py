@@ -96,12 +96,14 @@ def test_answer_truncated_by_the_limit_is_reported(mode):
     ],
     ids=["spend_max", "energy_max"],
 )
-def test_hinted_limit_is_sufficient_and_tight(mode, option, limit, plan):
+def test_hinted_limit_is_sufficient_and_tight(mode, mode_name, option, limit, plan):
     job = Job(plan, funds=None, **{option: limit})
     refused = mode.run(job).verify("bankrupt")
     pattern = option.replace("_", "[-_]") + r'[ ="]+([\d.]+) ?(USD|[kM]?J)'
-    hints = ["".join(found) for found in re.findall(pattern, refused.summary)]
-    assert hints, refused.summary
+    # A fleet's summary refers to `maxwell why` for each process.
+    text = " ".join(mode.why(refused.run).split()) if mode_name == "fleet" else refused.summary
+    hints = ["".join(found) for found in re.findall(pattern, text)]
+    assert hints, text
     hint = max(hints, key=millionths)
     result = mode.run(replace(job, **{option: hint})).verify("finished")
     assert result.statuses == [200] * len(plan)
