@@ -129,7 +129,7 @@ def test_help_is_a_verb_too(maxwell: Maxwell) -> None:
 
 def test_the_defaults_are_in_the_help(maxwell: Maxwell) -> None:
     text = " ".join(maxwell("run", "--help").out.split())
-    assert "[default: 10J for a module;" in text
+    assert "else 10J; what a fleet file says]" in text
     assert "[default: runs/NAME-N; none for a module]" in text
     assert "an earlier run in it is replaced" in text
 

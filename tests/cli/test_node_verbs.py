@@ -246,8 +246,7 @@ def test_the_commands_of_a_fleet_work_in_its_folder(
     (here / "fleet/f.toml").write_text(text)
     done = maxwell("submit", "fleet/f.toml")
     assert done.code == 0, done.err
-    submit = node.engine.verbs[-1]
-    assert isinstance(submit, verbs.Submit)
+    submit = [verb for verb in node.engine.verbs if isinstance(verb, verbs.Submit)][-1]
     assert [p.folder for p in submit.processes] == [here / "fleet", here / "fleet/data"]
 
 
@@ -264,7 +263,7 @@ def test_an_attached_process_has_input_output_and_exit_code(node: Served) -> Non
         node.engine.end("cat", exit_code=7)
         out, err = client.communicate(timeout=HANG_S)
     assert (client.returncode, out) == (7, b"\x00out\xff")
-    assert err.startswith(b"err\nmaxwell: cat finished (exit code 7) after 1.5 s\n")
+    assert err.startswith(b"err\nmaxwell: the bill of cat\n")
     assert err.endswith(b"maxwell: burned 900 mJ; paid 1.00 J\n")
     typed = b"".join(verb.data for verb in node.engine.verbs if isinstance(verb, verbs.Input))
     assert typed == b"typed"

@@ -175,6 +175,8 @@ class SmallEngine:
                 return verbs.Processes([p for p in known.values() if verb.all or p.outcome is None])
             case verbs.Find():
                 return verbs.Processes([known[verb.name]])
+            case verbs.Explain(bill=True):
+                return verbs.Text(f"the bill of {verb.name}\n")
             case verbs.Explain():
                 return verbs.Text(f"{verb.name} lives\n")
             case verbs.Submit():
