@@ -263,8 +263,7 @@ def test_an_attached_process_has_input_output_and_exit_code(node: Served) -> Non
         node.engine.end("cat", exit_code=7)
         out, err = client.communicate(timeout=HANG_S)
     assert (client.returncode, out) == (7, b"\x00out\xff")
-    assert err.startswith(b"err\nmaxwell: the bill of cat\n")
-    assert err.endswith(b"maxwell: burned 900 mJ; paid 1.00 J\n")
+    assert err == b"err\nmaxwell: the bill of cat\n"
     typed = b"".join(verb.data for verb in node.engine.verbs if isinstance(verb, verbs.Input))
     assert typed == b"typed"
 
