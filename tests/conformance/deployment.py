@@ -26,6 +26,7 @@ SETTINGS = ("MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_NODE", "MAXWELL_ME
 def spawn(*arguments: object, environ: dict[str, str] | None = None, **options) -> subprocess.Popen:
     clean = {name: value for name, value in environment().items() if name in INHERITED + SETTINGS}
     clean |= {"MAXWELL_TARIFF": str(Path(__file__).with_name("tariff.toml")), "LC_ALL": "C.UTF-8"}
+    clean["COLUMNS"] = "1000"  # Scenarios match whole lines.
     command = [sys.executable, "-m", "maxwell", *map(str, arguments)]
     return subprocess.Popen(
         command, env=clean | (environ or {}), stdin=subprocess.DEVNULL, **options

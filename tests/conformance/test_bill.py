@@ -1,11 +1,14 @@
 """The bill equals the provider's invoice and the kernel's CPU accounting."""
 
+import re
+
 import pytest
 
 from conformance import extended, only, steps
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES, CommandMode
 from conformance.steps import chat, ignore_refusal, message, parallel, prompt, response
+from support.program import await_true
 from support.provider import ANSWER, KEYS
 
 
@@ -65,8 +68,11 @@ def verify_overrun(mode, model, **limit):
     plan = [runaway, ignore_refusal(chat(model=model, max_tokens=1))]
     result = mode.run(Job(plan, **limit)).verify("bankrupt", overrun=True)
     assert len(result.invoice.lines) == 1
-    for text in (result.summary, mode.why(result.run), mode.audit(result.run)):
+    for text in (result.summary, mode.why(result.run)):
         assert "overrun" in text.replace(str(mode.root), "")
+    # A running daemon signs its records in batches, and its audit also lists other jobs.
+    listed = re.compile(rf"^(?=.*overrun).*\b{result.run.name}\b", re.MULTILINE)
+    await_true("the audit lists it", lambda: listed.search(mode.audit(result.run)), within_s=60)
     return result
 
 
@@ -78,9 +84,9 @@ def test_cost_above_the_dollar_limit_is_an_overrun(mode):
 
 
 @extended
-def test_energy_above_the_energy_limit_is_an_overrun(private_mode):
+def test_energy_above_the_energy_limit_is_an_overrun(mode):
     """The job has no energy left for CPU time, so it may be stopped before its second call."""
-    result = verify_overrun(private_mode(), steps.TARIFF_MODEL, energy_max="1kJ")
+    result = verify_overrun(mode, steps.TARIFF_MODEL, energy_max="1kJ")
     # CPU time and the reserve for a graceful shutdown also come out of the limit.
     assert 15_000e6 <= result.billed("overrun_uj") <= 15_110e6
 

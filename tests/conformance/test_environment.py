@@ -1,5 +1,6 @@
 """Keys from files are counted, and nothing goes uncounted or unlimited without a warning."""
 
+import re
 import resource
 
 import pytest
@@ -60,7 +61,8 @@ def test_ways_around_the_gateway_are_named(mode, dotenv):
 @only(*DAEMON_MODES)
 def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
     def warns(**options):
-        return "--energy-max" in mode.run(Job(funds="20J", **options)).verify("finished").summary
+        result = mode.run(Job(funds="20J", **options)).verify("finished")
+        return re.search("warning: .*--energy-max", result.done.err)
 
     assert warns()
     assert not warns(services=())
