@@ -3,10 +3,10 @@
 Usage: `python benches [NAME…] [--smoke] [--out FILE] [-- ARG…]`
 
 By default, runs `BENCHES` except `BY_NAME_ONLY`, most important first, in about 15 minutes plus
-Rust compilation. Benchmarks not started within `BEGIN_S` are skipped and listed. A successful
-benchmark replaces its results in `docs/measurements/bench.jsonl`, the source of the manual's
-tables; a failed one keeps its old results and does not stop the run. `--smoke` saves nothing
-without `--out`. Arguments after `--` go to each benchmark.
+Rust compilation. Benchmarks not started within `START_DEADLINE_S` are skipped and listed. A
+successful benchmark replaces its results in `docs/measurements/bench.jsonl`, the source of the
+manual's tables; a failed one keeps its old results and does not stop the run. `--smoke` saves
+nothing without `--out`. Arguments after `--` go to each benchmark.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from harness import REPOSITORY, machine, note
 
-FIGURES: Final = REPOSITORY / "docs" / "measurements" / "bench.jsonl"
+RESULTS_FILE: Final = REPOSITORY / "docs" / "measurements" / "bench.jsonl"
 
 BENCHES: Final = (
     "startup",
@@ -57,7 +57,7 @@ separate tables.
 BY_NAME_ONLY: Final = {"heat_scenarios", "metering"}
 """Skipped by default: `heat_scenarios` is machine-independent and `metering` is slow."""
 
-BEGIN_S: Final = 12 * 60
+START_DEADLINE_S: Final = 12 * 60
 
 
 def command_of(name: str) -> list[str]:
@@ -77,14 +77,14 @@ def compile_first(names: list[str]) -> None:
             subprocess.run([*command_of(name)[:-1], "--no-run"], cwd=REPOSITORY, check=False)
 
 
-def run(name: str, words: list[str], *, smoke: bool) -> list[dict[str, Any]] | None:
+def run(name: str, extra_args: list[str], *, smoke: bool) -> list[dict[str, Any]] | None:
     """Runs a benchmark, echoing its output; returns the results, or None on failure."""
     of = {"of": name}
-    asked = f"'{name} -- {' '.join(words)}'" if words else name
-    first: dict[str, Any] = of | machine() | {"command": f"make bench BENCH={asked}"}
+    selection = f"'{name} -- {' '.join(extra_args)}'" if extra_args else name
+    first: dict[str, Any] = of | machine() | {"command": f"make bench BENCH={selection}"}
     lines, start = [first], time.monotonic()
     with subprocess.Popen(
-        [*command_of(name), *words, *(["--smoke"] if smoke else [])],
+        [*command_of(name), *extra_args, *(["--smoke"] if smoke else [])],
         cwd=REPOSITORY,
         stdout=subprocess.PIPE,
         text=True,
@@ -103,18 +103,18 @@ def run(name: str, words: list[str], *, smoke: bool) -> list[dict[str, Any]] | N
     return lines
 
 
-def keep(name: str, lines: list[dict[str, Any]], file: Path) -> None:
+def save_results(name: str, lines: list[dict[str, Any]], file: Path) -> None:
     """Atomically replaces a benchmark's results in `file`."""
     text = file.read_text(encoding="utf-8") if file.exists() else ""
-    kept = [json.loads(line) for line in text.splitlines()]
+    previous = [json.loads(line) for line in text.splitlines()]
     order = {one: place for place, one in enumerate(BENCHES)}
-    merged = [line for line in kept if line["of"] != name] + lines
+    merged = [line for line in previous if line["of"] != name] + lines
     merged.sort(key=lambda line: order.get(line["of"], len(order)))
     file.parent.mkdir(parents=True, exist_ok=True)
-    whole = file.with_suffix(".new")
+    temporary = file.with_suffix(".new")
     text = "".join(json.dumps(line, ensure_ascii=False) + "\n" for line in merged)
-    whole.write_text(text, encoding="utf-8")
-    os.replace(whole, file)
+    temporary.write_text(text, encoding="utf-8")
+    os.replace(temporary, file)
 
 
 def main() -> None:
@@ -122,29 +122,29 @@ def main() -> None:
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(BENCHES))
     parser.add_argument("--smoke", action="store_true", help="shortest runs, for tests: no figures")
     parser.add_argument("--out", type=Path, help="keep the lines in this file")
-    own, words = sys.argv[1:], list[str]()
+    own, extra_args = sys.argv[1:], list[str]()
     if "--" in own:
-        own, words = own[: own.index("--")], own[own.index("--") + 1 :]
+        own, extra_args = own[: own.index("--")], own[own.index("--") + 1 :]
     options = parser.parse_args(own)
     unknown = [name for name in options.names if name not in BENCHES]
     if unknown:
         parser.error(f"no such bench: {', '.join(unknown)}; choose from {', '.join(BENCHES)}")
-    file: Path | None = options.out or (None if options.smoke else FIGURES)
+    file: Path | None = options.out or (None if options.smoke else RESULTS_FILE)
     names: list[str] = options.names or [name for name in BENCHES if name not in BY_NAME_ONLY]
     compile_first(names)
-    failed, left = list[str](), list[str]()
+    failed, skipped = list[str](), list[str]()
     start = time.monotonic()
     for name in names:
-        if not options.names and time.monotonic() - start > BEGIN_S:
-            left.append(name)
+        if not options.names and time.monotonic() - start > START_DEADLINE_S:
+            skipped.append(name)
             continue
-        lines = run(name, words, smoke=options.smoke)
+        lines = run(name, extra_args, smoke=options.smoke)
         if lines is None:
             failed.append(name)
         elif file is not None:
-            keep(name, lines, file)
-    if left:
-        note(f"no time was left for {', '.join(left)}: make bench BENCH='{' '.join(left)}'")
+            save_results(name, lines, file)
+    if skipped:
+        note(f"no time was left for {', '.join(skipped)}: make bench BENCH='{' '.join(skipped)}'")
     if failed:
         sys.exit(f"bench: failed: {', '.join(failed)}")
 

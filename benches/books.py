@@ -28,16 +28,16 @@ import maxwell
 from harness import emit, note, parse_options, percentile
 from maxwell.market.ledger import Ledger
 from maxwell.market.rewards import RewardBook
-from maxwell.serve.backups import Fence
-from maxwell.serve.books import Books, Life
+from maxwell.serve.backups import RollbackFence
+from maxwell.serve.books import BootRecord, PersistentState
 from maxwell.serve.client import connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from maxwell.serve.store import Store
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.node.living import Living
+    from maxwell.node.living import ProcessTable
 
 LEASES: Final = 1_000
 FUNDS: Final = 10**12
@@ -49,7 +49,7 @@ FIELDS: Final = (
 )
 
 
-def taken_ms(work: Callable[[], None]) -> float:
+def elapsed_ms(work: Callable[[], None]) -> float:
     """Returns the wall time of a call to `work`."""
     begin = time.perf_counter()
     work()
@@ -60,7 +60,7 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     """Measures settlement and commit latency against raw SQLite."""
     note(f"{leases:,} leases are settled {turns:,} times")
     store = Store(folder / "node.db")
-    books = Books(store, Fence(folder, store))
+    books = PersistentState(store, RollbackFence(folder, store))
     ledger = Ledger()
     ledger.track()
     ledger.mint(leases * FUNDS, line="opening")
@@ -68,9 +68,10 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     ledger.fund_account("default", leases * FUNDS)
     entries = {pid: SimpleNamespace(number=pid, place=pid, results=0) for pid in range(leases)}
     slots = {pid: SimpleNamespace(**dict.fromkeys(FIELDS, 0)) for pid in entries}
-    books.begin(Life(boot=1), ledger)
-    books.open(
-        cast("Living", SimpleNamespace(known=entries, last_pid=leases)), RewardBook((), ledger)
+    books.commit_boot(BootRecord(boot=1), ledger)
+    books.track(
+        cast("ProcessTable", SimpleNamespace(known=entries, last_pid=leases)),
+        RewardBook((), ledger),
     )
     for pid, slot in slots.items():
         ledger.lease(pid, "default", FUNDS)
@@ -87,13 +88,13 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
         for pid, slot in slots.items():
             ledger.settle(pid, slot)
         ledger.check(slots)
-        books.keep(at_once=True)
+        books.commit_if_due(at_once=True)
 
     times: list[float] = []
     for _ in range(turns):
         spend()
-        times.append(taken_ms(settle))
-    whole_ms = percentile(sorted(times), 50)
+        times.append(elapsed_ms(settle))
+    settlement_ms = percentile(sorted(times), 50)
     rows = store.rows("leases")
     bare = sqlite3.connect(folder / "bare.db", isolation_level=None)
     for pragma in ("journal_mode = WAL", "synchronous = FULL", "cache_size = -8192"):
@@ -113,8 +114,8 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     for _ in range(turns):  # Interleave the two, because disk latency drifts.
         for key, row in kept.items():
             table[key] = row
-        ours.append(taken_ms(store.commit))
-        theirs.append(taken_ms(write_bare))
+        ours.append(elapsed_ms(store.commit))
+        theirs.append(elapsed_ms(write_bare))
     ours_ms, bare_ms = (percentile(sorted(times), 50) for times in (ours, theirs))
     emit(
         "books_commit",
@@ -127,7 +128,7 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     )
     emit(
         "books_settlement",
-        whole_ms,
+        settlement_ms,
         "ms",
         what=f"a settlement of {leases:,} processes, checked and on disk",
         peer="SQLite alone",
@@ -150,7 +151,7 @@ def measure_work(leases: int, seconds: float) -> None:
             node.submit(SLEEPER[0], args=[SLEEPER[1]], funds="10 mJ")
         for _ in range(2):
             node.submit("samples:spin.wasm", funds="100 J")
-        card = read_card(Path(node.info().state))
+        card = read_connection_info(Path(node.info().state))
         assert card is not None
         time.sleep(min(seconds, 3))
         before, begin = engine_s(card.pid), time.monotonic()
@@ -174,7 +175,7 @@ def measure_recovery(folder: Path, leases: int) -> None:
             [sys.executable, "-m", "maxwell", "up", "--state", str(state), "--no-page", "--quiet"],
             env={**os.environ, "MAXWELL_NODE": str(state)},
         )
-        while (card := read_card(state)) is None or card.pid != process.pid:
+        while (card := read_connection_info(state)) is None or card.pid != process.pid:
             time.sleep(0.002)
         return process, 1_000 * (time.monotonic() - begin)
 

@@ -22,7 +22,7 @@ from harness import emit, note, parse_options
 from maxwell.cluster.records import nodes
 from maxwell.cluster.server import LocalServer
 from maxwell.serve.local import LocalNode
-from node import cpu_s, members
+from node import cpu_s, daemon_pids
 
 if TYPE_CHECKING:
     from maxwell.serve.client import SyncNode
@@ -63,8 +63,8 @@ def main() -> None:
         for node in joined:
             await_joined(node)
         parts = {
-            "alone": list(members(alone).values()),
-            "joined": [pid for node in joined for pid in members(node).values()],
+            "alone": list(daemon_pids(alone).values()),
+            "joined": [pid for node in joined for pid in daemon_pids(node).values()],
             "server": [server.pid],
         }
         used = dict.fromkeys(parts, 0.0)

@@ -20,8 +20,8 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from harness import emit, note, parse_options
-from maxwell.command.groups import METERS, make_group
-from maxwell.command.keeping import Keeping
+from maxwell.command.groups import METERS, create_cgroup
+from maxwell.command.keeping import SupervisorHandle
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -39,7 +39,7 @@ for _ in range(int(sys.argv[1])):
     hashlib.sha256(data).digest()
 print(time.process_time_ns())
 """
-CROWD = """
+SPAWN_SLEEPERS = """
 import os, sys, time
 for _ in range(int(sys.argv[1])):
     if os.fork() == 0:
@@ -51,8 +51,8 @@ os.killpg(0, 9)
 
 def cpu_ms(before: Sequence[str], mebibytes: int) -> float:
     """Returns the hashing workload's self-reported CPU time under the given wrapper."""
-    words = [*before, sys.executable, "-S", "-c", WORK, str(mebibytes)]
-    done = subprocess.run(words, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    argv = [*before, sys.executable, "-S", "-c", WORK, str(mebibytes)]
+    done = subprocess.run(argv, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     return int(done.stdout) / 1e6
 
 
@@ -63,11 +63,11 @@ def wall_ms(command: Sequence[str]) -> float:
     return (time.perf_counter() - start) * 1e3
 
 
-def keeper_percent(meter: str, processes: int, seconds: float) -> float:
+def supervisor_cpu_percent(meter: str, processes: int, seconds: float) -> float:
     """Returns the supervisor's CPU usage, in % of a core, for sleeping processes."""
-    keeping = Keeping()
-    words = [sys.executable, "-S", "-c", CROWD, str(processes), str(seconds)]
-    keeping.begin(["setsid", *words], meter=meter)
+    keeping = SupervisorHandle()
+    argv = [sys.executable, "-S", "-c", SPAWN_SLEEPERS, str(processes), str(seconds)]
+    keeping.prepare(["setsid", *argv], meter=meter)
     first = last = (0, 0)
     is_over = False
     while not (is_over or keeping.closed):
@@ -88,11 +88,11 @@ def keeper_percent(meter: str, processes: int, seconds: float) -> float:
     return 100 * (last[1] - first[1]) / max(1, last[0] - first[0])
 
 
-def has(meter: str) -> bool:
+def meter_available(meter: str) -> bool:
     """Returns whether the current user can use this metering backend."""
     if meter == METERS[-1]:
         return True
-    group = make_group(16, meter)
+    group = create_cgroup(16, meter)
     if group is not None:
         group.remove()
     return group is not None
@@ -120,9 +120,9 @@ def main() -> None:
         peer_value=100 * (median(watched) / median(alone) - 1),
     )
     note(f"command: {runs} starts, and as many of the peer")
-    ways = [["true"], [*MAXWELL, "true"], [*PEER, "true"], PYTHON]
-    wall_ms(ways[1])
-    starts = [[wall_ms(way) for way in ways] for _ in range(runs)]
+    commands = [["true"], [*MAXWELL, "true"], [*PEER, "true"], PYTHON]
+    wall_ms(commands[1])
+    starts = [[wall_ms(way) for way in commands] for _ in range(runs)]
     bare, ours, peer, python = (median(column) for column in zip(*starts, strict=True))
     emit(
         "command_start_added",
@@ -134,10 +134,10 @@ def main() -> None:
         peer_value=python,
         more={"timeout_ms": round(peer - bare, 2)},
     )
-    for meter in filter(has, METERS):
+    for meter in filter(meter_available, METERS):
         note(f"command: the keeper of many processes, {meter}")
         processes, seconds = (3, 0.5) if is_short else (300, 5)
-        share = keeper_percent(meter, processes, seconds)
+        share = supervisor_cpu_percent(meter, processes, seconds)
         what = f"watching {processes} sleeping processes by {meter}, of a core"
         emit(f"command_keeper_{meter.replace('-', '_')}", share, "%", what=what)
 

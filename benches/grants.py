@@ -22,7 +22,7 @@ from harness import emit, note, parse_options, percentile
 from maxwell.errors import GrantError
 from maxwell.market.allowances import Allowance
 from maxwell.market.ledger import Ledger
-from maxwell.token.grant import Mint, Terms, Token, narrow
+from maxwell.token.grant import GrantIssuer, Terms, Token, narrow
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,14 +46,14 @@ def cost_us(work: Callable[[], object], blocks: int) -> float:
     return percentile(sorted(costs), 50)
 
 
-def life_us(token: str, mint: str, blocks: int) -> float:
+def grant_overhead_us(token: str, mint: str, blocks: int) -> float:
     """Returns the extra CPU time to fund a process from a grant instead of an account."""
-    whole = Token(token, mint).grant
+    root_grant = Token(token, mint).grant
     ledger = Ledger()
-    ledger.mint(2 * whole.energy_uj, line="opening")
+    ledger.mint(2 * root_grant.energy_uj, line="opening")
     ledger.open_account("lab")
-    ledger.fund_account("lab", 2 * whole.energy_uj)
-    ledger.open_grant(whole.accounts[0], "lab", Allowance(energy_uj=whole.energy_uj))
+    ledger.fund_account("lab", 2 * root_grant.energy_uj)
+    ledger.open_grant(root_grant.accounts[0], "lab", Allowance(energy_uj=root_grant.energy_uj))
 
     def live(account: str) -> None:
         ledger.lease(1, account, SPENT_UJ)
@@ -76,13 +76,13 @@ def life_us(token: str, mint: str, blocks: int) -> float:
 def main() -> None:
     options = parse_options(__doc__ or "")
     blocks = 1 if options.smoke else 40
-    mint = Mint(bytes(32))
+    mint = GrantIssuer(bytes(32))
     token = mint.sign("alice", Terms(energy_uj=10**9, expires_s=NOW_S + 1_000))
     for number in range(1, BLOCKS):
         terms = Terms(energy_uj=10**9 - number, expires_s=NOW_S + 100, modules=(MODULE,))
         token = narrow(token, terms)
     forged = token[:400] + ("A" if token[400] != "A" else "B") + token[401:]
-    other = Mint(bytes([1]) * 32).name
+    other = GrantIssuer(bytes([1]) * 32).name
 
     def admit() -> None:
         Token(token, mint.name).check(now_s=NOW_S, module=MODULE)
@@ -115,7 +115,7 @@ def main() -> None:
     )
     emit(
         "grant_overhead",
-        100 * life_us(token, mint.name, blocks) / SPENT_US,
+        100 * grant_overhead_us(token, mint.name, blocks) / SPENT_US,
         "%",
         what="what a grant adds, of the joules of a process that spends 5 J",
         target=0.1,

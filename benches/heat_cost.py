@@ -16,7 +16,7 @@ import time
 from harness import emit, parse_options
 from maxwell.heat import Ed25519Signer, HeatNode, Hosted, KeyRing, Reading
 from maxwell.heat.entry import AGE, make_entry
-from maxwell.heat.seal import Seal
+from maxwell.heat.seal import PacketCipher
 from maxwell.heat.wire import HEADER, Kind
 
 NODES = 39
@@ -24,12 +24,12 @@ KEY = bytes(range(32))
 TARGET_RATIO = 0.01
 
 
-class Others:
+class SimulatedPeers:
     """Generates signed and encrypted gossip from simulated peers."""
 
     def __init__(self, count: int) -> None:
         self.signers = [Ed25519Signer(bytes([i + 1]) * 32) for i in range(count)]
-        self.seals = [Seal(KEY, s.node, 1) for s in self.signers]
+        self.seals = [PacketCipher(KEY, s.node, 1) for s in self.signers]
         self.seq = 0
 
     def entry(self, i: int, now_ms: int) -> bytes:
@@ -53,14 +53,14 @@ class Others:
 
 def run(seconds: int) -> tuple[float, int]:
     """Returns the node's CPU seconds and the number of entries it verified."""
-    others = Others(NODES - 1)
+    others = SimulatedPeers(NODES - 1)
     own = Ed25519Signer(bytes(32))
     keys = KeyRing()
     for signer in others.signers:
         keys.add(signer.public_key)
     near = tuple(s.node for s in others.signers[:6])
     node = HeatNode(own, keys, random.Random(1), zone=0, boot=1, near=near, nodes=NODES)
-    seal = Seal(KEY, own.node, 1)
+    seal = PacketCipher(KEY, own.node, 1)
     for number in range(6):
         node.add(0, Hosted(number + 1, 25.0, 1.0, 0))
     timers = list(node.start(0).timers)

@@ -19,7 +19,7 @@ from functools import reduce
 from typing import TYPE_CHECKING
 
 from harness import emit, note, parse_options
-from harness.market import Sums, counted_slices, steady
+from harness.market import CellTotals, counted_slices, steady
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -35,10 +35,10 @@ RUNNABLE = (100, 1_000)
 TIMED_RATIO_MAX = 0.003
 
 
-def report(cells: int, differences: Sequence[Sums], wholes: Sequence[Sums]) -> None:
+def report(cells: int, differences: Sequence[CellTotals], wholes: Sequence[CellTotals]) -> None:
     """Prints the results pooled over all repetitions."""
-    pooled = reduce(Sums.plus, differences)
-    whole = reduce(Sums.plus, wholes)
+    pooled = reduce(CellTotals.plus, differences)
+    whole = reduce(CellTotals.plus, wholes)
     of = f"_{cells}_cell" + ("s" if cells > 1 else "")
     on = of.replace("_", " ")
     emit(
@@ -71,12 +71,12 @@ def report(cells: int, differences: Sequence[Sums], wholes: Sequence[Sums]) -> N
 
 def compare_meterings(runnable: int, seconds: tuple[float, float], blocks: int) -> None:
     """Compares auction and settlement overhead for timed and counted modules."""
-    sums: dict[str, Sums] = {}
+    sums: dict[str, CellTotals] = {}
     for metering in ("timed", "counted"):
         note(f"market cost: {runnable} {metering} processes")
         keys = {"metering": metering}
         found, _ = steady(seconds, blocks=blocks, cells=1, processes=runnable, slices=keys)
-        sums[metering] = reduce(Sums.plus, found)
+        sums[metering] = reduce(CellTotals.plus, found)
     is_few = runnable == min(RUNNABLE)
     emit(
         f"market_cost_timed_{runnable}",

@@ -64,7 +64,7 @@ class Overhead(NamedTuple):
 
 
 @contextmanager
-def beside_a_sieve() -> Generator[None]:
+def competing_sieve() -> Generator[None]:
     """Runs a competing unmetered sieve on this core for the duration of the context."""
     code = "import harness.programs as p; p.spin_sieve()"
     with subprocess.Popen([sys.executable, "-c", code], cwd=Path(__file__).parent) as rival:
@@ -110,7 +110,7 @@ def unmetered(program: Program, setting: Setting, *, is_large: bool) -> Unmetere
     """Measures a program unmetered, with and without contention."""
     runs = 1 if is_large else SMALL_RUNS
     if is_large and setting.guests > 2:
-        with beside_a_sieve():
+        with competing_sieve():
             (beside,) = program.unmetered_ms(1)
     else:
         runs_beside = 1 if setting.guests > 2 else runs
@@ -164,12 +164,12 @@ def summary(timed: list[Overhead]) -> None:
         ("", "unmetered ones that share a core, too", [one.ratio for one in timed]),
         ("_alone", "an unmetered one alone", [one.ratio_alone for one in timed]),
     ):
-        for name, value, most in (
+        for name, value, limit in (
             ("median", statistics.median(ratios), MEDIAN_MAX),
             ("worst", max(ratios), WORST_MAX),
         ):
             what = f"CPU time that timed modules take more than {kind}, {name} of all"
-            emit(f"metering_timed_{name}{suffix}", value, "ratio", what=what, target=most)
+            emit(f"metering_timed_{name}{suffix}", value, "ratio", what=what, target=limit)
 
 
 def main() -> None:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 import maxwell
 from harness import GUESTS, emit, note, parse_options, percentile
 from maxwell.serve.api import Change
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 
 if TYPE_CHECKING:
     from maxwell.serve.aio import AsyncNode
@@ -41,9 +41,9 @@ FOLLOWERS: Final = 200
 TEMPERATURE_LOG2: Final = 2
 
 
-def members(node: SyncNode) -> dict[str, int]:
+def daemon_pids(node: SyncNode) -> dict[str, int]:
     """Returns the PIDs of a node's engine, API process and cells."""
-    card = read_card(Path(node.info().state))
+    card = read_connection_info(Path(node.info().state))
     assert card is not None
     found = {"engine": card.pid}
     children = Path(f"/proc/{card.pid}/task/{card.pid}/children").read_text().split()
@@ -72,7 +72,7 @@ def measure_idle(seconds: float) -> None:
     """Measures an idle daemon's CPU usage."""
     note(f"an idle node for {seconds:g} s")
     with maxwell.local_node(cells=2, power=POWER) as node:
-        pids = list(members(node).values())
+        pids = list(daemon_pids(node).values())
         time.sleep(1)
         before, begin = cpu_s(pids), time.monotonic()
         time.sleep(seconds)
@@ -155,7 +155,7 @@ def measure_many(half: int) -> None:
     """Measures throughput and memory growth over two equal batches of short jobs."""
     note(f"two times {half:,} short processes, {CLIENTS} at a time")
     with maxwell.local_node(cells=2, power=POWER) as node:
-        state, pids = node.info().state, members(node)
+        state, pids = node.info().state, daemon_pids(node)
 
         async def submit() -> None:
             async with maxwell.connect(state) as there:
@@ -213,15 +213,15 @@ def measure_shares(seconds: float, ratios: tuple[float, ...] = (1.0, 1.1, 1.2)) 
                 high, low = (
                     now - then for now, then in zip(energies(node, names), before, strict=True)
                 )
-            meant = ratio ** (1 << TEMPERATURE_LOG2)
+            expected = ratio ** (1 << TEMPERATURE_LOG2)
             emit(
                 f"node_shares_{key}_{ratio:g}",
-                100 * abs(high / max(1, low) / meant - 1),
+                100 * abs(high / max(1, low) / expected - 1),
                 "%",
                 what="shares of CPU beside those of the auction's law",
                 row=f"{what}, bids 1 : {ratio:g}",
                 target=10,
-                more={"ratio": round(high / max(1, low), 4), "meant": round(meant, 4)},
+                more={"ratio": round(high / max(1, low), 4), "meant": round(expected, 4)},
             )
 
 
@@ -263,7 +263,7 @@ def measure_followers(followers: int, seconds: float) -> None:
     """Measures the effect of log followers on guest shares and API CPU usage."""
     note(f"{followers} clients follow one log")
     with maxwell.local_node(cells=1, power=POWER) as node:
-        state, pids = node.info().state, members(node)
+        state, pids = node.info().state, daemon_pids(node)
         pair = [node.submit(SPIN, funds="1 kJ", bid=2.0).name for _ in range(2)]
         waker = str(GUESTS / "waker.wasm")
         talker = node.submit(waker, args=["10000000", "3600"], funds="1 kJ", bid=2.0)

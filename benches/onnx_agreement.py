@@ -101,7 +101,7 @@ def rounded_outputs(model: onnx.ModelProto, nodes: list[str]) -> list[str]:
     return found
 
 
-def exposed(model: onnx.ModelProto, names: list[str]) -> bytes:
+def with_outputs(model: onnx.ModelProto, names: list[str]) -> bytes:
     """Serialises a copy of the model with the named tensors as its outputs."""
     other = onnx.ModelProto()
     other.CopyFrom(model)
@@ -111,7 +111,9 @@ def exposed(model: onnx.ModelProto, names: list[str]) -> bytes:
     return other.SerializeToString()
 
 
-def alone(model: onnx.ModelProto, given: str, wanted: str, like: NDArray[np.integer]) -> bytes:
+def extract_subgraph(
+    model: onnx.ModelProto, given: str, wanted: str, like: NDArray[np.integer]
+) -> bytes:
     """Extracts the subgraph between two quantised tensors, so onnxruntime can fuse it."""
     needed, nodes = {wanted}, list[onnx.NodeProto]()
     for node in reversed(model.graph.node):
@@ -140,14 +142,14 @@ def by_operation(source: bytes, network: Network, x: Floats) -> list[tuple[str, 
     first = next(node for node in onnx_model.graph.node if node.op_type == "QuantizeLinear")
     nodes = [where.split("'")[1] for where in network.operations]
     names = [first.output[0], *rounded_outputs(onnx_model, nodes)]
-    stored = Session(exposed(onnx_model, names)).run(x)
+    stored = Session(with_outputs(onnx_model, names)).run(x)
     zeros = {n.output[0]: n.input[2] for n in onnx_model.graph.node if len(n.input) > 2}
     constants = {c.name: onnx.numpy_helper.to_array(c) for c in onnx_model.graph.initializer}
     model = network.proof_model
     results: list[tuple[str, int, int]] = []
     for index, op in enumerate(model.ops):
         given, weights = stored[op.input], model.weights[index]
-        session = Session(alone(onnx_model, names[op.input], names[index + 1], given))
+        session = Session(extract_subgraph(onnx_model, names[op.input], names[index + 1], given))
         double = max(accumulator_bounds(op, model.ranges(), weights)) < 1 << 53
         table, axis = model.tables[op.requant.table], semantics.channel_axis(op)
         unequal = cells = 0

@@ -26,7 +26,7 @@ import numpy as np
 
 from harness import REPOSITORY, emit, emit_machine, note
 from harness.onnx_cases import title
-from harness.proof_case import HIDING_BYTES, MODES, TARGETS, VERIFY_TIMES_HASH, in_child
+from harness.proof_case import HIDING_BYTES, MODES, TARGETS, VERIFY_TIMES_HASH, run_in_subprocess
 from maxwell.proofs import Model
 
 if TYPE_CHECKING:
@@ -156,11 +156,11 @@ def main() -> None:
         for case in cases:
             note(f"proofs: {case}: {mode}")
             count = 1 if options.smoke else PROOFS
-            figures = in_child(case, mode, count)
+            figures = run_in_subprocess(case, mode, count)
             if options.security != 128:
-                report(case, mode, figures, in_child(case, mode, count, one_thread=True))
+                report(case, mode, figures, run_in_subprocess(case, mode, count, one_thread=True))
             if options.security == 128 or (options.security is None and case in CASES_128):
-                report_128(case, mode, in_child(case, mode, count, security=128), figures)
+                report_128(case, mode, run_in_subprocess(case, mode, count, security=128), figures)
     if not options.case:
         report_hidden_input()
 

@@ -1,7 +1,7 @@
 """Compares Maxwell's prover with EZKL, if installed, on the same ONNX models.
 
 Reports setup, proving and verification time, proof and key size, peak memory and CPU time from one
-run on one machine. The caveats in `LEFT_OUT` are printed with the table; the numbers alone do not
+run on one machine. The caveats in `CAVEATS` are printed with the table; the numbers alone do not
 show which prover suits a use case.
 
 Models have float weights (`harness/onnx_cases.py`). Maxwell calibrates on 64 standard-normal inputs
@@ -27,15 +27,15 @@ from typing import Any, Final
 
 from harness import REPOSITORY, emit, emit_machine, machine, note
 from harness.onnx_cases import CASES, Case, case_named, title
-from harness.proof_case import MODES, TARGETS, in_child
+from harness.proof_case import MODES, TARGETS, run_in_subprocess
 
 PROOFS: Final = 5
-EZKL_CANNOT: Final = {"d_ffn_768_3072", "d_ffn_768_3072_768", "d_matmul512"}
+EZKL_TOO_LARGE: Final = {"d_ffn_768_3072", "d_ffn_768_3072_768", "d_matmul512"}
 """Cases that do not fit 24 GiB with EZKL 23."""
 
 TIMES_FASTER_MIN: Final = 500
 
-LEFT_OUT: Final = (
+CAVEATS: Final = (
     "EZKL computes in fixed point with 7 fractional bits and keeps wider values between "
     "layers; ours is int8 with exact requantisation, so that outputs differ.",
     "EZKL, these settings: input and output public, weights fixed in the circuit, so that its "
@@ -47,7 +47,7 @@ LEFT_OUT: Final = (
     "EZKL has smaller proofs, verification on a chain, and more operators.",
 )
 
-WORDS: Final = {
+METRIC_LABELS: Final = {
     "setup_ms": "set-up",
     "prove_ms": "prove",
     "verify_ms": "verify",
@@ -68,7 +68,7 @@ COLUMNS: Final = (
 )
 
 
-def cache_folder() -> Path:
+def cache_directory() -> Path:
     """Returns the per-user cache directory for EZKL's reference strings and keys."""
     home = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(home) / "maxwell" / "ezkl"
@@ -76,7 +76,7 @@ def cache_folder() -> Path:
 
 def ezkl(python: Path, case: Case, folder: Path, cache: Path) -> dict[str, Any] | None:
     """Benchmarks EZKL on a case; returns None if it is too large or a phase fails."""
-    if case.name in EZKL_CANNOT:
+    if case.name in EZKL_TOO_LARGE:
         return None
     own = folder / case.name
     own.mkdir()
@@ -113,21 +113,21 @@ def _figures(peer: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def report(case: Case, mode: str, figures: dict[str, Any], peer: dict[str, Any] | None) -> None:
+def report(case: Case, mode: str, metrics: dict[str, Any], peer: dict[str, Any] | None) -> None:
     """Prints the results for one case and mode."""
     row = title(case.name) + ("" if mode == "plain" else ", hiding")
     for key, _ in COLUMNS:
         emit(
             f"proofs.beside_ezkl.{case.name}.{mode}.{key}",
-            figures[key],
+            metrics[key],
             key.rpartition("_")[2],
-            what=WORDS[key],
+            what=METRIC_LABELS[key],
             row=row,
             peer=None if peer is None else "ezkl",
             peer_value=None if peer is None else peer[key],
         )
     if peer is not None:
-        times = peer["prove_ms"] / figures["prove_ms"]
+        times = peer["prove_ms"] / metrics["prove_ms"]
         emit(
             f"proofs.beside_ezkl.{case.name}.{mode}.share_of_ezkl",
             1 / times,
@@ -148,17 +148,17 @@ def table(results: list[dict[str, Any]]) -> str:
         if peer is not None:
             kept = "ezkl (setup kept)" if peer["setup_kept"] else "ezkl"
             rows.append([result["case"], kept, *_cells(peer), ""])
-        for mode, figures in result["ours"].items():
-            times = "" if peer is None else f"{peer['prove_ms'] / figures['prove_ms']:,.0f}"
-            rows.append([result["case"], f"ours, {mode}", *_cells(figures), times])
+        for mode, metrics in result["ours"].items():
+            times = "" if peer is None else f"{peer['prove_ms'] / metrics['prove_ms']:,.0f}"
+            rows.append([result["case"], f"ours, {mode}", *_cells(metrics), times])
     widths = [max(len(row[i]) for row in rows) for i in range(len(head))]
     lines = ["  ".join(c.rjust(w) for c, w in zip(row, widths, strict=True)) for row in rows]
-    return "\n".join([*lines, "", *LEFT_OUT])
+    return "\n".join([*lines, "", *CAVEATS])
 
 
-def _cells(figures: dict[str, Any]) -> list[str]:
+def _cells(metrics: dict[str, Any]) -> list[str]:
     divisors = {"rss_bytes": 2**20, "cpu_ms": 1e3}
-    values = [figures[key] / divisors.get(key, 1) for key, _ in COLUMNS]
+    values = [metrics[key] / divisors.get(key, 1) for key, _ in COLUMNS]
     return [f"{value:,.3g}" if value < 1_000 else f"{value:,.0f}" for value in values]
 
 
@@ -168,7 +168,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--case", action="append", choices=[case.name for case in CASES])
     parser.add_argument("--profile", choices=MODES, help="one of our profiles, not all")
     parser.add_argument("--ezkl", type=Path, metavar="PYTHON", help="interpreter that has ezkl")
-    parser.add_argument("--cache", type=Path, default=cache_folder(), help="EZKL's strings, keys")
+    parser.add_argument(
+        "--cache", type=Path, default=cache_directory(), help="EZKL's strings, keys"
+    )
     parser.add_argument("--out", type=Path, help="all results as JSON, for the picture")
     return parser.parse_args()
 
@@ -186,17 +188,17 @@ def main() -> None:
             ours: dict[str, Any] = {}
             for mode in modes:
                 note(f"proofs: {name}: {mode}")
-                figures = in_child(name, mode, 1 if options.smoke else PROOFS)
-                ours[mode] = figures
+                metrics = run_in_subprocess(name, mode, 1 if options.smoke else PROOFS)
+                ours[mode] = metrics
             peer = None
             if options.ezkl is not None:
                 note(f"proofs: {name}: ezkl")
                 peer = ezkl(options.ezkl, case, Path(folder), options.cache)
-            for mode, figures in ours.items():
-                report(case, mode, figures, peer)
+            for mode, metrics in ours.items():
+                report(case, mode, metrics, peer)
             results.append({"case": name, "ours": ours, "ezkl": peer})
             if options.out is not None:
-                whole = {"machine": on, "left_out": LEFT_OUT, "results": results}
+                whole = {"machine": on, "left_out": CAVEATS, "results": results}
                 text = json.dumps(whole, indent=1)
                 options.out.write_text(text + "\n", encoding="utf-8")
     sys.stderr.write(table(results) + "\n")

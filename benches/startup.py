@@ -64,11 +64,11 @@ def timed_ms(command: Sequence[str], variables: Mapping[str, str]) -> tuple[floa
     return wall * 1e3, cpu * 1e3
 
 
-def medians_ms(ways: Mapping[str, Way], runs: int) -> dict[str, tuple[float, float]]:
+def medians_ms(commands: Mapping[str, Way], runs: int) -> dict[str, tuple[float, float]]:
     """Runs the commands interleaved and returns each one's median wall and CPU time."""
-    times: dict[str, list[tuple[float, float]]] = {name: [] for name in ways}
+    times: dict[str, list[tuple[float, float]]] = {name: [] for name in commands}
     for number in range(runs + 1):
-        for name, way in ways.items():
+        for name, way in commands.items():
             took = timed_ms(*way)
             if number:  # the first one warms the caches
                 times[name].append(took)
@@ -93,7 +93,7 @@ def main() -> None:
         module = wasmtime.Module.from_file(engine, str(SAMPLES / "hello.wasm"))
         compiled.write_bytes(module.serialize())
         completion = {"_MAXWELL_COMPLETE": "bash_complete", "COMP_WORDS": "maxwell run --"}
-        ways: dict[str, Way] = {
+        commands: dict[str, Way] = {
             "run": (run, variables),
             "wasmtime": ((sys.executable, "-c", PEER, str(compiled)), {}),
             "python": ((sys.executable, "-c", "pass"), {}),
@@ -101,8 +101,8 @@ def main() -> None:
             "help": ((*MAXWELL, "--help"), {}),
             "completion": (MAXWELL, {**completion, "COMP_CWORD": "2"}),
         }
-        note(f"startup: {runs} runs of each of {len(ways)} commands")
-        found = medians_ms(ways, runs)
+        note(f"startup: {runs} runs of each of {len(commands)} commands")
+        found = medians_ms(commands, runs)
     words = {"version": "maxwell --version", "help": "maxwell --help", "completion": "completion"}
     for name, what in {"run": "maxwell run samples:hello.wasm", **words}.items():
         is_run = name == "run"

@@ -6,8 +6,8 @@ are compared with a native Linux process at equal and at highest priority.
 
 `guests/waker.c` repeatedly sleeps for 1 ms and prints its wake-up delay on the monotonic clock.
 Under Maxwell it competes with 1,000 busy loops using 100 µs slices. The equal-bid case runs
-`EQUALS` copies, because each yields only ten samples per second. The native process shares a core
-with `NATIVE_BUSY` busy loops, since 1,000 would starve the machine.
+`EQUAL_BID_WAKERS` copies, because each yields only ten samples per second. The native process
+shares a core with `NATIVE_BUSY` busy loops, since 1,000 would starve the machine.
 
 `python benches/wakeup.py [--smoke]`
 """
@@ -43,7 +43,7 @@ NATIVE_BUSY = 100
 SLEEP_NS = 1_000_000
 SECONDS = 6.0
 SLICE_US = 100
-EQUALS = 20
+EQUAL_BID_WAKERS = 20
 HIGH_BID_PPM = 64_000_000
 """A bid of 64 times the reserve, which outweighs 1,000 reserve bids at T = 1/4."""
 
@@ -60,13 +60,13 @@ def guest_latencies(
     *, runnable: int, bid_ppm: int | None, seconds: float, slices: Mapping[str, object]
 ) -> list[float]:
     """Runs the waker against busy loops on one cell, with slice settings `slices`."""
-    wakers = EQUALS if bid_ppm is None else 1
-    said: defaultdict[str, bytes] = defaultdict(bytes)
+    wakers = EQUAL_BID_WAKERS if bid_ppm is None else 1
+    output: defaultdict[str, bytes] = defaultdict(bytes)
 
     def hear(process: str, stream: str, data: bytes, lost: int) -> None:
         assert lost == 0, "the waker's output is complete"
         if process.startswith("waker") and stream == "stdout":
-            said[process] += data
+            output[process] += data
 
     node = {
         "cells": 1,
@@ -91,7 +91,7 @@ def guest_latencies(
         "bid_ppm": 1_000_000,
     }
     run_processes(node, [waker, loops], on_output=hear)
-    return sorted(late for lines in said.values() for late in latencies(lines))
+    return sorted(late for lines in output.values() for late in latencies(lines))
 
 
 def native_waker(folder: Path) -> Path:
@@ -118,7 +118,7 @@ def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> 
         waker = subprocess.Popen(command, stdout=subprocess.PIPE)
         os.sched_setaffinity(waker.pid, core)
         os.setpriority(os.PRIO_PROCESS, waker.pid, nice)
-        said, _ = waker.communicate()
+        output, _ = waker.communicate()
     finally:
         # Kill all before waiting, or each exit would compete with the remaining loops.
         for loop in loops:
@@ -126,7 +126,7 @@ def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> 
         for loop in loops:
             loop.wait()
     assert waker.returncode == 0, "the native waker ends well"
-    return latencies(said)
+    return latencies(output)
 
 
 def nice_of_high_bid() -> int:

@@ -44,7 +44,7 @@ OPTIMISED_FOR_SPEED = (
 )  # fmt: skip
 """Guests compiled with -O3 instead of -O2."""
 
-COUNTED = ("churn", "tidy", "churner", "hoarder", "leaker")
+EXPORTS_ALLOCATOR = ("churn", "tidy", "churner", "hoarder", "leaker")
 """Guests that export their allocator so that freed bytes can be metered (docs/concepts/economy.md).
 Other guests are fully stripped, like most modules.
 """
@@ -77,7 +77,7 @@ class Guest:
     source: Path
     output: Path
 
-    def sum(self) -> str:
+    def input_hash(self) -> str:
         """Returns a hash of the compiler flags, the source and the SDK headers."""
         found = hashlib.sha256(" ".join(flags(self.name)).encode())
         for path in (self.source, *sorted(SDK.glob("*.h"))):
@@ -86,7 +86,10 @@ class Guest:
 
     def is_fresh(self) -> bool:
         """Returns whether the module exists and its build inputs are unchanged."""
-        return self.output.is_file() and read_sums(self.output.parent).get(self.name) == self.sum()
+        return (
+            self.output.is_file()
+            and read_sums(self.output.parent).get(self.name) == self.input_hash()
+        )
 
 
 def guests(samples_out: Path = SAMPLES_OUT, others_out: Path = OTHERS_OUT) -> list[Guest]:
@@ -101,9 +104,9 @@ def guests(samples_out: Path = SAMPLES_OUT, others_out: Path = OTHERS_OUT) -> li
     return found
 
 
-def read_sums(folder: Path) -> dict[str, str]:
+def read_sums(directory: Path) -> dict[str, str]:
     """Returns the build-input hashes recorded in a directory, keyed by guest name."""
-    path = folder / SUMS
+    path = directory / SUMS
     if not path.is_file():
         return {}
     lines = path.read_text(encoding="utf-8").splitlines()
@@ -112,10 +115,10 @@ def read_sums(folder: Path) -> dict[str, str]:
 
 def write_sum(guest: Guest) -> None:
     """Records the hash of a guest's build inputs."""
-    folder = guest.output.parent
-    sums = read_sums(folder) | {guest.name: guest.sum()}
+    directory = guest.output.parent
+    sums = read_sums(directory) | {guest.name: guest.input_hash()}
     text = "".join(f"{value}  {name}\n" for name, value in sorted(sums.items()))
-    (folder / SUMS).write_text(text, encoding="utf-8")
+    (directory / SUMS).write_text(text, encoding="utf-8")
 
 
 def flags(name: str) -> list[str]:
@@ -127,7 +130,7 @@ def flags(name: str) -> list[str]:
     else:
         found.append("--target=wasm32-wasi")
     found.append(f"-Wl,-z,stack-size={STACK_BYTES}")
-    if name in COUNTED:
+    if name in EXPORTS_ALLOCATOR:
         found += ["-Wl,--export=free", "-Wl,--export=realloc"]
     return [*found, "-s"]
 
@@ -157,7 +160,7 @@ def build(guest: Guest) -> None:
     partial = guest.output.with_name(f".{guest.name}.{os.getpid()}.partial.wasm")
     try:
         # The command contains only constants and repository paths.
-        done = subprocess.run(  # noqa: S603
+        result = subprocess.run(  # noqa: S603
             compiler_command(guest, partial),
             capture_output=True,
             text=True,
@@ -165,8 +168,8 @@ def build(guest: Guest) -> None:
             timeout=COMPILER_TIMEOUT_S,
             check=False,
         )
-        if done.returncode != 0:
-            raise BuildError(f"compiling {guest.source} failed\n{done.stderr.strip()}")
+        if result.returncode != 0:
+            raise BuildError(f"compiling {guest.source} failed\n{result.stderr.strip()}")
         if not partial.is_file() or partial.read_bytes()[:8] != WASM_MAGIC:
             raise BuildError(f"compiling {guest.source} produced no WebAssembly module")
         partial.chmod(0o644)

@@ -17,7 +17,7 @@ from maxwell.errors import MaxwellError
 from maxwell.hypervisor import run_fleet
 
 FLEET = Path(__file__).resolve().parent.parent / "examples" / "fleet.toml"
-KEPT = ("name", "module", "args", "dirs")
+COPIED_KEYS = ("name", "module", "args", "dirs")
 INTERRUPTED = 130
 
 
@@ -30,17 +30,17 @@ def joules(metering: str) -> dict[str, float]:
     """
     tables = tomllib.loads(FLEET.read_text(encoding="utf-8"))["process"]
     routes = [
-        {key: table[key] for key in KEPT} | {"funds": "1 kJ"}
+        {key: table[key] for key in COPIED_KEYS} | {"funds": "1 kJ"}
         for table in tables
         if table["name"].startswith("route-")
     ]
     node = {"cells": 1, "metering": metering}
-    done = run_fleet(parse_fleet({"node": node, "process": routes}, FLEET.parent))
-    if done.record.interrupted:
+    report = run_fleet(parse_fleet({"node": node, "process": routes}, FLEET.parent))
+    if report.record.interrupted:
         raise KeyboardInterrupt
-    for name, record in done.processes.items():
+    for name, record in report.processes.items():
         assert record.outcome == "finished", f"{name}: {record.reason}"
-    return {name: record.energy_uj / 1e6 for name, record in done.processes.items()}
+    return {name: record.energy_uj / 1e6 for name, record in report.processes.items()}
 
 
 def main() -> int:

@@ -35,7 +35,7 @@ class Limits:
 
 
 @dataclass
-class Shape:
+class ModuleStats:
     """Statistics for one module. Counts exclude imports unless named otherwise."""
 
     module: str
@@ -67,12 +67,12 @@ class Reader:
 
     def __init__(self, data: memoryview) -> None:
         self.data = data
-        self.at = 0
+        self.offset = 0
 
     def byte(self) -> int:
         """Reads one byte."""
-        value = self.data[self.at]
-        self.at += 1
+        value = self.data[self.offset]
+        self.offset += 1
         return value
 
     def unsigned(self) -> int:
@@ -89,10 +89,10 @@ class Reader:
 
     def raw(self, length: int) -> memoryview:
         """Reads `length` bytes."""
-        if self.at + length > len(self.data):
+        if self.offset + length > len(self.data):
             raise MalformedModule("truncated")
-        self.at += length
-        return self.data[self.at - length : self.at]
+        self.offset += length
+        return self.data[self.offset - length : self.offset]
 
     def name(self) -> str:
         """Reads a name."""
@@ -113,7 +113,7 @@ class Reader:
             self.unsigned()
 
 
-def _import_section(reader: Reader, shape: Shape) -> None:
+def _import_section(reader: Reader, shape: ModuleStats) -> None:
     for _ in range(reader.unsigned()):
         module, name = reader.name(), reader.name()
         kind = reader.byte()
@@ -136,7 +136,7 @@ def _import_section(reader: Reader, shape: Shape) -> None:
             reader.unsigned()
 
 
-def _type_section(reader: Reader, shape: Shape) -> None:
+def _type_section(reader: Reader, shape: ModuleStats) -> None:
     shape.types = reader.unsigned()
     for _ in range(shape.types):
         if reader.byte() != 0x60:
@@ -149,43 +149,43 @@ def _type_section(reader: Reader, shape: Shape) -> None:
             reader.reference_type()
 
 
-def _code_section(reader: Reader, shape: Shape) -> None:
+def _code_section(reader: Reader, shape: ModuleStats) -> None:
     for index in range(reader.unsigned()):
         size = reader.unsigned()
         shape.code_bytes += size
         shape.bodies_over_64_kib += size > 65536
         if size > shape.body_bytes_max:
             shape.body_bytes_max, shape.body_index_max = size, index
-        end = reader.at + size
+        end = reader.offset + size
         declared = 0
         for _ in range(reader.unsigned()):
             declared += reader.unsigned()
             reader.reference_type()
         shape.locals_max = max(shape.locals_max, declared)
-        reader.at = end
+        reader.offset = end
 
 
-def _data_section(reader: Reader, shape: Shape) -> None:
+def _data_section(reader: Reader, shape: ModuleStats) -> None:
     shape.data_segments = reader.unsigned()
-    shape.data_bytes = len(reader.data) - reader.at
+    shape.data_bytes = len(reader.data) - reader.offset
 
 
-def _table_section(reader: Reader, shape: Shape) -> None:
+def _table_section(reader: Reader, shape: ModuleStats) -> None:
     for _ in range(reader.unsigned()):
-        if reader.data[reader.at] == 0x40:
+        if reader.data[reader.offset] == 0x40:
             return  # Tables with an initializer are not parsed.
         reader.reference_type()
         shape.tables.append(reader.limits())
 
 
-def _custom_section(reader: Reader, shape: Shape) -> None:
+def _custom_section(reader: Reader, shape: ModuleStats) -> None:
     if reader.name() == "target_features":
         for _ in range(reader.unsigned()):
             sign = chr(reader.byte())
             shape.features.append(sign + reader.name())
 
 
-def inspect(data: bytes, name: str = "") -> Shape:
+def inspect(data: bytes, name: str = "") -> ModuleStats:
     """Collects statistics for the module in `data`.
 
     Raises:
@@ -193,13 +193,13 @@ def inspect(data: bytes, name: str = "") -> Shape:
     """
     if data[:8] != b"\0asm\x01\0\0\0":
         raise MalformedModule("not a WebAssembly core module")
-    shape = Shape(module=name, module_bytes=len(data))
+    shape = ModuleStats(module=name, module_bytes=len(data))
     reader = Reader(memoryview(data))
-    reader.at = 8
+    reader.offset = 8
     readers = {"type": _type_section, "import": _import_section, "table": _table_section,
                "code": _code_section, "data": _data_section}  # fmt: skip
     try:
-        while reader.at < len(data):
+        while reader.offset < len(data):
             identifier = reader.byte()
             section = Reader(reader.raw(reader.unsigned()))
             kind = SECTIONS.get(identifier, "custom")

@@ -13,50 +13,50 @@ import sys
 from pathlib import Path
 from typing import Final
 
-FOLDER: Final = Path(__file__).resolve().parents[1] / "examples/research"
+OUTPUT_DIR: Final = Path(__file__).resolve().parents[1] / "examples/research"
 TASKS: Final = 400
 PUBLISHED: Final = 60
 LEAVES: Final = "xxx1235"
 OPERATORS: Final = "+-*&|^"
 
 
-def program(draw: random.Random) -> str:
+def program(rng: random.Random) -> str:
     """Returns a random program of four or five operators."""
-    operators, depth, text = draw.choice((4, 5)), 0, ""
+    operators, depth, text = rng.choice((4, 5)), 0, ""
     leaves = operators + 1
     while leaves + operators:
-        if leaves and (depth < 2 or draw.random() < 0.5):
-            text += draw.choice(LEAVES)
+        if leaves and (depth < 2 or rng.random() < 0.5):
+            text += rng.choice(LEAVES)
             leaves, depth = leaves - 1, depth + 1
         else:
-            text += draw.choice(OPERATORS)
+            text += rng.choice(OPERATORS)
             operators, depth = operators - 1, depth - 1
     return text
 
 
 def main() -> None:
     """Writes the task list and the hidden and published solutions."""
-    sys.path.insert(0, str(FOLDER))
+    sys.path.insert(0, str(OUTPUT_DIR))
     from judge import XS, run
 
-    draw = random.Random(16)  # noqa: S311
+    rng = random.Random(16)  # noqa: S311
     tasks: list[str] = []
     hidden: list[str] = []
     short = {a + b + operator for a in LEAVES for b in LEAVES for operator in OPERATORS}
     seen = {tuple(run(text, x) for x in XS) for text in {*LEAVES, *short}}
     while len(hidden) < TASKS + PUBLISHED:
-        text = program(draw)
+        text = program(rng)
         values = tuple(run(text, x) for x in XS)
         if len(set(values)) < len(XS) // 2 or values in seen:
             continue
         seen.add(values)
         name = f"t{len(hidden)}"
-        examples = " ".join(f"{x}:{run(text, x)}" for x in draw.sample(range(2, 100), 3))
+        examples = " ".join(f"{x}:{run(text, x)}" for x in rng.sample(range(2, 100), 3))
         tasks.append(f"{name} {examples}\n")
         hidden.append(f"{name} {text}\n")
-    (FOLDER / "tasks.txt").write_text("".join(tasks[PUBLISHED:]))
-    (FOLDER / "hidden.txt").write_text("".join(hidden[PUBLISHED:]))
-    (FOLDER / "published.txt").write_text("".join(hidden[:PUBLISHED]))
+    (OUTPUT_DIR / "tasks.txt").write_text("".join(tasks[PUBLISHED:]))
+    (OUTPUT_DIR / "hidden.txt").write_text("".join(hidden[PUBLISHED:]))
+    (OUTPUT_DIR / "published.txt").write_text("".join(hidden[:PUBLISHED]))
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ DEFAULT_CACHE = Path(__file__).resolve().parent.parent / ".cache" / "maxwell"
 
 WASM_PAGE_BYTES = 65536
 
-STAND_INS = {
+STUB_RESULTS = {
     "balance": 20_000_000,
     "price": 1_000_000,
     "bid": 0,
@@ -54,7 +54,7 @@ class PaidLine:
 
 
 @dataclass
-class Meters:
+class RunMetrics:
     """Metrics for one run. `cpu_s` is process CPU time for execution, excluding compilation."""
 
     module: str
@@ -79,7 +79,7 @@ class Runner:
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
-        self.meters = Meters(module=str(options.module))
+        self.meters = RunMetrics(module=str(options.module))
         self.pattern = re.compile(options.pattern) if options.pattern else None
         self.best: float | None = None
         self.tails = {"stdout": b"", "stderr": b""}
@@ -179,7 +179,7 @@ class Runner:
     def _sleep(self, _ns: int) -> int:
         self.meters.sleeps += 1
         if self.meters.sleeps > self.options.sleeps:
-            raise SleepsForEver
+            raise SleepLimitExceeded
         return 0
 
     def define_maxwell(self, linker: wasmtime.Linker) -> None:
@@ -188,7 +188,7 @@ class Runner:
 
         def define(name: str, takes: list[wasmtime.ValType], gives: wasmtime.ValType) -> None:
             kind = wasmtime.FuncType(takes, [gives])
-            answer = STAND_INS[name]
+            answer = STUB_RESULTS[name]
             linker.define_func("maxwell", name, kind, lambda *_arguments: answer)
 
         define("balance", [], i64)
@@ -203,7 +203,7 @@ class Runner:
         linker.define_func("maxwell", "report", kind, self._report, access_caller=True)
         linker.define_func("maxwell", "sleep", wasmtime.FuncType([i64], [i32]), self._sleep)
 
-    def run(self) -> Meters:
+    def run(self) -> RunMetrics:
         """Runs the module's `_start` function to completion."""
         module = self.load()
         self.store.set_fuel(FUEL_MAX)
@@ -224,7 +224,7 @@ class Runner:
             start(self.store)
         except wasmtime.ExitTrap as exit_trap:
             self.meters.exit_code = exit_trap.code
-        except SleepsForEver:
+        except SleepLimitExceeded:
             self.meters.trap = "sleeps for ever"
         except (wasmtime.Trap, wasmtime.WasmtimeError) as trap:
             self.meters.trap = str(trap).splitlines()[-1]
@@ -238,7 +238,7 @@ class Runner:
         return self.meters
 
 
-class SleepsForEver(Exception):
+class SleepLimitExceeded(Exception):
     """Ends the run of a guest that has slept more often than `--sleeps`."""
 
 

@@ -50,7 +50,7 @@ def load() -> tuple[Floats, Floats, Floats, Floats]:
     return x[TEST_IMAGES:], y[TEST_IMAGES:], x[:TEST_IMAGES], y[:TEST_IMAGES]
 
 
-def scaled(rng: np.random.Generator, *shape: int) -> Floats:
+def he_init(rng: np.random.Generator, *shape: int) -> Floats:
     """Returns He-initialised weights with variance 2 / fan-in (He et al. 2015)."""
     fan_in = shape[0] if len(shape) == 2 else int(np.prod(shape[1:]))
     return rng.standard_normal(shape) * np.sqrt(2.0 / fan_in)
@@ -61,20 +61,20 @@ def scaled(rng: np.random.Generator, *shape: int) -> Floats:
 
 def mlp_forward(p: Sequence[Floats], x: Floats) -> tuple[Floats, list[Floats]]:
     """Returns logits and the input of every layer."""
-    kept: list[Floats] = []
+    cache: list[Floats] = []
     for index in range(0, len(p), 2):
-        kept.append(x)
+        cache.append(x)
         x = x @ p[index] + p[index + 1]
         if index + 2 < len(p):
             x = np.maximum(x, 0)
-    return x, kept
+    return x, cache
 
 
-def mlp_backward(p: Sequence[Floats], kept: Sequence[Floats], grad: Floats) -> list[Floats]:
+def mlp_backward(p: Sequence[Floats], cache: Sequence[Floats], grad: Floats) -> list[Floats]:
     """Returns the gradient of every parameter."""
     grads: list[Floats] = []
     for index in range(len(p) - 2, -1, -2):
-        x = kept[index // 2]
+        x = cache[index // 2]
         grads[:0] = [x.T @ grad, grad.sum(0)]
         grad = (grad @ p[index].T) * (x > 0)
     return grads
@@ -100,26 +100,26 @@ def unpatch(grad: Floats, shape: tuple[int, ...]) -> Floats:
 
 def cnn_forward(p: Sequence[Floats], x: Floats) -> tuple[Floats, list[Floats]]:
     """Returns logits and the layer inputs, windows and activations for the backward pass."""
-    kept: list[Floats] = []
+    cache: list[Floats] = []
     x = x.reshape(-1, 1, 8, 8)
     for index in (0, 2):
         columns = patches(x)
         made = columns @ p[index].reshape(len(p[index]), -1).T + p[index + 1]
         maps = np.maximum(made, 0).transpose(0, 3, 1, 2)
-        kept += [x, columns, maps]
+        cache += [x, columns, maps]
         n, c, h, w = maps.shape
         x = maps.reshape(n, c, h // 2, 2, w // 2, 2).mean(axis=(3, 5))
     flat = x.reshape(len(x), -1)
-    kept.append(flat)
-    return flat @ p[4] + p[5], kept
+    cache.append(flat)
+    return flat @ p[4] + p[5], cache
 
 
-def cnn_backward(p: Sequence[Floats], kept: Sequence[Floats], grad: Floats) -> list[Floats]:
+def cnn_backward(p: Sequence[Floats], cache: Sequence[Floats], grad: Floats) -> list[Floats]:
     """Returns the gradient of every parameter."""
-    grads = [kept[6].T @ grad, grad.sum(0)]
+    grads = [cache[6].T @ grad, grad.sum(0)]
     grad = grad @ p[4].T
     for index in (2, 0):
-        x, columns, maps = kept[index // 2 * 3 : index // 2 * 3 + 3]
+        x, columns, maps = cache[index // 2 * 3 : index // 2 * 3 + 3]
         n, c, h, w = maps.shape
         pooled = grad.reshape(n, c, h // 2, w // 2)
         grad = np.repeat(np.repeat(pooled, 2, axis=2), 2, axis=3) / 4 * (maps > 0)
@@ -152,12 +152,12 @@ def train(
         order = rng.permutation(len(x))
         for start in range(0, len(x) - BATCH + 1, BATCH):
             chosen = order[start : start + BATCH]
-            logits, kept = forward(params, x[chosen])
+            logits, cache = forward(params, x[chosen])
             odds = np.exp(logits - logits.max(1, keepdims=True))
             grad = odds / odds.sum(1, keepdims=True)
             grad[np.arange(BATCH), y[chosen]] -= 1
             step += 1
-            for index, g in enumerate(backward(params, kept, grad / BATCH)):
+            for index, g in enumerate(backward(params, cache, grad / BATCH)):
                 first[index] = 0.9 * first[index] + 0.1 * g
                 second[index] = 0.999 * second[index] + 0.001 * g * g
                 mean = first[index] / (1 - 0.9**step)
@@ -260,18 +260,18 @@ def main() -> None:
     sizes = (64, 48, 32, 10)
     mlp: list[Floats] = []
     for k, n in pairwise(sizes):
-        mlp += [scaled(rng, k, n), np.zeros(n)]
+        mlp += [he_init(rng, k, n), np.zeros(n)]
     cnn = [
-        scaled(rng, 8, 1, 3, 3), np.zeros(8), scaled(rng, 16, 8, 3, 3), np.zeros(16),
-        scaled(rng, 64, 10), np.zeros(10),
+        he_init(rng, 8, 1, 3, 3), np.zeros(8), he_init(rng, 16, 8, 3, 3), np.zeros(16),
+        he_init(rng, 64, 10), np.zeros(10),
     ]  # fmt: skip
     for name, params, forward, backward, write in (
         ("mlp", mlp, mlp_forward, mlp_backward, save_mlp),
         ("cnn", cnn, cnn_forward, cnn_backward, save_cnn),
     ):
         trained = train(params, forward, backward, x, y, SEED)
-        right = float((forward(trained, test_x)[0].argmax(1) == test_y).mean())
-        print(f"{name}: {right:.4f} of the {len(test_y)} test images")
+        accuracy = float((forward(trained, test_x)[0].argmax(1) == test_y).mean())
+        print(f"{name}: {accuracy:.4f} of the {len(test_y)} test images")
         write(out / f"digits_{name}.onnx", trained)
     quantise_with_onnxruntime(
         out / "digits_mlp.onnx", out / "digits_mlp_int8.onnx", x[:CALIBRATION_IMAGES]

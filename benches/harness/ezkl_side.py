@@ -33,11 +33,11 @@ SCALE: Final = 7
 PHASE_S_MAX: Final = 900
 PHASE_BYTES_MAX: Final = 20 * 2**30
 
-KEYS_KEPT_MAX: Final = 3 * 2**30
-KEPT: Final = ("settings.json", "circuit", "vk", "pk")
+CACHED_KEY_BYTES_MAX: Final = 3 * 2**30
+CACHED_FILES: Final = ("settings.json", "circuit", "vk", "pk")
 
 
-class Side:
+class EzklPipeline:
     """Runs the phases of the EZKL pipeline for one model."""
 
     def __init__(self, model: Path, folder: Path, cache: Path) -> None:
@@ -128,7 +128,7 @@ class Side:
         }
 
 
-def run_phase(side: Side, phase: str) -> None:
+def run_phase(side: EzklPipeline, phase: str) -> None:
     """Runs one phase in this process and prints its time and memory usage."""
     side.ezkl = import_module("ezkl")
     start, cpu = time.perf_counter(), time.process_time()
@@ -144,33 +144,33 @@ def limit() -> None:
     resource.setrlimit(resource.RLIMIT_DATA, (PHASE_BYTES_MAX, PHASE_BYTES_MAX))
 
 
-class Kept:
+class SetupCache:
     """Caches one model's circuit, keys and setup measurements."""
 
     PHASES: Final = ("prepare", "reference_string", "setup")
 
-    def __init__(self, side: Side, version: str) -> None:
+    def __init__(self, side: EzklPipeline, version: str) -> None:
         digest = hashlib.sha256(f"{version} {SCALE} ".encode() + Path(side.model).read_bytes())
         digest.update((side.folder / "input.json").read_bytes())
         self.folder = side.cache / "keys" / digest.hexdigest()[:24]
         self.side = side
 
-    def take(self) -> dict[str, object]:
+    def restore(self) -> dict[str, object]:
         """Links cached files into the working directory; returns their measurements, if any."""
         figures = self.folder / "figures.json"
         if not figures.exists():
             return {}
-        for name in KEPT:
+        for name in CACHED_FILES:
             (self.side.folder / name).symlink_to(self.folder / name)
         found: dict[str, dict[str, object]] = json.loads(figures.read_text(encoding="utf-8"))
         return {phase: {**what, "kept": True} for phase, what in found.items()}
 
     def put(self, results: dict[str, object]) -> None:
         """Moves circuit and keys into the cache and links them, unless they are too large."""
-        if (self.side.folder / "pk").stat().st_size > KEYS_KEPT_MAX:
+        if (self.side.folder / "pk").stat().st_size > CACHED_KEY_BYTES_MAX:
             return
         self.folder.mkdir(parents=True, exist_ok=True)
-        for name in KEPT:
+        for name in CACHED_FILES:
             shutil.move(self.side.folder / name, self.folder / name)
             (self.side.folder / name).symlink_to(self.folder / name)
         figures = {phase: results[phase] for phase in self.PHASES}
@@ -180,13 +180,13 @@ class Kept:
 def main() -> None:
     """Runs all phases, each in a child."""
     model, folder, cache = (Path(word).resolve() for word in sys.argv[1:4])
-    side = Side(model, folder, cache)
+    side = EzklPipeline(model, folder, cache)
     if len(sys.argv) > 4:
         run_phase(side, sys.argv[4])
         return
     cache.mkdir(parents=True, exist_ok=True)
-    kept = Kept(side, metadata.version("ezkl"))
-    results = kept.take()
+    kept = SetupCache(side, metadata.version("ezkl"))
+    results = kept.restore()
     for phase in side.phases():
         if phase in results:
             continue

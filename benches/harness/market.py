@@ -15,7 +15,7 @@ FUNDS_J = 1_000
 """Total guest funds: several times the cost of a long two-core run at twice the reserve."""
 
 
-class Sums(NamedTuple):
+class CellTotals(NamedTuple):
     """CPU times and slice counts, summed over a run's cells."""
 
     cpu_ns: int
@@ -24,13 +24,13 @@ class Sums(NamedTuple):
     os_cpu_ns: int
     """CPU time of the run's child processes, including cells and module compilation."""
 
-    def plus(self, other: Sums) -> Sums:
+    def plus(self, other: CellTotals) -> CellTotals:
         """Returns the sum, field by field."""
-        return Sums(*(a + b for a, b in zip(self, other, strict=True)))
+        return CellTotals(*(a + b for a, b in zip(self, other, strict=True)))
 
-    def less(self, other: Sums) -> Sums:
+    def minus(self, other: CellTotals) -> CellTotals:
         """Returns the difference, field by field."""
-        return Sums(*(a - b for a, b in zip(self, other, strict=True)))
+        return CellTotals(*(a - b for a, b in zip(self, other, strict=True)))
 
     @property
     def cost_ratio(self) -> float:
@@ -51,7 +51,7 @@ def children_cpu_ns() -> int:
 
 def run_loops(
     seconds: float, *, cells: int, processes: int, seed: int, slices: Mapping[str, object]
-) -> Sums:
+) -> CellTotals:
     """Runs equally funded busy loops. `slices` holds the node's slice settings."""
     before = children_cpu_ns()
     node = {
@@ -66,7 +66,7 @@ def run_loops(
     report = run_processes(node, [spin])
     ended = children_cpu_ns() - before
     cells_of = report.record.cells
-    return Sums(
+    return CellTotals(
         sum(cell.cpu_ns for cell in cells_of),
         sum(cell.slice_ns for cell in cells_of),
         sum(cell.slices for cell in cells_of),
@@ -81,23 +81,23 @@ def steady(
     cells: int,
     processes: int,
     slices: Mapping[str, object],
-) -> tuple[list[Sums], list[Sums]]:
+) -> tuple[list[CellTotals], list[CellTotals]]:
     """Runs `blocks` pairs of short and long busy-loop fleets.
 
     Returns:
         The long-minus-short differences, in which startup and exit costs cancel, and the totals of
             the long runs.
     """
-    differences: list[Sums] = []
-    wholes: list[Sums] = []
+    differences: list[CellTotals] = []
+    totals: list[CellTotals] = []
     for block in range(blocks):
         short, long = (
             run_loops(s, cells=cells, processes=processes, seed=block + 1, slices=slices)
             for s in seconds
         )
-        differences.append(long.less(short))
-        wholes.append(long)
-    return differences, wholes
+        differences.append(long.minus(short))
+        totals.append(long)
+    return differences, totals
 
 
 def counted_slices(slice_us: int, *, processes: int, tries: bool) -> dict[str, object]:

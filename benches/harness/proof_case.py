@@ -69,7 +69,7 @@ BATCH_ONCE: Final = 16
 NARROWINGS: Final = 4
 
 
-def in_child(
+def run_in_subprocess(
     case: str, mode: str, count: int, *, one_thread: bool = False, security: int = 100
 ) -> dict[str, Any]:
     """Runs this module in a subprocess and returns its measurements."""
@@ -85,8 +85,8 @@ def in_child(
     )  # fmt: skip
     if done.returncode:
         raise SystemExit(done.stderr[-2_000:])
-    figures: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
-    return figures
+    metrics: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
+    return metrics
 
 
 def imported(case: Case) -> Network:
@@ -140,7 +140,7 @@ def proving(case: Case, mode: str, count: int, security: int) -> dict[str, Any]:
     }
 
 
-class Crossing:
+class BreakEvenSearch:
     """Finds the batch size at which verification beats re-execution on one core."""
 
     def __init__(self, case: Case, mode: str, batch_max: int) -> None:
@@ -196,9 +196,9 @@ class Crossing:
         return rerun - verify
 
 
-def crossing(case: Case, mode: str, count: int) -> dict[str, Any]:
+def measure_break_even(case: Case, mode: str, count: int) -> dict[str, Any]:
     """Measures the verification to re-execution ratio and the break-even batch size."""
-    found = Crossing(case, mode, BATCH_MAX if count > 1 else BATCH_ONCE)
+    found = BreakEvenSearch(case, mode, BATCH_MAX if count > 1 else BATCH_ONCE)
     verify, rerun = found.at(case.input[0])
     found.solve()
     cheaper = [batch for batch, (v, r) in found.measured.items() if v < r]
@@ -224,10 +224,10 @@ def main() -> None:
     options = parser.parse_args()
     case = case_named(options.case)
     if options.one_thread:
-        figures = crossing(case, options.mode, options.count)
+        metrics = measure_break_even(case, options.mode, options.count)
     else:
-        figures = proving(case, options.mode, options.count, options.security)
-    print(json.dumps(figures))
+        metrics = proving(case, options.mode, options.count, options.security)
+    print(json.dumps(metrics))
 
 
 if __name__ == "__main__":

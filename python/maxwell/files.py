@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 LINKS_MAX: Final = 40
 """Maximum length of a symlink chain, as in Linux."""
 CHUNK_BYTES: Final = 1 << 20
-_NOT_BESIDE: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ENOTSUP})
+_IN_PLACE_ERRNOS: Final = frozenset(
+    {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ENOTSUP}
+)
 """Errors that force an in-place write instead of an atomic rename: the directory is read-only, the
 file is a mount point, or its owner and attributes cannot be copied.
 """
@@ -41,14 +43,14 @@ def read_file(path: Path, bytes_max: int) -> bytes:
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
     with os.fdopen(descriptor, "rb") as file:
-        there = os.fstat(descriptor)
-        if stat.S_ISDIR(there.st_mode):
+        existing = os.fstat(descriptor)
+        if stat.S_ISDIR(existing.st_mode):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
-        if not stat.S_ISREG(there.st_mode):
+        if not stat.S_ISREG(existing.st_mode):
             raise OSError(errno.EINVAL, "not a regular file", str(path))
         # The file may grow while it is read, and procfs files report a size of zero.
-        data = b"" if there.st_size > bytes_max else file.read(bytes_max + 1)
-        if there.st_size > bytes_max or len(data) > bytes_max:
+        data = b"" if existing.st_size > bytes_max else file.read(bytes_max + 1)
+        if existing.st_size > bytes_max or len(data) > bytes_max:
             raise OSError(errno.EFBIG, f"larger than {size_text(bytes_max)}", str(path))
         return data
 
@@ -84,15 +86,15 @@ def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = Tr
         waiting.write_all(descriptor, data)
         return
     try:
-        there = path.stat()
+        existing = path.stat()
     except FileNotFoundError:
-        there = None
-    if there is not None and not stat.S_ISREG(there.st_mode):
+        existing = None
+    if existing is not None and not stat.S_ISREG(existing.st_mode):
         _write_through(path, data, wait=wait)
         return
     # Preserve symlinks, including dangling ones.
     target = Path(os.path.realpath(path))
-    if there is not None and not os.access(target, os.W_OK):
+    if existing is not None and not os.access(target, os.W_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
     put_file(target, data, secret=secret)
 
@@ -110,14 +112,14 @@ def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = 
         OSError: the write failed. The file is left unchanged.
     """
     try:
-        there = target.lstat()
+        existing = target.lstat()
     except FileNotFoundError:
-        there = None
-    if there is None or there.st_nlink == 1:
+        existing = None
+    if existing is None or existing.st_nlink == 1:
         try:
-            _replace(target, source, there, mode=0o600 if secret else mode, secret=secret)
+            _replace(target, source, existing, mode=0o600 if secret else mode, secret=secret)
         except OSError as error:
-            if there is None or error.errno not in _NOT_BESIDE:
+            if existing is None or error.errno not in _IN_PLACE_ERRNOS:
                 raise
         else:
             return
@@ -141,7 +143,7 @@ def copy_content(source: Path, target: Path, *, give_up: Callable[[], bool]) -> 
 
 
 def _replace(
-    target: Path, source: Source, there: os.stat_result | None, *, mode: int, secret: bool
+    target: Path, source: Source, existing: os.stat_result | None, *, mode: int, secret: bool
 ) -> None:
     """Atomically replaces a file, preserving its metadata."""
     made = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
@@ -149,11 +151,11 @@ def _replace(
     descriptor = os.open(made, flags, mode)
     try:
         try:
-            if there is not None:
-                _make_alike(descriptor, target, there)
+            if existing is not None:
+                _copy_metadata(descriptor, target, existing)
             if secret:
                 os.fchmod(descriptor, mode)
-            _pour(source, descriptor)
+            _write_content(source, descriptor)
             if secret:
                 os.fsync(descriptor)
         finally:
@@ -173,19 +175,19 @@ def _overwrite(target: Path, source: Source) -> None:
     try:
         size_before = os.fstat(descriptor).st_size
         try:
-            for start, end in _parts_of(source):
+            for start, end in _source_extents(source):
                 if end > size_before:
                     os.posix_fallocate(descriptor, start, end - start)
         except OSError as error:
             if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
                 os.ftruncate(descriptor, size_before)
                 raise
-        _pour(source, descriptor)
+        _write_content(source, descriptor)
     finally:
         os.close(descriptor)
 
 
-def _make_alike(descriptor: int, target: Path, like: os.stat_result) -> None:
+def _copy_metadata(descriptor: int, target: Path, like: os.stat_result) -> None:
     """Copies the owner, extended attributes and permissions of `target` to a new file."""
     made = os.fstat(descriptor)
     if (made.st_uid, made.st_gid) != (like.st_uid, like.st_gid):
@@ -215,7 +217,7 @@ def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
         os.close(descriptor)
 
 
-def _pour(source: Source, descriptor: int) -> None:
+def _write_content(source: Source, descriptor: int) -> None:
     """Writes `source` to a regular file and truncates the file to that length."""
     if isinstance(source, bytes):
         _write_all(descriptor, source)
@@ -229,7 +231,7 @@ def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: F
     """Copies data between two file descriptors, preserving sparse regions."""
     size = os.fstat(given).st_size
     at = 0
-    for start, end in _parts(given, 0, size):
+    for start, end in _data_extents(given, 0, size):
         _clear(made, at, start)
         at = start
         while at < end:
@@ -245,19 +247,19 @@ def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: F
 
 def _clear(descriptor: int, start: int, end: int) -> None:
     """Zeroes any existing data in a byte range."""
-    for at, stop in _parts(descriptor, start, end):
+    for at, stop in _data_extents(descriptor, start, end):
         while at < stop:
             at += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - at)), at)
 
 
-def _parts_of(source: Source) -> list[tuple[int, int]]:
+def _source_extents(source: Source) -> list[tuple[int, int]]:
     if isinstance(source, bytes):
         return [(0, len(source))]
     with source.open("rb") as content:
-        return list(_parts(content.fileno(), 0, source.stat().st_size))
+        return list(_data_extents(content.fileno(), 0, source.stat().st_size))
 
 
-def _parts(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
+def _data_extents(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
     """Yields the (start, end) offsets of a file's data extents, skipping holes."""
     while start < end:
         try:

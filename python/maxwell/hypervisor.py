@@ -21,7 +21,7 @@ from maxwell.config.table import Source
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.node.calibration import energy_model
 from maxwell.node.journal import Journal
-from maxwell.node.node import Node
+from maxwell.node.node import FleetRunner
 from maxwell.node.stops import stops
 from maxwell.observe.report import Report
 
@@ -163,7 +163,7 @@ class Hypervisor:
         self._resolvers: dict[str, Resolver] = {}
         self._names: set[str] = set()
         self._numbers: dict[str, int] = {}
-        self._running: Node | None = None
+        self._running: FleetRunner | None = None
         self._closed = False
         self.last_view: NodeView | None = None
         self._seen: NodeView | None = None
@@ -322,9 +322,9 @@ class Hypervisor:
 
             folder = None
             if self._out is not None:
-                from maxwell.records.folder import RunFolder
+                from maxwell.records.folder import RunDirectory
 
-                folder = stack.enter_context(RunFolder(self._out))
+                folder = stack.enter_context(RunDirectory(self._out))
             try:
                 self.report = _run(
                     self.fleet(),
@@ -349,7 +349,7 @@ class Hypervisor:
             self._views = {view.name: view for view in views}
         return self._views.get(name)
 
-    def _started(self, node: Node) -> None:
+    def _started(self, node: FleetRunner) -> None:
         self._running = node
 
     def interrupt(self) -> None:
@@ -445,7 +445,7 @@ def _run(
     on_view: OnView | None,
     on_output: OnOutput | None,
     resolvers: Mapping[str, Resolver] | None = None,
-    started: Callable[[Node], None] | None = None,
+    started: Callable[[FleetRunner], None] | None = None,
     until: Callable[[NodeView], bool] | None = None,
     on_compile: OnCompile | None = None,
     on_measure: Callable[[], None] | None = None,
@@ -469,7 +469,7 @@ def _run(
 
     journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
     try:
-        node = Node(config, journal, resolvers=resolvers, streams=streams)
+        node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
         if started is not None:
             started(node)
         with _signals(node), stops(node.pause, node.go_on):
@@ -522,7 +522,7 @@ def priced_fleet(
 
 
 @contextmanager
-def _signals(node: Node) -> Generator[None]:
+def _signals(node: FleetRunner) -> Generator[None]:
     """Installs handlers that stop the run gracefully on SIGINT, SIGTERM and SIGHUP.
 
     A second SIGINT or SIGTERM aborts immediately. SIGHUP is not counted, since it often arrives

@@ -42,7 +42,7 @@ def machine_id() -> str:
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:16]
 
 
-def recall(
+def load_measurement(
     kind: str, key: str, type_: type[Record], *, age_s_max: float | None = None
 ) -> Record | None:
     """Loads a cached record; returns None if it is missing, invalid or expired.
@@ -64,15 +64,15 @@ def recall(
     return None
 
 
-def keep(kind: str, key: str, record: object) -> None:
+def store_measurement(kind: str, key: str, record: object) -> None:
     """Caches a record for later runs. Write errors are ignored."""
     data = msgspec.json.encode(record)
     assert len(data) <= RECORD_BYTES_MAX, f"BUG: a record of {len(data)} bytes; please report"
     with suppress(OSError):
-        write_whole(_path(kind, key), data)
+        write_atomic(_path(kind, key), data)
 
 
-def write_whole(path: Path, data: bytes) -> None:
+def write_atomic(path: Path, data: bytes) -> None:
     """Atomically writes an owner-only cache file, creating its directory if needed.
 
     With concurrent writers, the last one wins.
@@ -86,7 +86,7 @@ def write_whole(path: Path, data: bytes) -> None:
     put_file(path, data, mode=0o600)
 
 
-def forget(kind: str) -> None:
+def clear_measurements(kind: str) -> None:
     """Removes all records of one kind of this machine."""
     for path in _folder(kind).glob("*.json"):
         with suppress(OSError):

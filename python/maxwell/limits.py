@@ -36,9 +36,11 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
     cores: list[Fraction] = []
     for folder in _groups(HostPaths() if host is None else host):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
-            memory += [figure for figure in _figures(folder / name) if figure < NO_LIMIT_BYTES]
-        quota = _figures(folder / "cpu.max")
-        quota = quota or _figures(folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us")
+            memory += [
+                figure for figure in _read_integers(folder / name) if figure < NO_LIMIT_BYTES
+            ]
+        quota = _read_integers(folder / "cpu.max")
+        quota = quota or _read_integers(folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us")
         if len(quota) == 2 and min(quota) > 0:
             cores.append(Fraction(*quota))
     return GroupLimits(memory_bytes=min(memory, default=None), cores=min(cores, default=None))
@@ -63,7 +65,7 @@ def _groups(host: HostPaths) -> Iterator[Path]:
                 yield tree.joinpath(*names[:depth])
 
 
-def _figures(*paths: Path) -> list[int]:
+def _read_integers(*paths: Path) -> list[int]:
     """Returns the integers in the files, or [] if any is unreadable or contains `max`."""
     try:
         return [int(word) for path in paths for word in path.read_text(encoding="ascii").split()]

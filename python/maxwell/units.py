@@ -59,7 +59,7 @@ _DURATION: Final[dict[str, int]] = {
     "h": 3600 * 10**9,
     "d": 24 * 3600 * 10**9,
 }
-_MEANT: Final = {
+_UNIT_ALIASES: Final = {
     "m": "min",
     "sec": "s",
     "secs": "s",
@@ -142,7 +142,7 @@ def parse_duration_ns(text: str | float, *, what: str) -> int:
         return _parse(text, kind="duration", what=what, value_max=DURATION_NS_MAX)
     total = sum(_parse(p, kind="duration", what=what, value_max=DURATION_NS_MAX) for p in parts)
     if total > DURATION_NS_MAX:
-        raise _beyond(str(text), "duration", what, DURATION_NS_MAX)
+        raise _range_error(str(text), "duration", what, DURATION_NS_MAX)
     return total
 
 
@@ -259,7 +259,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
             else _separators_hint(separated["number"], separated["unit"] or base),
         )
     number, unit = match["number"], match["unit"]
-    if (meant := _meant(unit)) in units:
+    if (meant := _resolve_alias(unit)) in units:
         unit = meant
     if not unit:
         raise ConfigError(
@@ -283,7 +283,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
     scaled, rest = divmod(numerator * units[unit], denominator)
     smallest = next(iter(units))
     if scaled > value_max:
-        raise _beyond(text, kind, what, value_max)
+        raise _range_error(text, kind, what, value_max)
     if rest:
         raise ConfigError(
             f"{what}: {_quote(text)} is finer than 1 {smallest}",
@@ -294,7 +294,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
     return scaled
 
 
-def _beyond(text: str, kind: str, what: str, value_max: int) -> ConfigError:
+def _range_error(text: str, kind: str, what: str, value_max: int) -> ConfigError:
     return ConfigError(
         f"{what}: {_quote(text)} is beyond the largest {kind}, {_format_by_kind(value_max, kind)}",
         code="MX1006",
@@ -312,15 +312,15 @@ def _span_parts(text: str) -> list[str]:
     plain = _plain(text) if len(text) <= _TEXT_LENGTH_MAX else ""
     if _SPAN.fullmatch(plain) is None:
         return []
-    parts = [(number, _meant(unit)) for number, unit in _SPAN_PART.findall(plain)]
+    parts = [(number, _resolve_alias(unit)) for number, unit in _SPAN_PART.findall(plain)]
     sizes = [_DURATION.get(unit, 0) for _, unit in parts]
     falls = all(size > after > 0 for size, after in pairwise(sizes))
     return [f"{number} {unit}" for number, unit in parts] if falls else []
 
 
-def _meant(unit: str) -> str:
+def _resolve_alias(unit: str) -> str:
     """Resolves a unit alias. Only single-letter aliases are case-sensitive."""
-    return _MEANT.get(unit.lower() if len(unit) > 1 else unit, unit)
+    return _UNIT_ALIASES.get(unit.lower() if len(unit) > 1 else unit, unit)
 
 
 def _separators_hint(number: str, unit: str) -> str:

@@ -17,7 +17,7 @@ from maxwell.config.prices import settle_prices
 from maxwell.observe.report import Report
 from maxwell.records.events import EventLog
 from maxwell.records.view import NodeView, Outcome
-from observe.made_up import Guest, MadeUpRun
+from observe.made_up import Guest, SyntheticRun
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,7 +65,7 @@ class FakeHypervisor(ModuleType):
         if self.compiling is not None:
             on_compile(self.compiling)
         on_start()
-        run = MadeUpRun(
+        run = SyntheticRun(
             [_guest(process.name, process.funds_uj) for process in config.processes],
             seconds=(config.node.duration_ns or 8_000_000_000) / 1e9,
             seed=config.node.seed,

@@ -12,7 +12,7 @@ import click
 import pytest
 
 from cli.conftest import REPOSITORY, Maxwell, subprocess_maxwell
-from maxwell.cli.app import VERBS, Program, program
+from maxwell.cli.app import SUBCOMMANDS, LazyGroup, program
 from maxwell.errors import EXPLANATIONS
 from maxwell.version import __version__
 
@@ -35,7 +35,7 @@ def test_version_is_little_more_than_a_bare_start_of_python(tmp_path: Path) -> N
 
 def test_help_imports_no_verb(tmp_path: Path) -> None:
     done = subprocess_maxwell("--help", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
-    assert all(name in done.stdout for name in VERBS)
+    assert all(name in done.stdout for name in SUBCOMMANDS)
     assert "maxwell.cli.run" not in done.stderr
     assert "rich" not in {line.split("|")[-1].strip() for line in done.stderr.splitlines()}
 
@@ -46,7 +46,7 @@ def test_no_arguments_show_the_help(maxwell: Maxwell) -> None:
     assert "Usage: maxwell" in done.out
 
 
-@pytest.mark.parametrize("verb", VERBS)
+@pytest.mark.parametrize("verb", SUBCOMMANDS)
 def test_every_verb_has_help_and_the_common_options(maxwell: Maxwell, verb: str) -> None:
     done = maxwell(verb, "--help")
     assert done.code == 0
@@ -57,9 +57,9 @@ def test_every_verb_has_help_and_the_common_options(maxwell: Maxwell, verb: str)
     assert "\\" not in done.out
 
 
-@pytest.mark.parametrize("verb", VERBS)
+@pytest.mark.parametrize("verb", SUBCOMMANDS)
 def test_the_list_of_verbs_and_the_verbs_agree(verb: str) -> None:
-    assert isinstance(program, Program)
+    assert isinstance(program, LazyGroup)
     command = program.get_command(click.Context(program), verb)
     assert command is not None
     assert command.help is not None
@@ -70,7 +70,7 @@ def test_the_list_of_verbs_and_the_verbs_agree(verb: str) -> None:
     [
         (("rnu",), "no such verb: 'rnu'", "did you mean `maxwell run`?"),
         (("fleet.toml",), "no such verb: 'fleet.toml'", "maxwell run fleet.toml"),
-        (("zzz",), "no such verb: 'zzz'", "verbs: " + ", ".join(VERBS)),
+        (("zzz",), "no such verb: 'zzz'", "verbs: " + ", ".join(SUBCOMMANDS)),
         (("stop",), "no such verb: 'stop'", "`maxwell kill NAME`"),
         (("exec",), "no such verb: 'exec'", "maxwell submit --wait"),
         (("ls",), "no such verb: 'ls'", "ls runs"),

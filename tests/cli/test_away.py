@@ -14,11 +14,11 @@ import pytest
 
 from cli.conftest import Maxwell
 from maxwell.serve import verbs
-from maxwell.serve.doors import Doors
-from maxwell.serve.listen import Place
-from maxwell.serve.state import read_card
-from maxwell.serve.uploads import Uploads
-from serve.small_engine import TOKEN, Served, serving
+from maxwell.serve.doors import Listeners
+from maxwell.serve.listen import BindAddress
+from maxwell.serve.state import read_connection_info
+from maxwell.serve.uploads import UploadStore
+from serve.small_engine import TOKEN, ApiFixture, serving
 from support.guests import SLEEP_FOREVER, wasm, write
 from support.guests import program as guest
 from support.program import HANG_S, assert_refused, await_true, started
@@ -45,34 +45,36 @@ SHOW: Final = """
 
 
 @pytest.fixture(scope="module")
-def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Served, str]]:
-    doors = Doors(None, Place("127.0.0.1", 0))
+def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, str]]:
+    doors = Listeners(None, BindAddress("127.0.0.1", 0))
     with serving(tmp_path_factory.mktemp("node"), doors) as served:
         address = doors.address(TOKEN)
         assert address is not None
-        yield served, address._replace(port=served.port).whole
+        yield served, address._replace(port=served.port).full_url
 
 
 @pytest.fixture
 def node(
-    far: tuple[Served, str], maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Served]:
+    far: tuple[ApiFixture, str], maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ApiFixture]:
     served, address = far
     monkeypatch.setenv("MAXWELL_NODE", address)
     yield served
-    served.forget()
+    served.reset()
 
 
-def submitted(node: Served) -> verbs.Submit:
-    found = [verb for verb in node.engine.verbs if isinstance(verb, verbs.Submit)]
+def submitted(node: ApiFixture) -> verbs.Submit:
+    found = [verb for verb in node.engine.requests if isinstance(verb, verbs.Submit)]
     return found[-1]
 
 
-def uploads(node: Served) -> set[str]:
+def uploads(node: ApiFixture) -> set[str]:
     return set(os.listdir(node.path.parent / "uploads"))
 
 
-def test_a_module_and_its_input_are_sent_once(node: Served, maxwell: Maxwell, here: Path) -> None:
+def test_a_module_and_its_input_are_sent_once(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
     (here / "agent.wasm").write_bytes(b"\0asm")
     (here / "data.txt").write_text("1 2 3")
     line = ("submit", "agent.wasm", "--input", "data.txt", "--funds", "5J", "--", "-v")
@@ -87,7 +89,7 @@ def test_a_module_and_its_input_are_sent_once(node: Served, maxwell: Maxwell, he
     assert {path: path.stat().st_mtime_ns for path in before} == before
 
 
-def test_files_are_found_at_their_paths(node: Served, maxwell: Maxwell, here: Path) -> None:
+def test_files_are_found_at_their_paths(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
     (here / "a.wasm").write_bytes(b"\0asm")
     for name in "xyz":
         (here / name).write_text(name)
@@ -101,7 +103,7 @@ def test_files_are_found_at_their_paths(node: Served, maxwell: Maxwell, here: Pa
     }
     assert found == {"/in/1": "x", "/in/2": "y", "//3": "z"}
     assert all(entry.read_only for entry in config.dirs)
-    assert len(Uploads(node.path.parent / "uploads").digests_of([config])) == 3
+    assert len(UploadStore(node.path.parent / "uploads").digests_of([config])) == 3
     for line, words in (
         (("--input", "x:/in/"), "absolute path with a name at its end"),
         (("--input", "x:/in/.."), "absolute path with a name at its end"),
@@ -112,7 +114,7 @@ def test_files_are_found_at_their_paths(node: Served, maxwell: Maxwell, here: Pa
         assert words in maxwell("submit", "a.wasm", *line).err
 
 
-def test_all_verbs_work(node: Served, maxwell: Maxwell) -> None:
+def test_all_verbs_work(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.write("a", b"hello\n")
     assert maxwell("ps", "-q").out == "a\n"
@@ -125,7 +127,7 @@ def test_all_verbs_work(node: Served, maxwell: Maxwell) -> None:
     assert maxwell("wait", "a").code == 137
 
 
-def test_a_fleet_file_brings_its_modules(node: Served, maxwell: Maxwell, here: Path) -> None:
+def test_a_fleet_file_brings_its_modules(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
     (here / "bin").mkdir()
     (here / "bin/a.wasm").write_bytes(b"\0asm2")
     (here / "in.txt").write_text("in")
@@ -146,7 +148,7 @@ def test_a_fleet_file_brings_its_modules(node: Served, maxwell: Maxwell, here: P
 
 
 def test_what_belongs_to_this_machine_is_refused_by_name(
-    node: Served, maxwell: Maxwell, here: Path
+    node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     (here / "a.wasm").write_bytes(b"\0asm")
     (here / "a.py").write_text("")
@@ -163,13 +165,13 @@ def test_what_belongs_to_this_machine_is_refused_by_name(
         assert done.code != 0
         assert words in done.err, done.err
         assert "hint: " in done.err
-    assert not node.engine.verbs
+    assert not node.engine.requests
     after = uploads(node) if (node.path.parent / "uploads").exists() else set()
     assert after == before
 
 
 def test_a_command_has_the_folder_and_environment_of_the_node(
-    node: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MINE", "1")
     monkeypatch.setenv("WANTED", "2")
@@ -195,7 +197,7 @@ def test_a_whole_node_keeps_its_address_when_it_starts_again(tmp_path: Path) -> 
     for number in range(2):
         options = ("--state", str(state), "--no-page", "--cells", "1", "--http", "127.0.0.1:0")
         with started("up", *options, cwd=tmp_path) as up:
-            await_true("a node", lambda: read_card(state), while_runs=up)
+            await_true("a node", lambda: read_connection_info(state), while_runs=up)
             await_true("its address", lambda: told.search(log.read_text()), while_runs=up)
             found = told.search(log.read_text())
             assert found is not None

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from cli.conftest import REPOSITORY, subprocess_maxwell
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 from support.program import HANG_S
 
 pytestmark = pytest.mark.native
@@ -208,7 +208,7 @@ def test_runs_at_the_same_time_keep_apart(tmp_path: Path) -> None:
     ]  # fmt: skip
     for number in (1, 2, 3):
         report_of(tmp_path / f"runs/fleet-{number}")
-    held = RunFolder(tmp_path / "out")
+    held = RunDirectory(tmp_path / "out")
     held.create()
     done = subprocess_maxwell("run", "fleet.toml", "--out", "out", cwd=tmp_path)
     assert done.returncode == 2

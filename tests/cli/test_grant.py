@@ -10,31 +10,31 @@ import pytest
 
 from cli.conftest import Maxwell
 from maxwell.serve import verbs
-from maxwell.token.grant import Mint, Terms, read_grant
+from maxwell.token.grant import GrantIssuer, Terms, read_grant
 from serve.conftest import child, served
-from serve.small_engine import Served
+from serve.small_engine import ApiFixture
 
 __all__ = ["child", "served"]
 
-TOKEN = Mint(bytes(32)).sign(
+TOKEN = GrantIssuer(bytes(32)).sign(
     "alice", Terms(energy_uj=50_000_000, expires_s=int(time.time()) + 86_400)
 )
 
 
 @pytest.fixture
-def node(served: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> Served:
+def node(served: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> ApiFixture:
     """A node that the CLI discovers by default."""
     monkeypatch.setenv("MAXWELL_NODE", str(served.path))
     monkeypatch.delenv("MAXWELL_GRANT", raising=False)
     return served
 
 
-def test_a_grant_is_made_listed_and_ended(node: Served, maxwell: Maxwell) -> None:
+def test_a_grant_is_made_listed_and_ended(node: ApiFixture, maxwell: Maxwell) -> None:
     made = maxwell(
         "grant", "new", "50J", "--for", "alice", "--expires", "7d", "--spend-max", "1USD"
     )
     assert (made.code, made.out) == (0, "grant\n")
-    (asked,) = (verb for verb in node.engine.verbs if isinstance(verb, verbs.MakeGrant))
+    (asked,) = (verb for verb in node.engine.requests if isinstance(verb, verbs.MakeGrant))
     assert (asked.energy_uj, asked.lasts_s, asked.cost_microusd) == (50_000_000, 604_800, 1_000_000)
     listed = maxwell("grant", "ls").out.splitlines()
     assert listed[0].split() == ["id", "for", "left", "of", "until", "processes", "account"]
@@ -61,7 +61,7 @@ def test_a_grant_is_narrowed_without_a_node(
     assert "no grant was given" in refused.err
 
 
-def test_the_supply_is_shown(node: Served, maxwell: Maxwell) -> None:
+def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
     assert maxwell("mint").out.splitlines() == [
         "minted",
         "  opening      300 J  allowed by the operator",
@@ -86,11 +86,11 @@ def test_checkpoints_are_files(maxwell: Maxwell, here: Path) -> None:
 
 @pytest.mark.parametrize("text", ["garbage", TOKEN[:200]])
 def test_nobody_pays_by_mistake_for_a_grant_that_is_none(
-    node: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, text: str
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
     """At the owner's socket, another token is no reason to refuse anything."""
     monkeypatch.setenv("MAXWELL_GRANT", text)
     refused = maxwell("submit", "samples:hello.wasm")
     assert refused.code == 2
     assert "not a grant" in refused.err
-    assert not node.engine.verbs
+    assert not node.engine.requests

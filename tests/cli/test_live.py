@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from maxwell.cli.console import folded
+from maxwell.cli.console import wrap_text
 from support.program import HANG_S
 
 CODE = """
@@ -78,15 +78,15 @@ def test_a_narrow_terminal_breaks_messages_between_words(tmp_path: Path) -> None
 
 def test_a_command_within_a_message_stays_whole() -> None:
     text = "hint: `maxwell run --budget 5J -- python agent.py` runs it, and says what it cost"
-    assert folded(text, 60) == (
+    assert wrap_text(text, 60) == (
         "hint: `maxwell run --budget 5J -- python agent.py` runs it,\n  and says what it cost"
     )
-    assert folded(text, 20).splitlines()[:2] == [
+    assert wrap_text(text, 20).splitlines()[:2] == [
         "hint:",
         "  `maxwell run --budget 5J -- python agent.py`",
     ]
-    assert folded("  1.0 s  price 1.000  power 5 W", 24) == "  1.0 s  price 1.000\n    power 5 W"
-    assert folded(text, None) == folded(text, 200) == text
+    assert wrap_text("  1.0 s  price 1.000  power 5 W", 24) == "  1.0 s  price 1.000\n    power 5 W"
+    assert wrap_text(text, None) == wrap_text(text, 200) == text
 
 
 @pytest.mark.parametrize("columns", [60, 110])

@@ -15,9 +15,9 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from cli.shell import C_PAGE, C_PAGE_FILES, DOCS, blocks, commands, follow, person
-from command.walls import refusal
+from command.walls import sandbox_error
 from gateway.provider import serving
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
@@ -90,7 +90,7 @@ def node(environment: dict[str, str], *options: str) -> Generator[None]:
         environment["MAXWELL_NODE"] = folder
         options = ("--state", folder, "--no-page", *options)
         with started("up", *options, cwd=Path(folder)) as up:
-            await_true("a node", lambda: read_card(Path(folder)), while_runs=up)
+            await_true("a node", lambda: read_connection_info(Path(folder)), while_runs=up)
             if "--http" in options:
                 told = Path(folder) / "stderr"
                 await_true("its address", lambda: "#sha256=" in told.read_text(), while_runs=up)
@@ -124,7 +124,7 @@ def check(page: str, folder: Path, without: dict[str, str]) -> None:
         if page == GRANT_PAGE:
             assert len(provider.seen) == 3, "each helper asks a model"
     assert done
-    refused = refusal()
+    refused = sandbox_error()
     for step in done:
         if refused is not None and refused.message in step.output:
             continue  # The kernel does not support sandboxing.
@@ -134,7 +134,7 @@ def check(page: str, folder: Path, without: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param(page, marks=[pytest.mark.slow, pytest.mark.whole] if page in WHOLE else [])
+        pytest.param(page, marks=[pytest.mark.slow, pytest.mark.full_url] if page in WHOLE else [])
         for page in PAGES
         if page not in LONG_PAGES
     ],

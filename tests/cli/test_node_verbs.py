@@ -24,14 +24,14 @@ from maxwell.serve import api, verbs
 from maxwell.serve.logs import STDERR
 from observe.made_up import write_run
 from serve.conftest import child, served
-from serve.small_engine import Served, SmallEngine, process
+from serve.small_engine import ApiFixture, FakeEngine, process
 from support.program import CODE, HANG_S, await_true, environment
 
 __all__ = ["child", "served"]
 
 
 @pytest.fixture
-def node(served: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> Served:
+def node(served: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> ApiFixture:
     """A node that the CLI discovers by default."""
     monkeypatch.setenv("MAXWELL_NODE", str(served.path))
     return served
@@ -47,14 +47,14 @@ def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Pope
     )
 
 
-def asked(node: Served, kind: type, check: Callable[[object], object] = lambda _: True) -> None:
+def asked(node: ApiFixture, kind: type, check: Callable[[object], object] = lambda _: True) -> None:
     """Waits until the engine was asked something."""
     await_true(
-        kind.__name__, lambda: any(isinstance(v, kind) and check(v) for v in node.engine.verbs)
+        kind.__name__, lambda: any(isinstance(v, kind) and check(v) for v in node.engine.requests)
     )
 
 
-def test_processes_are_listed(node: Served, maxwell: Maxwell) -> None:
+def test_processes_are_listed(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("agent")
     node.engine.add("old", outcome="bankrupt", state="dead")
     title, agent = maxwell("ps").out.splitlines()
@@ -67,12 +67,12 @@ def test_processes_are_listed(node: Served, maxwell: Maxwell) -> None:
     assert (shown["name"], shown["balance_credits"]) == ("agent", 5_000_000)
 
 
-def test_input_is_a_file_of_this_folder(node: Served, maxwell: Maxwell, here: Path) -> None:
+def test_input_is_a_file_of_this_folder(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
     (here / "x.txt").write_text("x")
     (here / "there").mkdir()
     assert maxwell("submit", "a.wasm", "--input", "x.txt").code == 0
     assert maxwell("submit", "--folder", "there", "--input", "x.txt", "--", "cat").code == 0
-    module, command = (v.processes[0] for v in node.engine.verbs if isinstance(v, verbs.Submit))
+    module, command = (v.processes[0] for v in node.engine.requests if isinstance(v, verbs.Submit))
     assert module.stdin == command.stdin == here / "x.txt"
     assert command.folder == here / "there"
     assert command.env_only
@@ -81,7 +81,7 @@ def test_input_is_a_file_of_this_folder(node: Served, maxwell: Maxwell, here: Pa
 
 
 def test_a_narrow_terminal_drops_columns(
-    node: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.engine.add("agent", what="x" * 500 + "\x1b[2J")
     assert "\x1b" not in maxwell("ps").out
@@ -92,7 +92,7 @@ def test_a_narrow_terminal_drops_columns(
 
 
 def test_what_runs_is_shown_before_the_account_that_all_have(
-    node: Served, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     node.engine.add("agent", what="/home/ada/.venv/bin/python3 agent.py --long-option of it")
@@ -104,7 +104,7 @@ def test_what_runs_is_shown_before_the_account_that_all_have(
     assert "account" in maxwell("ps").out
 
 
-def test_processes_are_funded_rebid_and_ended(node: Served, maxwell: Maxwell) -> None:
+def test_processes_are_funded_rebid_and_ended(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.add("b")
     assert "purse 7.00 J" in maxwell("fund", "a", "2J").out
@@ -120,7 +120,7 @@ def test_processes_are_funded_rebid_and_ended(node: Served, maxwell: Maxwell) ->
     assert node.engine.processes["b"].reason == "enough"
 
 
-def test_a_new_bid_is_shown_before_it_is_made(node: Served, maxwell: Maxwell) -> None:
+def test_a_new_bid_is_shown_before_it_is_made(node: ApiFixture, maxwell: Maxwell) -> None:
     before = node.engine.add("a")
     node.engine.holds = verbs.Rebid
 
@@ -128,7 +128,7 @@ def test_a_new_bid_is_shown_before_it_is_made(node: Served, maxwell: Maxwell) ->
         """Says how the process stood in its last slice, as a node does."""
         await_true("the node was asked", lambda: node.engine.held)
         number = node.engine.held.pop()
-        node.engine.do(lambda: node.engine.answer(number, verbs.Processes([before])))
+        node.engine.do(lambda: node.engine.respond(number, verbs.ProcessList([before])))
 
     thread = threading.Thread(target=answer)
     thread.start()
@@ -136,7 +136,7 @@ def test_a_new_bid_is_shown_before_it_is_made(node: Served, maxwell: Maxwell) ->
     thread.join()
 
 
-def test_waiting_exits_as_the_last_one_did(node: Served, maxwell: Maxwell) -> None:
+def test_waiting_exits_as_the_last_one_did(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.add("b", outcome="finished", exit_code=3)
     threading.Timer(0.1, lambda: node.engine.end("a", "bankrupt")).start()
@@ -150,7 +150,7 @@ def test_waiting_exits_as_the_last_one_did(node: Served, maxwell: Maxwell) -> No
     assert [p["name"] for p in json.loads(maxwell("wait", "a", "b", "--json").out)] == ["a", "b"]
 
 
-def test_accounts(node: Served, maxwell: Maxwell) -> None:
+def test_accounts(node: ApiFixture, maxwell: Maxwell) -> None:
     assert maxwell("account", "new", "alice", "--share", "20%", "--funds", "1J").code == 0
     assert "3.00 J" in maxwell("account", "fund", "alice", "2J").out
     assert [a["name"] for a in json.loads(maxwell("account", "ls", "--json").out)] == [
@@ -160,7 +160,9 @@ def test_accounts(node: Served, maxwell: Maxwell) -> None:
     assert "20 %" in maxwell("account", "ls").out
 
 
-def test_work_is_submitted_as_it_was_typed(node: Served, maxwell: Maxwell, tmp_path: Path) -> None:
+def test_work_is_submitted_as_it_was_typed(
+    node: ApiFixture, maxwell: Maxwell, tmp_path: Path
+) -> None:
     options = (
         "--budget",
         "5J",
@@ -174,7 +176,7 @@ def test_work_is_submitted_as_it_was_typed(node: Served, maxwell: Maxwell, tmp_p
     )
     done = maxwell("submit", "some/agent.wasm", *options, "--", "-v", "x")
     assert (done.code, done.out) == (0, "agent\n"), done.err
-    submit = node.engine.verbs[-1]
+    submit = node.engine.requests[-1]
     assert isinstance(submit, verbs.Submit)
     (config,) = submit.processes
     assert (config.module, config.args, config.env) == (
@@ -213,7 +215,7 @@ def test_a_submission_that_makes_no_sense_is_refused(
 
 
 def test_a_command_is_submitted_with_its_surroundings(
-    node: Served, maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
+    node: ApiFixture, maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TASK", "7")
     (here / "agent.py").touch()
@@ -226,7 +228,7 @@ def test_a_command_is_submitted_with_its_surroundings(
         done = maxwell("submit", *command)
         assert done.code == 0, done.err
     plain, confined, script = [
-        verb.processes[0] for verb in node.engine.verbs if isinstance(verb, verbs.Submit)
+        verb.processes[0] for verb in node.engine.requests if isinstance(verb, verbs.Submit)
     ]
     assert (plain.command, plain.folder, plain.env_only) == (("sleep", "9"), here, True)
     assert dict(plain.env) == {**os.environ}
@@ -236,7 +238,7 @@ def test_a_command_is_submitted_with_its_surroundings(
 
 
 def test_the_commands_of_a_fleet_work_in_its_folder(
-    node: Served, maxwell: Maxwell, here: Path
+    node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     (here / "fleet/data").mkdir(parents=True)
     commands = (("a", ""), ("b", 'folder = "data"\n'))
@@ -246,30 +248,32 @@ def test_the_commands_of_a_fleet_work_in_its_folder(
     (here / "fleet/f.toml").write_text(text)
     done = maxwell("submit", "fleet/f.toml")
     assert done.code == 0, done.err
-    submit = [verb for verb in node.engine.verbs if isinstance(verb, verbs.Submit)][-1]
+    submit = [verb for verb in node.engine.requests if isinstance(verb, verbs.Submit)][-1]
     assert [p.folder for p in submit.processes] == [here / "fleet", here / "fleet/data"]
 
 
-def test_an_attached_process_has_input_output_and_exit_code(node: Served) -> None:
+def test_an_attached_process_has_input_output_and_exit_code(node: ApiFixture) -> None:
     with started("submit", "--wait", "cat.wasm", stdin=subprocess.PIPE) as client:
         asked(node, verbs.Submit, lambda verb: verb.attach)
         assert client.stdin is not None
         client.stdin.write(b"typed")
         client.stdin.close()
         client.stdin = None
-        asked(node, verbs.Input, lambda verb: verb.is_last)
+        asked(node, verbs.WriteStdin, lambda verb: verb.is_last)
         node.engine.write("cat", b"\x00out\xff")
         node.engine.write("cat", b"err\n", STDERR)
         node.engine.end("cat", exit_code=7)
         out, err = client.communicate(timeout=HANG_S)
     assert (client.returncode, out) == (7, b"\x00out\xff")
     assert err == b"err\nmaxwell: the bill of cat\n"
-    typed = b"".join(verb.data for verb in node.engine.verbs if isinstance(verb, verbs.Input))
+    typed = b"".join(
+        verb.data for verb in node.engine.requests if isinstance(verb, verbs.WriteStdin)
+    )
     assert typed == b"typed"
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_who_is_interrupted_ends_its_process(node: Served, number: signal.Signals) -> None:
+def test_who_is_interrupted_ends_its_process(node: ApiFixture, number: signal.Signals) -> None:
     with started("submit", "--wait", "spin.wasm") as client:
         asked(node, verbs.Submit)
         await_true("it listens", lambda: "spin" in node.engine.processes)
@@ -282,7 +286,7 @@ def test_who_is_interrupted_ends_its_process(node: Served, number: signal.Signal
     assert node.engine.processes["spin"].outcome == "killed"
 
 
-def test_who_is_not_read_any_more_ends_its_process(node: Served) -> None:
+def test_who_is_not_read_any_more_ends_its_process(node: ApiFixture) -> None:
     with started("submit", "--wait", "yes.wasm") as client:
         await_true("it was submitted", lambda: "yes" in node.engine.processes)
         assert client.stdout is not None
@@ -295,7 +299,7 @@ def test_who_is_not_read_any_more_ends_its_process(node: Served) -> None:
 
 
 def test_why_and_logs_mean_the_newer_of_process_and_run(
-    node: Served, maxwell: Maxwell, here: Path
+    node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     node.engine.add("leech", submitted_at="2020-01-01T00:00:00Z")
     node.engine.write("leech", b"out\n")
@@ -323,7 +327,7 @@ def test_why_and_logs_mean_the_newer_of_process_and_run(
     assert maxwell("logs", "-f", "leech").code == 2
 
 
-def test_logs_are_followed_to_the_end(node: Served, maxwell: Maxwell) -> None:
+def test_logs_are_followed_to_the_end(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.write("a", b"one\n")
 
@@ -335,7 +339,7 @@ def test_logs_are_followed_to_the_end(node: Served, maxwell: Maxwell) -> None:
     assert maxwell("logs", "-qf", "a").out == "one\ntwo\n"
 
 
-def test_events_are_told_as_they_happen(node: Served) -> None:
+def test_events_are_told_as_they_happen(node: ApiFixture) -> None:
     with started("events") as text, started("events", "--json") as lines:
         heard: dict[int, bytes] = {}
 
@@ -356,7 +360,7 @@ def test_events_are_told_as_they_happen(node: Served) -> None:
     assert json.loads(heard[lines.pid])["change"] == "submitted"
 
 
-def test_top_draws_and_its_keys_act(node: Served) -> None:
+def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
     for name, power_mw in (("idle", 10), ("busy", 9_000)):
         node.engine.add(name, power_mw=power_mw)
 
@@ -398,7 +402,7 @@ def test_top_draws_and_its_keys_act(node: Served) -> None:
         os.write(ours, b"?")
         shows(b"sort by time")
         os.write(ours, b" ky")
-        asked(node, verbs.End, lambda verb: verb.name == "busy")
+        asked(node, verbs.Kill, lambda verb: verb.name == "busy")
         shows(b"idle", without=b"busy")
         os.write(ours, b"f")
         shows(b"energy for idle")
@@ -428,26 +432,26 @@ def test_top_sorts_filters_and_keeps_its_choice() -> None:
         process("b", 2, power_mw=3, energy_uj=1, bankrupt_in_ms=5),
         process("c", 3, power_mw=2, energy_uj=5, account="alice", bankrupt_in_ms=1),
     ]
-    node = SmallEngine.node(SimpleNamespace(processes={}))
-    view.take(api.Sample(node=node, processes=processes))
+    node = FakeEngine.node(SimpleNamespace(processes={}))
+    view.update(api.Sample(node=node, processes=processes))
 
     def order() -> str:
         """The rows from the first to the last, each chosen once."""
-        kept, names = view.chosen, ""
+        kept, names = view.selected, ""
         view.move(-99)
         for _ in processes:
-            if view.chosen is not None and view.chosen not in names:
-                names += view.chosen
+            if view.selected is not None and view.selected not in names:
+                names += view.selected
             view.move(1)
-        view.chosen = kept
+        view.selected = kept
         return names
 
     assert order() == "bca"
-    assert view.chosen == "b"
+    assert view.selected == "b"
     for key, expected in (("E", "acb"), ("N", "abc"), ("B", "cba")):
         assert view.sort_by(key)
         assert order() == expected
-        assert view.chosen == "b"
+        assert view.selected == "b"
     assert not view.sort_by("x")
     view.inverted = True
     view.arrange()
@@ -457,7 +461,7 @@ def test_top_sorts_filters_and_keeps_its_choice() -> None:
     assert order() == "c"
 
 
-def test_names_are_completed(node: Served, tmp_path: Path) -> None:
+def test_names_are_completed(node: ApiFixture, tmp_path: Path) -> None:
     node.engine.add("leech")
     node.engine.add("left", outcome="finished")
     for words, offered in (("kill le", ["leech"]), ("why le", ["leech", "left"])):

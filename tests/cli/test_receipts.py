@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cli.conftest import Maxwell, subprocess_maxwell
-from receipts.a_node import ANode
+from receipts.a_node import SimulatedNode
 from receipts.made_up import signer, write_run
 
 KEY = f"ed25519:{signer().public_key.hex()}"
@@ -139,14 +139,14 @@ def test_a_run_without_a_usable_key_does_not_start(tmp_path: Path) -> None:
 
 
 def test_a_node_is_asked_by_its_folder(maxwell: Maxwell, here: Path) -> None:
-    node = ANode(here / "node")
-    node.live(random.Random(4), 40)
+    node = SimulatedNode(here / "node")
+    node.run_random_workload(random.Random(4), 40)
     node.spawn(70_000)
     node.spend(node.last_pid, 5_000)
-    node.turn(90)
+    node.run_epoch(90)
     name = node.entries[node.last_pid].name
     node.kill()
-    node.turn()
+    node.run_epoch()
     done = maxwell("audit", "node", "--key", KEY)
     assert (done.code, done.err) == (0, "")
     assert "credits minted are conserved" in done.out

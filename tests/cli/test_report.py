@@ -10,20 +10,20 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell
-from maxwell.serve.days import TABLE, Used, key_of
-from maxwell.serve.state import BOOKS_FILE
+from maxwell.serve.days import TABLE, Used, usage_key
+from maxwell.serve.state import DATABASE_FILE
 from maxwell.serve.store import Store
 from serve.conftest import child, served
-from serve.small_engine import Served
+from serve.small_engine import ApiFixture
 
 __all__ = ["child", "served"]
 
 
 def write(folder: Path) -> None:
-    store = Store(folder / BOOKS_FILE)
+    store = Store(folder / DATABASE_FILE)
     days = store.table(TABLE, Used)
-    days[key_of(time.strftime("%Y-%m-%d", time.gmtime()), "alice")] = Used(energy_uj=3_000_000)
-    days[key_of("2020-02-29", "bob")] = Used(energy_uj=1)
+    days[usage_key(time.strftime("%Y-%m-%d", time.gmtime()), "alice")] = Used(energy_uj=3_000_000)
+    days[usage_key("2020-02-29", "bob")] = Used(energy_uj=1)
     store.commit()
     store.close()
 
@@ -34,12 +34,12 @@ def node(
 ) -> Iterator[Path]:
     folder = here
     if request.param == "running":
-        served: Served = request.getfixturevalue("served")
+        served: ApiFixture = request.getfixturevalue("served")
         folder = served.path.parent
     write(folder)
     monkeypatch.setenv("MAXWELL_NODE", str(folder))
     yield folder
-    for file in folder.glob(f"{BOOKS_FILE}*"):
+    for file in folder.glob(f"{DATABASE_FILE}*"):
         file.unlink()
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from support.guests import REPOSITORY
-from support.program import CODE, HANG_S, assert_no_inside_view, await_true, environment
+from support.program import CODE, HANG_S, assert_no_traceback, await_true, environment
 
 pytestmark = pytest.mark.native
 
@@ -54,7 +54,7 @@ def test_a_stream_that_is_closed_or_full_is_no_failure(
     done = shell(tmp_path, HELLO, redirection, PYTHONUNBUFFERED=unbuffered)
     assert done.returncode == 0, done.stderr
     assert done.stdout == printed
-    assert_no_inside_view(done.stderr.decode())
+    assert_no_traceback(done.stderr.decode())
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
@@ -66,7 +66,7 @@ def test_what_cannot_be_printed_is_an_answer(
     assert done.returncode == 125
     error = done.stderr.decode()
     assert "error: cannot write to standard output: No space left on device [MX1903]" in error
-    assert_no_inside_view(error)
+    assert_no_traceback(error)
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])

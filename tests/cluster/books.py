@@ -9,12 +9,14 @@ from cluster.nodes import Member
 from maxwell.records.segments import find_records
 from maxwell.token.node_audit import segment_files
 from maxwell.token.receipt import Receipt
-from maxwell.token.single import receipts_in
+from maxwell.token.single import iter_receipts
 from maxwell.token.store import read_file
 from support.program import await_true, maxwell
 
 
-def check_books(members: list[Member], folder: Path, homes: Mapping[str, Collection[str]]) -> None:
+def check_accounting(
+    members: list[Member], folder: Path, homes: Mapping[str, Collection[str]]
+) -> None:
     """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
 
     Args:
@@ -57,7 +59,7 @@ def _ends(state: Path) -> Iterator[Receipt]:
     records = find_records(state)
     assert records is not None
     for path in segment_files(records):
-        for placed in receipts_in(read_file(path), what=str(path)):
+        for placed in iter_receipts(read_file(path), what=str(path)):
             if placed.receipt.ending not in (None, "moved"):
                 yield placed.receipt
 

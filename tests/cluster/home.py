@@ -6,14 +6,14 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, cast
 
-from cluster.simulation import Engine
+from cluster.simulation import FakeStore
 from maxwell.cluster import actions
-from maxwell.cluster.core import Core
+from maxwell.cluster.core import Reconciler
 from maxwell.cluster.member import Member
 from maxwell.cluster.rows import JobRow, NodeRow
 
 
-class Home:
+class FakeMember:
     """A fake cluster member for job submission tests.
 
     Attributes:
@@ -26,12 +26,12 @@ class Home:
     name = "a"
 
     def __init__(self, *, returns_ms: int = 0, keeps: bool = True) -> None:
-        self.engine = Engine()
-        self.core = Core("a", "id-a", draw=Random(1))
+        self.engine = FakeStore()
+        self.core = Reconciler("a", "id-a", draw=Random(1))
         self.core.epoch = 1
         for name, room_mw in (("a", 0), ("b", 1_000_000)):
             row = NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
-            self.core.saw_node(row, 1, 0)
+            self.core.on_node_update(row, 1, 0)
         self.clock_ms = 0
         self.returns_ms, self.keeps = returns_ms, keeps
         self.late: list[actions.WriteJob] = []
@@ -57,7 +57,7 @@ class Home:
     async def is_living(self, name: str) -> bool:
         return name in self.living
 
-    async def set_apart(self, account: str, credits: int) -> str:
+    async def reserve(self, account: str, credits: int) -> str:
         del account, credits
         self.made += 1
         self.held.add(f"grant-{self.made}")
@@ -73,7 +73,7 @@ class Home:
             self.clock_ms += 5_000
         else:
             revision = self.engine.write("job", action.row, action.last)
-        self.core.wrote(action, revision, self.clock_ms)
+        self.core.on_write_result(action, revision, self.clock_ms)
         return revision
 
     async def until(self, is_so: Callable[[], bool], *, within_s: float) -> bool:
@@ -89,4 +89,4 @@ class Home:
         self.late.clear()
         for (_, name), (row, revision) in self.engine.rows.items():
             assert isinstance(row, JobRow)
-            self.core.saw_job(name, row, revision, self.clock_ms)
+            self.core.on_job_update(name, row, revision, self.clock_ms)

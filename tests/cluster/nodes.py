@@ -14,7 +14,7 @@ from types import MappingProxyType
 from maxwell.cluster.records import ClusterNode, nodes
 from maxwell.cluster.server import LocalServer
 from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from support.program import await_true
 
 
@@ -55,7 +55,7 @@ class Member:
 
     def _has_joined(self) -> bool:
         assert self.process.poll() is None, self._log.read_text()
-        card = read_card(self.state)
+        card = read_connection_info(self.state)
         if card is None or card.pid != self.process.pid:
             return False
         return any(node.is_here and node.state == "up" for node in self.nodes().values())

@@ -12,13 +12,13 @@ from itertools import count
 from random import Random
 
 from maxwell.cluster import actions
-from maxwell.cluster.core import Core
+from maxwell.cluster.core import Reconciler
 from maxwell.cluster.rows import JobRow, NodeRow
 
 END_MS = 600_000
 
 
-class Engine:
+class FakeStore:
     """An in-memory compare-and-set store."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class Process:
 
 
 class Node:
-    def __init__(self, world: World, name: str) -> None:
+    def __init__(self, world: Simulation, name: str) -> None:
         self.world, self.name = world, name
         self.rate = world.draw.uniform(0.96, 1.04)
         self.offset = world.draw.randrange(10**9)
@@ -58,8 +58,8 @@ class Node:
         self.begin()
 
     def begin(self) -> None:
-        self.core = Core(self.name, f"id-{self.name}", draw=self.world.draw)
-        self.core.figures = NodeRow(
+        self.core = Reconciler(self.name, f"id-{self.name}", draw=self.world.draw)
+        self.core.metrics = NodeRow(
             name=self.name,
             id=f"id-{self.name}",
             epoch=0,
@@ -70,7 +70,7 @@ class Node:
         for (name, fence), process in self.processes.items():
             if not process.has_ended:
                 self.core.adopt(name, name, fence)
-                self.core.began(name, fence, process.pid)
+                self.core.on_started(name, fence, process.pid)
         for (kind, name), (row, revision) in self.world.engine.rows.items():
             self.hear(kind, name, row, revision)
 
@@ -80,14 +80,14 @@ class Node:
 
     def hear(self, kind: str, name: str, row: NodeRow | JobRow, revision: int) -> None:
         if isinstance(row, NodeRow):
-            self.core.saw_node(row, revision, self.now)
+            self.core.on_node_update(row, revision, self.now)
         else:
-            self.core.saw_job(name, row, revision, self.now)
+            self.core.on_job_update(name, row, revision, self.now)
 
     def turn(self) -> None:
         if self.is_dead or self.is_stopped:
             return
-        actions = self.core.turn(self.now)
+        actions = self.core.reconcile(self.now)
         if self.core.lease.until_ms != self.told_ms:
             self.lease, self.told_ms = self.core.lease, self.core.lease.until_ms
         for action in actions:
@@ -101,26 +101,26 @@ class Node:
             case actions.Start(row):
                 key = (row.name, row.fence)
                 if key not in self.processes and row.state == "running":
-                    self.core.ended(row.name, row.fence, "lost", is_lost=True)
+                    self.core.on_exited(row.name, row.fence, "lost", is_lost=True)
                     return
                 if key not in self.processes:
                     if self.world.draw.random() < self.world.refusals:
-                        self.core.refused(row.name, row.fence, "full", is_final=False)
+                        self.core.on_start_failed(row.name, row.fence, "full", is_final=False)
                         return
                     pid, lasts_ms = next(self.world.pids), self.world.lasts_ms()
                     self.processes[key] = Process(pid, lasts_ms, row.epoch)
                     self.world.began.append((row.name, row.fence, self.name, row.restart))
                 process = self.processes[key]
-                self.core.began(row.name, row.fence, process.pid)
+                self.core.on_started(row.name, row.fence, process.pid)
                 if process.has_ended:
                     self.end(row.name, row.fence, process)
             case actions.Stop(name, fence):
                 process = self.processes.get((name, fence))
                 if process is None or process.has_ended:
-                    self.core.ended(name, fence, "stopped")
+                    self.core.on_exited(name, fence, "stopped")
                 else:
                     process.has_ended = process.was_killed = True
-                    self.core.ended(name, fence, "stopped")
+                    self.core.on_exited(name, fence, "stopped")
             case actions.Renew(name, epoch):
                 self.processes[name, self.core.guests[name].fence].epoch = epoch
 
@@ -134,7 +134,7 @@ class Node:
 
     def end(self, name: str, fence: int, process: Process) -> None:
         process.has_ended = True
-        self.core.ended(name, fence, "finished", is_lost=process.was_killed)
+        self.core.on_exited(name, fence, "finished", is_lost=process.was_killed)
 
     def run(self, by_ms: int) -> None:
         for name, fence, process in [*self.running()]:
@@ -153,18 +153,18 @@ class Node:
         self.is_dead = self.is_stopped = False
         self.begin()
 
-    def restart_speaker(self) -> None:
+    def restart_api_process(self) -> None:
         """Restarts the API process while jobs keep running."""
         if not self.is_dead:
             self.begin()
 
 
-class World:
+class Simulation:
     def __init__(self, seed: int, *, nodes: int = 4, jobs: int = 12, wild: bool = False) -> None:
         self.draw = Random(seed)
         self.wild = wild
         self.now = 0
-        self.engine = Engine()
+        self.engine = FakeStore()
         self.is_engine_up = True
         self.events: list[tuple[int, int, Callable[[], None]]] = []
         self.numbers, self.pids = count(), count(1)
@@ -212,7 +212,7 @@ class World:
             if node.is_stopped:
                 self.at(500, lambda: answer(revision))
                 return
-            node.core.wrote(action, revision, node.now)
+            node.core.on_write_result(action, revision, node.now)
 
         def arrive() -> None:
             if not self.is_engine_up or node.is_cut or self.draw.random() < self.loss:
@@ -287,7 +287,7 @@ class World:
 
     # Faults.
 
-    def trouble(self, until_ms: int) -> None:
+    def schedule_faults(self, until_ms: int) -> None:
         """Schedules random temporary faults until `until_ms`."""
         at = 20_000
         while at < until_ms:
@@ -299,7 +299,7 @@ class World:
                     self.at(at + lasts, node.revive)
                 case 1:
                     self.at(at, lambda node=node: setattr(node, "is_stopped", True))
-                    self.at(at + lasts, lambda node=node: self.go_on(node))
+                    self.at(at + lasts, lambda node=node: self.resume(node))
                 case 2:
                     self.at(at, lambda node=node: setattr(node, "is_cut", True))
                     self.at(at + lasts, lambda node=node: setattr(node, "is_cut", False))
@@ -311,35 +311,35 @@ class World:
                         at, lambda node=node, by=lasts: setattr(node, "offset", node.offset + by)
                     )
                 case _:
-                    self.at(at, node.restart_speaker)
+                    self.at(at, node.restart_api_process)
             at += self.draw.randrange(2_000, 60_000)
 
-    def come_and_go(self, until_ms: int) -> None:
+    def schedule_partitions(self, until_ms: int) -> None:
         """Partitions random nodes in turn, for about the failure detection timeout."""
         for at in range(130_000, until_ms, 35_000):
             node, lasts = self.draw.choice(self.nodes), self.draw.randrange(21_000, 34_000)
             self.at(at, lambda node=node: setattr(node, "is_cut", True))
             self.at(at + lasts, lambda node=node: setattr(node, "is_cut", False))
 
-    def go_back(self, rows: dict, revision: int) -> None:
+    def roll_back(self, rows: dict, revision: int) -> None:
         """Restores the store from a backup; each node detects the rollback independently."""
         self.engine.rows, self.engine.revision = dict(rows), revision
         for node in self.nodes:
-            self.at(self.draw.randrange(100, 9_000), lambda node=node: self.find_back(node))
+            self.at(self.draw.randrange(100, 9_000), lambda node=node: self.detect_rollback(node))
 
-    def find_back(self, node: Node) -> None:
+    def detect_rollback(self, node: Node) -> None:
         if node.is_dead or node.is_stopped:
             node.needs_rows = True
             return
-        node.core.went_back(node.now)
+        node.core.on_rollback(node.now)
         for (kind, name), (row, revision) in self.engine.rows.items():
             node.hear(kind, name, row, revision)
 
-    def go_on(self, node: Node) -> None:
+    def resume(self, node: Node) -> None:
         """Resumes a paused node and checks that no job runs twice."""
         node.is_stopped = False
         self.check()
         if node.needs_rows:
             node.needs_rows = False
-            self.find_back(node)
+            self.detect_rollback(node)
         node.turn()

@@ -7,28 +7,28 @@ import sys
 from pathlib import Path
 
 from maxwell.cluster.records import nodes
-from serve.lone_node import LoneNode
+from serve.lone_node import DaemonProcess
 from support.program import assert_refused, await_true, maxwell
 
 
-def test_it_takes_work_of_its_own_until_there_is_a_cluster(tmp_path: Path) -> None:
+def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # Reserve a port without listening.
         url = f"nats://one:secret@127.0.0.1:{nobody.getsockname()[1]}"
-        with LoneNode(tmp_path / "node", "--join", url) as node:
+        with DaemonProcess(tmp_path / "node", "--join", url) as node:
             assert node.client.submit("samples:hello.wasm").wait().outcome == "finished"
             await_true("it says so", lambda: "no cluster answers" in node.log)
             assert node.client.ask(nodes()) == []
             assert "secret" not in node.log
 
 
-def test_what_is_no_cluster_is_refused(tmp_path: Path) -> None:
+def test_invalid_join_options_are_rejected(tmp_path: Path) -> None:
     assert_refused(maxwell("up", "--join", "http://host:1", cwd=tmp_path), 2, "--join")
     words = ("--join", "nats://host:1", "--as", "a b")
     assert_refused(maxwell("up", *words, cwd=tmp_path), 2, "--as", "'a b'")
 
 
-def test_a_node_alone_loads_nothing_of_it() -> None:
+def test_standalone_node_imports_no_cluster_code() -> None:
     """A standalone API process imports neither NATS nor the cluster package."""
     import subprocess
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
-from cluster.trio import takes, trio
-from cluster.witness import Witness
+from cluster.books import check_accounting
+from cluster.trio import accepts_job, trio
+from cluster.witness import ProbeJob
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
@@ -20,21 +20,21 @@ LATER_S = 30
 
 
 @pytest.mark.parametrize("has_backup", [True, False])
-def test_what_the_engine_forgot_runs_once(tmp_path: Path, *, has_backup: bool) -> None:
+def test_store_rollback_does_not_rerun_jobs(tmp_path: Path, *, has_backup: bool) -> None:
     stores = [tmp_path / f"nats-{number}" for number in range(3)]
     with trio(tmp_path) as three:
         a, b, _ = three.members
-        old = {name: Witness(a, tmp_path, name, restart="lost") for name in ("o1", "o2", "o3")}
+        old = {name: ProbeJob(a, tmp_path, name, restart="lost") for name in ("o1", "o2", "o3")}
         await_true("all have begun", lambda: all(job.length for job in old.values()))
         three.close()
         for store in stores:
             shutil.copytree(store, store.with_suffix(".yesterday"))
         three.start()
-        await_true("the servers are back", lambda: takes(a, "first"))
+        await_true("the servers are back", lambda: accepts_job(a, "first"))
         ended = old.pop("o1")
         a.client.process("o1").kill()
         a.client.process("o1").wait()
-        new = {name: Witness(a, tmp_path, name, restart="lost") for name in ("n1", "n2", "n3")}
+        new = {name: ProbeJob(a, tmp_path, name, restart="lost") for name in ("n1", "n2", "n3")}
         jobs = old | new
         short = [a.client.submit("samples:leech.wasm", funds="0.02 J").name for _ in range(6)]
         for name in short:
@@ -63,6 +63,6 @@ def test_what_the_engine_forgot_runs_once(tmp_path: Path, *, has_backup: bool) -
             assert b.client.process(name).wait().outcome == "bankrupt"
         for name, job in jobs.items():
             a.client.process(name).kill()
-            assert len(job.lives) == 1
+            assert len(job.attempts) == 1
         own = [process.name for process in a.client.processes(ended=True)]
-        check_books(three.members, tmp_path, {"a": own})
+        check_accounting(three.members, tmp_path, {"a": own})

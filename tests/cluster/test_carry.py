@@ -11,22 +11,22 @@ import pytest
 from cluster.nodes import cluster
 from maxwell.cluster.records import drain
 from maxwell.errors import MaxwellError
-from serve.test_backups import call, node_on
+from serve.test_backups import call, running_daemon
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.whole]
+pytestmark = [pytest.mark.slow, pytest.mark.full_url]
 
 FAULTY_API_PROCESS = """
 import sys
 if "maxwell.serve.web" in sys.orig_argv:
-    from maxwell.cluster.folders import Folders
+    from maxwell.cluster.folders import JobDirectories
     def inject(method):
-        original = getattr(Folders, method)
+        original = getattr(JobDirectories, method)
         def faulty(self, *args):
             if f"fail-{method}" in str(args):
                 raise KeyError("injected")
             return original(self, *args)
-        setattr(Folders, method, faulty)
+        setattr(JobDirectories, method, faulty)
     for method in ("unpack", "save", "bring_back"):
         inject(method)
 """
@@ -109,7 +109,7 @@ def test_files_survive_downtime_and_a_start_without_the_cluster(tmp_path, has_pi
             os.utime(path, (0, 0))
         if not has_pins:
             shutil.rmtree(a.state / "uploads.pins")
-        with node_on(a.state) as alone:
+        with running_daemon(a.state) as alone:
             alone.processes()
         a.start()
         a.await_joined()

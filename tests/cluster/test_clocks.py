@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
+from cluster.books import check_accounting
 from cluster.nodes import Member, cluster
-from cluster.witness import Witness
+from cluster.witness import ProbeJob
 from maxwell.cluster.server import LocalServer
 from support.program import await_true
 
@@ -31,7 +31,7 @@ def later(by_s: int) -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize(("first", "then"), [(40, 1), (1, 40)])
-def test_a_node_comes_back_with_another_clock(tmp_path: Path, first: int, then: int) -> None:
+def test_node_rejoins_with_different_boot_clock(tmp_path: Path, first: int, then: int) -> None:
     try:
         subprocess.run([*later(DAY_S), "true"], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError) as error:
@@ -42,11 +42,11 @@ def test_a_node_comes_back_with_another_clock(tmp_path: Path, first: int, then: 
         cluster(tmp_path, "a", "b", "c", url=server.url, inside=inside) as members,
     ):
         a, b, c = members
-        jobs: dict[str, Witness] = {}
+        jobs: dict[str, ProbeJob] = {}
         while len(jobs) < 6 or "b" not in nodes_of(a).values():
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
-            jobs[name] = Witness(a, tmp_path, name, restart="lost")
+            jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
         await_true("all have begun", lambda: all(job.length for job in jobs.values()))
         moved = [name for name, node in nodes_of(a).items() if node == "b"]
         b.kill()
@@ -54,16 +54,18 @@ def test_a_node_comes_back_with_another_clock(tmp_path: Path, first: int, then: 
         back.start()
         try:
             back.await_joined()
-            await_true("all live again", lambda: all(len(jobs[name].lives) > 1 for name in moved))
+            await_true(
+                "all live again", lambda: all(len(jobs[name].attempts) > 1 for name in moved)
+            )
             for name, job in jobs.items():
                 c.client.process(name).kill()
                 job.check()
-            check_books([a, back, c], tmp_path, {"a": jobs})
+            check_accounting([a, back, c], tmp_path, {"a": jobs})
         finally:
             back.stop()
 
 
-def test_a_calendar_that_leaps_changes_nothing(tmp_path: Path) -> None:
+def test_wall_clock_jump_does_not_affect_jobs(tmp_path: Path) -> None:
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
     if library is None:
         pytest.skip("no libfaketime here: `.ci/system-packages faketime` installs it")
@@ -73,11 +75,11 @@ def test_a_calendar_that_leaps_changes_nothing(tmp_path: Path) -> None:
     inside = {"b": ("env", *words, "FAKETIME_DONT_FAKE_MONOTONIC=1")}
     with cluster(tmp_path, "a", "b", "c", inside=inside) as members:
         a, b, _ = members
-        jobs: dict[str, Witness] = {}
+        jobs: dict[str, ProbeJob] = {}
         while len(jobs) < 6 or "b" not in nodes_of(a).values():
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
-            jobs[name] = Witness((a, b)[len(jobs) % 2], tmp_path, name, restart="lost")
+            jobs[name] = ProbeJob((a, b)[len(jobs) % 2], tmp_path, name, restart="lost")
         await_true("all have begun", lambda: all(job.length for job in jobs.values()))
         before = nodes_of(a)
         for number, leap_s in enumerate((DAY_S, -DAY_S, 0)):
@@ -87,10 +89,10 @@ def test_a_calendar_that_leaps_changes_nothing(tmp_path: Path) -> None:
             assert b.client.submit("samples:hello.wasm", name=f"late{number}").wait()
         for name, job in jobs.items():
             a.client.process(name).kill()
-            assert len(job.lives) == 1
+            assert len(job.attempts) == 1
         own = [process.name for process in a.client.processes(ended=True)]
         homes = {"a": [*jobs][::2], "b": {*own} - {*[*jobs][::2]}}
-        check_books(members, tmp_path, homes)
+        check_accounting(members, tmp_path, homes)
 
 
 def nodes_of(member: Member) -> dict[str, str]:

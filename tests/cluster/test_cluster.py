@@ -47,7 +47,7 @@ def test_jobs_are_spread_and_ended_from_anywhere(members: Members) -> None:
         assert (ending.outcome, ending.reason) == ("killed", "enough")
 
 
-def test_a_name_is_given_once(members: Members) -> None:
+def test_duplicate_name_is_rejected(members: Members) -> None:
     a, b, _ = (member.client for member in members)
     first = a.submit("samples:leech.wasm", name="only")
     await_true("b knows it", lambda: "only" in {p.name for p in b.processes()})
@@ -57,7 +57,7 @@ def test_a_name_is_given_once(members: Members) -> None:
     first.wait()
 
 
-def test_what_cannot_run_anywhere_is_refused_at_once(members: Members, tmp_path) -> None:
+def test_invalid_module_is_rejected_immediately(members: Members, tmp_path) -> None:
     path = tmp_path / "broken.wasm"
     path.write_bytes(b"\0asm\1\0\0\0garbage")
     with pytest.raises(MaxwellError) as refused:
@@ -65,7 +65,7 @@ def test_what_cannot_run_anywhere_is_refused_at_once(members: Members, tmp_path)
     assert refused.value.code.startswith("MX1")
 
 
-def test_what_jobs_cost_is_paid_at_home_once(members: Members) -> None:
+def test_home_node_pays_exactly_once(members: Members) -> None:
     """The home node pays exactly once for jobs that run on other nodes."""
     a = members[0].client
     a.ask(drain("a", on=True))  # Force remote placement.
@@ -107,7 +107,7 @@ def test_a_job_is_funded_from_anywhere(members: Members) -> None:
     assert refused.value.code == "MX2002"
 
 
-def test_a_commands_folder_goes_along_and_comes_back(members: Members, tmp_path: Path) -> None:
+def test_carried_directory_survives_migration(members: Members, tmp_path: Path) -> None:
     """A job migrated by a drain continues with the files that it has written."""
     a, b, _ = members
     (tmp_path / "kept.txt").write_text("as it was")
@@ -126,7 +126,7 @@ def test_a_commands_folder_goes_along_and_comes_back(members: Members, tmp_path:
     assert {path.name for path in tmp_path.iterdir()} == {"kept.txt", "count"}
 
 
-def test_what_is_bound_to_a_node_is_reached_from_all(members: Members, tmp_path: Path) -> None:
+def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: Path) -> None:
     a, b, c = (member.client for member in members)
     script = "echo here; exec sleep 1000"
     own = a.submit(["sh", "-c", script], cwd=tmp_path, name="same")

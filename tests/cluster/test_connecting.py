@@ -13,7 +13,7 @@ from support.program import HANG_S
 INFO = b'INFO {"server_id":"x","version":"2.15.1","max_payload":1048576,"auth_required":true}\r\n'
 
 
-def test_who_is_refused_hangs_up() -> None:
+def test_rejected_connection_is_closed() -> None:
     async def be_refused() -> None:
         gone = asyncio.Event()
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
+from cluster.books import check_accounting
 from cluster.hosts import Cable, World, world
 from cluster.nodes import Member
-from cluster.witness import Witness
+from cluster.witness import ProbeJob
 from maxwell.cluster.demo import FILE
 from maxwell.cluster.records import lose_fan
 from maxwell.serve.api import Process
@@ -40,26 +40,26 @@ def place(process: Process) -> tuple[str, int]:
     return process.node, process.pid
 
 
-def witnesses(member: Member, folder: Path, restart: str) -> dict[str, Witness]:
+def witnesses(member: Member, folder: Path, restart: str) -> dict[str, ProbeJob]:
     """Submits jobs until node b has at least one; returns all of them by name."""
-    found: dict[str, Witness] = {}
+    found: dict[str, ProbeJob] = {}
     while len(found) < 4 or "b" not in {where(member)[name][0] for name in found}:
         assert len(found) < 40
         name = f"{restart}-{len(found)}"
-        found[name] = Witness(member, folder, name, restart=restart)
+        found[name] = ProbeJob(member, folder, name, restart=restart)
     await_true("all have begun", lambda: all(job.length for job in found.values()))
     return found
 
 
-def end(members: list[Member], jobs: dict[str, Witness], folder: Path) -> None:
+def end(members: list[Member], jobs: dict[str, ProbeJob], folder: Path) -> None:
     for name, job in jobs.items():
         members[0].client.process(name).kill()
         job.check()
-    check_books(members, folder, {"a": jobs})
+    check_accounting(members, folder, {"a": jobs})
 
 
 @pytest.mark.parametrize("cables", [("engine",), ("engine", "nodes")])
-def test_who_is_cut_off_from_the_engine_stands_still(
+def test_partition_from_nats_pauses_jobs(
     hosts: World, cables: tuple[Cable, ...], tmp_path: Path
 ) -> None:
     a, _, _ = hosts.members
@@ -71,7 +71,7 @@ def test_who_is_cut_off_from_the_engine_stands_still(
     hosts.hosts.cut("b", *cables)
     await_true(
         "others have taken what may be started again",
-        lambda: all(len(jobs[name].lives) == 2 for name in moved),
+        lambda: all(len(jobs[name].attempts) == 2 for name in moved),
     )
     lengths = {name: jobs[name].length for name in still}
     time.sleep(LEASE_S)
@@ -88,7 +88,7 @@ def test_who_is_cut_off_from_the_engine_stands_still(
     end(hosts.members, jobs, tmp_path)
 
 
-def test_who_is_cut_off_from_the_other_nodes_works_on(hosts: World, tmp_path: Path) -> None:
+def test_partition_from_peers_keeps_jobs_running(hosts: World, tmp_path: Path) -> None:
     a, _, _ = hosts.members
     jobs = witnesses(a, tmp_path, "lost")
     before = where(a)
@@ -102,7 +102,7 @@ def test_who_is_cut_off_from_the_other_nodes_works_on(hosts: World, tmp_path: Pa
     end(hosts.members, jobs | late, tmp_path)
 
 
-def test_a_server_may_fall_silent(hosts: World, tmp_path: Path) -> None:
+def test_failover_from_unresponsive_server(hosts: World, tmp_path: Path) -> None:
     """Nodes fail over when a server disappears without closing its connections."""
     a, _, _ = hosts.members
     jobs = witnesses(a, tmp_path, "lost")
@@ -113,11 +113,11 @@ def test_a_server_may_fall_silent(hosts: World, tmp_path: Path) -> None:
         assert where(a) == before
         hosts.hosts.join(server.name, "engine")
         time.sleep(LEASE_S)  # Let the server catch up before the next one fails.
-    assert all(len(job.lives) == 1 for job in jobs.values())
+    assert all(len(job.attempts) == 1 for job in jobs.values())
     end(hosts.members, jobs, tmp_path)
 
 
-def test_who_gets_hot_and_reaches_nobody_lets_its_jobs_stand_still(tmp_path: Path) -> None:
+def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(FILE)
     with world(tmp_path, str(file)) as found:
@@ -138,7 +138,7 @@ def test_who_gets_hot_and_reaches_nobody_lets_its_jobs_stand_still(tmp_path: Pat
         await_true("others take them", lambda: not at_b(a))
         for name in names:
             a.client.process(name).kill()
-        check_books(found.members, tmp_path, {"a": names})
+        check_accounting(found.members, tmp_path, {"a": names})
 
 
 def at_b(member: Member) -> set[str]:

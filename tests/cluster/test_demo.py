@@ -16,5 +16,5 @@ def test_the_load_leaves_a_hot_node(tmp_path) -> None:
     assert " 0 jobs" in lines[-2].partition("node-2")[0]
 
 
-def test_it_is_a_show_of_its_own(tmp_path) -> None:
+def test_nodes_option_conflicts_with_json(tmp_path) -> None:
     assert_refused(maxwell("demo", "--nodes", "3", "--json", cwd=tmp_path), 2, "--nodes")

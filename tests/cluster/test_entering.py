@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from nats.js.errors import APIError
 
-from cluster.home import Home
+from cluster.home import FakeMember
 from cluster.nodes import cluster
-from maxwell.cluster.entering import Entering
+from maxwell.cluster.entering import JobRegistration
 from maxwell.cluster.jetstream import connect
 from maxwell.cluster.records import drain
 from maxwell.cluster.rows import JobRow
@@ -23,25 +23,27 @@ def job(id_: str = "one") -> JobRow:
     return JobRow(name="rep", id=id_, home="a", work="{}", funds=5)
 
 
-def enter(home: Home, row: JobRow, *, is_named: bool = True) -> JobRow:
-    return asyncio.run(Entering(home.member, home.is_living).enter(row, is_named=is_named))
+def enter(home: FakeMember, row: JobRow, *, is_named: bool = True) -> JobRow:
+    return asyncio.run(
+        JobRegistration(home.member, home.is_living).register(row, is_named=is_named)
+    )
 
 
-def names(home: Home) -> list[str]:
+def names(home: FakeMember) -> list[str]:
     return [name for (_, name) in home.engine.rows]
 
 
 @pytest.mark.parametrize("is_named", [True, False])
 @pytest.mark.parametrize("keeps", [True, False])
-def test_a_job_is_one_though_its_write_was_late(*, is_named: bool, keeps: bool) -> None:
-    home = Home(returns_ms=12_000, keeps=keeps)
+def test_delayed_write_creates_one_job(*, is_named: bool, keeps: bool) -> None:
+    home = FakeMember(returns_ms=12_000, keeps=keeps)
     row = enter(home, job(), is_named=is_named)
     assert (row.name, row.id, names(home)) == ("rep", "one", ["rep"])
     assert home.held == {*row.grants}
 
 
-def test_who_asks_again_gets_the_same_job() -> None:
-    home = Home()
+def test_registration_is_idempotent() -> None:
+    home = FakeMember()
     taken = enter(home, job("other"))
     first = enter(home, job(), is_named=False)
     assert (taken.name, first.name) == ("rep", "rep-2")
@@ -49,33 +51,33 @@ def test_who_asks_again_gets_the_same_job() -> None:
     assert names(home) == ["rep", "rep-2"]
 
     async def twice() -> set[str]:
-        entering = Entering(home.member, home.is_living)
-        asked = (entering.enter(job("new"), is_named=False) for _ in range(2))
+        entering = JobRegistration(home.member, home.is_living)
+        asked = (entering.register(job("new"), is_named=False) for _ in range(2))
         return {row.name for row in await asyncio.gather(*asked)}
 
     assert asyncio.run(twice()) == {"rep-3"}
     assert names(home) == ["rep", "rep-2", "rep-3"]
 
 
-def test_a_job_that_was_refused_does_not_run_when_its_row_comes() -> None:
-    home = Home(returns_ms=1_000_000)
+def test_withdrawn_job_never_runs() -> None:
+    home = FakeMember(returns_ms=1_000_000)
     with pytest.raises(NodeError, match="'rep' was not submitted"):
         enter(home, job())
     assert home.held == set()
     home.arrive()
-    (write,) = [action for action in home.core.turn(home.clock_ms) if action.row.name == "rep"]
+    (write,) = [action for action in home.core.reconcile(home.clock_ms) if action.row.name == "rep"]
     assert write.row.state == "ended"
 
 
-def test_a_name_that_somebody_else_got_first() -> None:
-    home = Home()
+def test_name_conflict_releases_reservation() -> None:
+    home = FakeMember()
     home.engine.write("job", job("other"), 0)  # Not yet seen by this node.
     with pytest.raises(NodeError, match="is named 'rep'"):
         enter(home, job())
     assert home.held == set()
 
 
-def test_a_full_store_is_said_at_once(tmp_path: Path) -> None:
+def test_full_store_fails_fast(tmp_path: Path) -> None:
     """A full store is logged once, and submissions and kills are rejected."""
     with (
         LocalServer(tmp_path / "nats", store="max_file_store: 200KB") as server,

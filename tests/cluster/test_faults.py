@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
+from cluster.books import check_accounting
 from cluster.nodes import Member, cluster, tree
 from maxwell.cluster.server import LocalServer
 from maxwell.errors import MaxwellError
@@ -49,7 +49,7 @@ def sleep(members: Members, count: int, restart: str) -> list[str]:
     return submit(members, count, "sleeper", args=["1000"], restart=restart)
 
 
-def test_jobs_of_a_killed_node_live_elsewhere(members: Members) -> None:
+def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     a, b, c = members
     kept = sleep(members, 9, "lost")
     once = sleep(members, 6, "never")
@@ -80,9 +80,7 @@ def test_jobs_of_a_killed_node_live_elsewhere(members: Members) -> None:
     await_true("all is paid", lambda: a.client.supply().granted_credits == 0)
 
 
-def test_who_waits_for_a_process_of_a_dead_node_hears_of_it(
-    members: Members, tmp_path: Path
-) -> None:
+def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
     a, b, _ = members
     name = b.client.submit(["sleep", "1000"], cwd=tmp_path).name
     job = b.client.submit("samples:sleeper.wasm", args=["1000"]).name
@@ -97,7 +95,7 @@ def test_who_waits_for_a_process_of_a_dead_node_hears_of_it(
         assert logs.result() == []
 
 
-def test_a_node_that_is_stopped_hands_its_jobs_over(members: Members) -> None:
+def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     a, b, _ = members
     kept = sleep(members, 15, "lost")
     moved = {name for name in kept if where(a)[name].node == "b"}
@@ -108,7 +106,7 @@ def test_a_node_that_is_stopped_hands_its_jobs_over(members: Members) -> None:
     assert all(where(a)[name].node != "b" for name in moved)
 
 
-def test_without_the_engine_jobs_stand_still_and_then_go_on(tmp_path) -> None:
+def test_jobs_pause_during_nats_outage(tmp_path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
         cluster(tmp_path, "a", "b", url=server.url) as (
@@ -140,7 +138,7 @@ def test_without_the_engine_jobs_stand_still_and_then_go_on(tmp_path) -> None:
         }
 
 
-def test_jobs_go_on_when_the_part_that_speaks_dies(members: Members) -> None:
+def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
     before = where(a)
@@ -202,4 +200,4 @@ def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> 
     for name in names:
         assert c.client.process(name).wait().outcome is not None
     homes = {"a": {job.name for job in jobs[::2]}, "c": {job.name for job in jobs[1::2]}}
-    check_books(members, tmp_path, homes)
+    check_accounting(members, tmp_path, homes)

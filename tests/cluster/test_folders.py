@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.cluster.folders import Folders
+from maxwell.cluster.folders import JobDirectories
 from maxwell.errors import MaxwellError
-from maxwell.serve.uploads import Uploads
+from maxwell.serve.uploads import UploadStore
 from serve.test_disks import fill, small
 
 __all__ = ["small"]
@@ -30,8 +30,8 @@ class Job:
         self.outside = root / "outside"
         for path in (self.home, self.state, self.outside):
             path.mkdir(exist_ok=True)
-        self.uploads = Uploads(self.state / "uploads")
-        self.folders = Folders(self.state / "jobs", self.uploads)
+        self.uploads = UploadStore(self.state / "uploads")
+        self.folders = JobDirectories(self.state / "jobs", self.uploads)
 
     def start(self, setup=":"):
         sh(self.home, setup)
@@ -207,7 +207,7 @@ def test_stale_working_directory_is_not_reused(job):
 
 def test_resubmitting_repairs_a_corrupt_archive(job):
     job.start("touch input")
-    job.uploads.place(job.sent, "").write_bytes(b"garbage" * 999)
+    job.uploads.link_as(job.sent, "").write_bytes(b"garbage" * 999)
     with pytest.raises(MaxwellError, match="cannot unpack"):
         job.folders.unpack(job.sent, "j.2")
     job.start()

@@ -37,7 +37,7 @@ def says(member: Member, words: str) -> None:
     assert "secret" not in log.read_text()
 
 
-def test_a_second_node_of_a_name_takes_no_part(tmp_path: Path) -> None:
+def test_duplicate_node_name_cannot_join(tmp_path: Path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
         cluster(tmp_path, "a", "b", url=server.url) as (a, b),
@@ -57,7 +57,7 @@ def test_a_second_node_of_a_name_takes_no_part(tmp_path: Path) -> None:
         shared.kill()
 
 
-def test_why_a_server_refuses_a_node_is_said(tmp_path: Path) -> None:
+def test_authorization_failure_is_logged(tmp_path: Path) -> None:
     with LocalServer(tmp_path / "nats", settings=USERS) as server:
         address = server.url.removeprefix("nats://")
         with running(Member(tmp_path / "box-1", f"nats://box-1:secret-not@{address}")) as wrong:

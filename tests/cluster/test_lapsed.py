@@ -10,21 +10,21 @@ import time
 from pathlib import Path
 
 from maxwell._native import Slots
-from serve.lone_node import LoneNode
+from serve.lone_node import DaemonProcess
 from support.program import await_true
 
 EVER_MS = 1 << 40
 
 
-def meters(node: LoneNode) -> Slots:
+def meters(node: DaemonProcess) -> Slots:
     """Opens the shared-memory slots that the engine has mapped."""
     maps = Path(f"/proc/{node.pid}/maps").read_text()
     (path,) = {found for found in re.findall(r"\S+$", maps, re.MULTILINE) if "slots" in found}
     return Slots.open(path)
 
 
-def test_jobs_stand_still_without_a_lease(tmp_path: Path) -> None:
-    with LoneNode(tmp_path / "node") as node:
+def test_jobs_pause_without_lease(tmp_path: Path) -> None:
+    with DaemonProcess(tmp_path / "node") as node:
         client = node.client
         client.submit("samples:leech.wasm", name="module", funds="100 J")
         busy = ["sh", "-c", "while :; do :; done"]

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
+from cluster.books import check_accounting
 from cluster.nodes import Member
-from cluster.trio import Trio, trio
-from cluster.witness import Witness
+from cluster.trio import ReplicatedCluster, trio
+from cluster.witness import ProbeJob
 from maxwell.cluster.demo import FILE
 from maxwell.cluster.records import drain, lose_fan
 from maxwell.errors import MaxwellError
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Trio]:
+def three(tmp_path: Path) -> Iterator[ReplicatedCluster]:
     with trio(tmp_path) as found:
         yield found
 
@@ -49,7 +49,7 @@ class Flood:
                 self.taken.append(name)
 
 
-def test_the_leader_dies_in_a_flood_of_submissions(three: Trio, tmp_path: Path) -> None:
+def test_leader_crash_during_submissions(three: ReplicatedCluster, tmp_path: Path) -> None:
     floods = [Flood(member) for member in three.members]
     with ThreadPoolExecutor() as pool:
         running = [pool.submit(flood.run) for flood in floods]
@@ -72,7 +72,7 @@ def test_the_leader_dies_in_a_flood_of_submissions(three: Trio, tmp_path: Path) 
             assert c.process(name).wait().outcome == "bankrupt"
     await_true("nothing runs that was refused", lambda: c.processes() == [])
     homes = {m.name: f.taken + f.refused for m, f in zip(three.members, floods, strict=True)}
-    check_books(three.members, tmp_path, homes)
+    check_accounting(three.members, tmp_path, homes)
 
 
 def await_growth(floods: list[Flood]) -> None:
@@ -84,18 +84,18 @@ def await_growth(floods: list[Flood]) -> None:
 
 
 @pytest.mark.parametrize("is_hot", [False, True])
-def test_the_leader_dies_while_a_node_gives_its_jobs_away(tmp_path: Path, *, is_hot: bool) -> None:
+def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
     """Migration is triggered by a drain or by a fan failure."""
     file = tmp_path / "node.toml"
     file.write_text(FILE)
     with trio(tmp_path, str(file)) as three:
         a, b, _ = three.members
-        jobs: dict[str, Witness] = {}
+        jobs: dict[str, ProbeJob] = {}
         busy: list[str] = []
         while len(jobs) < 6 or len(at_b(a, busy)) < 2:
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
-            jobs[name] = Witness(a, tmp_path, name, restart="lost")
+            jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
             busy.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
         await_true("all have begun", lambda: all(job.length for job in jobs.values()))
         leader = three.leader()
@@ -118,7 +118,7 @@ def test_the_leader_dies_while_a_node_gives_its_jobs_away(tmp_path: Path, *, is_
             a.client.process(name).kill()
         for job in jobs.values():
             job.check()
-        check_books(three.members, tmp_path, {"a": [*jobs, *busy]})
+        check_accounting(three.members, tmp_path, {"a": [*jobs, *busy]})
 
 
 def at_b(member: Member, names: list[str]) -> list[str]:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.simulation import World
+from cluster.simulation import Simulation
 
 CALM_MS = 420_000
 
 
-def settle(seed: int, *, wild: bool) -> World:
-    world = World(seed, wild=wild)
-    world.trouble(300_000)
+def settle(seed: int, *, wild: bool) -> Simulation:
+    world = Simulation(seed, wild=wild)
+    world.schedule_faults(300_000)
     world.run(CALM_MS)
     world.loss = 0.0
     world.run(CALM_MS + 400_000)
@@ -30,33 +30,33 @@ def check(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_every_job_ends_and_runs_at_one_place(seed):
+def test_jobs_finish_without_concurrent_attempts(seed):
     check(seed)
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_without_any_bound_on_delays_it_still_runs_at_one_place(seed):
+def test_long_delays_cause_no_concurrent_attempts(seed):
     settle(seed, wild=True)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_who_comes_back_takes_its_jobs_back_one_by_one(seed, monkeypatch):
+def test_rejoining_node_reclaims_jobs_individually(seed, monkeypatch):
     """A peer's takeover write may arrive long after the partitioned node returns."""
-    monkeypatch.setattr(World, "lasts_ms", lambda _: 10_000_000)
-    world = World(seed, jobs=30, wild=True)
+    monkeypatch.setattr(Simulation, "lasts_ms", lambda _: 10_000_000)
+    world = Simulation(seed, jobs=30, wild=True)
     world.late = 0.15
-    world.come_and_go(580_000)
+    world.schedule_partitions(580_000)
     world.run(600_000)
     assert len({name for name, _, _, _ in world.began}) == 30
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_an_old_backup_of_the_engine_makes_nothing_run_twice(seed):
+def test_store_rollback_does_not_rerun_jobs(seed):
     """A rollback is safe as long as the nodes with newer state stay up."""
-    world = World(seed, jobs=30)
+    world = Simulation(seed, jobs=30)
     backup: list = []
     world.at(60_000, lambda: backup.extend((dict(world.engine.rows), world.engine.revision)))
-    world.at(100_000, lambda: world.go_back(*backup))
+    world.at(100_000, lambda: world.roll_back(*backup))
     world.run(600_000)
     assert set(world.states()) == set(world.jobs)
     assert set(world.states().values()) == {"ended"}

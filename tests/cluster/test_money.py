@@ -8,35 +8,35 @@ from typing import Any, cast
 
 import pytest
 
-from cluster.home import Home
-from maxwell.cluster.money import Bill, Money
+from cluster.home import FakeMember
+from maxwell.cluster.money import Bill, RemoteBilling
 from maxwell.cluster.rows import JobRow
 from maxwell.serve import verbs
-from maxwell.serve.http.engine import Engine
+from maxwell.serve.http.engine import EngineClient
 
 
 class Ledger:
     """A fake engine that handles only grant requests."""
 
-    def __init__(self, home: Home) -> None:
+    def __init__(self, home: FakeMember) -> None:
         self._home = home
 
     async def ask(self, verb: object, _: type[object]) -> Any:
         match verb:
             case verbs.MakeGrant():
-                id_ = await self._home.set_apart("", 0)
+                id_ = await self._home.reserve("", 0)
                 return SimpleNamespace(made=SimpleNamespace(grant=SimpleNamespace(id=id_)))
             case verbs.Settle(grant):
                 await self._home.release(grant)
         return None
 
 
-def look(home: Home, money: Money) -> JobRow:
+def look(home: FakeMember, money: RemoteBilling) -> JobRow:
     """Runs one billing pass and returns the job's row."""
 
     async def once() -> None:
-        await money.look()
-        for action in home.core.turn(home.clock_ms):
+        await money.poll()
+        for action in home.core.reconcile(home.clock_ms):
             await home.write(cast("Any", action))
 
     asyncio.run(once())
@@ -45,9 +45,9 @@ def look(home: Home, money: Money) -> JobRow:
 
 
 @pytest.mark.parametrize("is_paid", [False, True])
-def test_energy_is_set_apart_once_though_the_engine_forgets(*, is_paid: bool) -> None:
-    home = Home()
-    money = Money(home.member, cast("Engine", Ledger(home)))
+def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
+    home = FakeMember()
+    money = RemoteBilling(home.member, cast("EngineClient", Ledger(home)))
     row = JobRow(name="rep", id="one", home="a", work="{}", restart="lost", state="running")
     home.engine.write("job", row, 0)
     home.arrive()
@@ -56,7 +56,7 @@ def test_energy_is_set_apart_once_though_the_engine_forgets(*, is_paid: bool) ->
     if is_paid:  # An attempt used the grant between billing passes.
         asyncio.run(money.pay(Bill("grant-1", 5)))
     home.engine.rows["job", "rep"] = (row, 1)
-    home.core.went_back(home.clock_ms)
+    home.core.on_rollback(home.clock_ms)
     home.arrive()
     assert home.core.jobs["rep"].grants == ()
     (grant,) = look(home, money).grants

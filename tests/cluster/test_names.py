@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from maxwell.cluster import actions
-from maxwell.cluster.core import Core
-from maxwell.cluster.known import Bound
-from maxwell.cluster.lives import Lives
+from maxwell.cluster.core import Reconciler
+from maxwell.cluster.known import NameClaim
+from maxwell.cluster.lives import AttemptJournal
 from maxwell.cluster.placing import choose
 from maxwell.cluster.rows import JobRow, NodeRow
 
@@ -18,31 +18,33 @@ OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-def test_who_wrote_a_name_first_has_it(*, is_first: bool) -> None:
+def test_first_name_claim_wins(*, is_first: bool) -> None:
     """A job and a pinned process on another node claim the same name concurrently."""
-    node = Core("a", "id-a", draw=Random(1))
-    (beat,) = node.turn(1)
+    node = Reconciler("a", "id-a", draw=Random(1))
+    (beat,) = node.reconcile(1)
     assert isinstance(beat, actions.WriteNode)
-    node.wrote(beat, 1, 1)
+    node.on_write_result(beat, 1, 1)
     if not is_first:
-        node.saw_node(OTHER, 2, 1)
+        node.on_node_update(OTHER, 2, 1)
     write = node.submit(JobRow(name="same", id="one", home="a", work="{}"), "a")
     assert write is not None
-    node.wrote(write, 3, 1)
+    node.on_write_result(write, 3, 1)
     if is_first:
-        node.saw_node(OTHER, 4, 1)
-    (action,) = node.turn(2)
+        node.on_node_update(OTHER, 4, 1)
+    (action,) = node.reconcile(2)
     assert isinstance(action, actions.Start) == is_first
     if isinstance(action, actions.WriteJob):
         assert action.row.state == "ended"
         assert "is named 'same'" in action.row.ending
 
 
-def test_a_name_is_free_when_its_node_has_gone() -> None:
-    node = Core("a", "id-a", draw=Random(1))
-    node.saw_node(OTHER, 1, 0)
-    assert node.bound["same"] == Bound("b", 1)
-    node.saw_node(NodeRow(name="b", id="id-b", epoch=1, state="fenced", bound=("same",)), 2, 0)
+def test_fenced_node_releases_names() -> None:
+    node = Reconciler("a", "id-a", draw=Random(1))
+    node.on_node_update(OTHER, 1, 0)
+    assert node.bound["same"] == NameClaim("b", 1)
+    node.on_node_update(
+        NodeRow(name="b", id="id-b", epoch=1, state="fenced", bound=("same",)), 2, 0
+    )
     assert node.bound == {}
 
 
@@ -56,16 +58,16 @@ def test_a_job_stays_while_a_core_is_free_unless_energy_is_cheaper() -> None:
     assert choose([near, cheap], {}, draw, "a") == "c"
 
 
-def test_what_was_begun_is_known_to_the_next_life(tmp_path: Path) -> None:
+def test_attempt_journal_survives_restart(tmp_path: Path) -> None:
     path = tmp_path / "lives"
-    lives = Lives(path)
+    lives = AttemptJournal(path)
     for name in ("one", "two"):
-        lives.note(name, f"id-{name}", 3)
-    lives.forget("one")
-    lives.forget("never")
+        lives.record_start(name, f"id-{name}", 3)
+    lives.record_exit("one")
+    lives.record_exit("never")
     lives.close()
     path.write_bytes(path.read_bytes() + b'["thr')  # Simulate a torn write.
     for _ in range(2):
-        lives = Lives(path)
+        lives = AttemptJournal(path)
         lives.close()
-        assert lives.known == {"two": ("id-two", 3)}
+        assert lives.active == {"two": ("id-two", 3)}

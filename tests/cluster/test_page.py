@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import cluster
-from maxwell.serve.state import read_card
-from serve.browser import opened
+from maxwell.serve.state import read_connection_info
+from serve.browser import open_page
 
 
 @pytest.mark.slow
@@ -19,12 +19,12 @@ def test_the_page_shows_all_nodes(tmp_path: Path) -> None:
     if program is None:
         pytest.skip("no chromium")
     with cluster(tmp_path, "a", "b", has_page=True) as (a, _):
-        card = read_card(a.state)
+        card = read_connection_info(a.state)
         assert card is not None
 
         async def look() -> None:
-            async with opened(program, tmp_path, f"{card.url}?token={card.token}") as page:
-                await page.until("document.querySelectorAll('#nodes tbody tr').length === 2")
-                await page.until("!document.querySelector('#nodes').hidden")
+            async with open_page(program, tmp_path, f"{card.url}?token={card.token}") as page:
+                await page.wait_until("document.querySelectorAll('#nodes tbody tr').length === 2")
+                await page.wait_until("!document.querySelector('#nodes').hidden")
 
         asyncio.run(look())

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
-from cluster.trio import takes, trio
-from cluster.witness import Witness
+from cluster.books import check_accounting
+from cluster.trio import accepts_job, trio
+from cluster.witness import ProbeJob
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
@@ -18,12 +18,12 @@ pytestmark = pytest.mark.slow
 AWAY_S = 60
 
 
-def test_without_a_quorum_all_stand_still_and_then_go_on(tmp_path: Path) -> None:
+def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
     with trio(tmp_path) as three:
         a, b, c = three.members
         kinds = ("lost", "never", "always") * 3
         jobs = {
-            f"job-{number}": Witness(a, tmp_path, f"job-{number}", restart=restart)
+            f"job-{number}": ProbeJob(a, tmp_path, f"job-{number}", restart=restart)
             for number, restart in enumerate(kinds)
         }
         await_true("all have begun", lambda: all(job.length for job in jobs.values()))
@@ -40,9 +40,9 @@ def test_without_a_quorum_all_stand_still_and_then_go_on(tmp_path: Path) -> None
         for server in three.servers[:2]:
             server.start()
         await_true("all go on", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
-        await_true("c takes jobs", lambda: takes(c, "late"))
+        await_true("c takes jobs", lambda: accepts_job(c, "late"))
         assert {p.name: (p.node, p.pid) for p in b.client.processes()} == before
         for name, job in jobs.items():
             a.client.process(name).kill()
-            assert len(job.lives) == 1
-        check_books(three.members, tmp_path, {"a": jobs, "c": ["refused", "late"]})
+            assert len(job.attempts) == 1
+        check_accounting(three.members, tmp_path, {"a": jobs, "c": ["refused", "late"]})

@@ -10,18 +10,16 @@ import pytest
 from maxwell.cluster import relay
 from maxwell.cluster.jetstream import connect
 from maxwell.cluster.server import LocalServer
-from maxwell.serve.http.answers import json_answer
+from maxwell.serve.http.answers import json_response
 
 
-def test_an_answer_that_begins_late_is_no_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay, "WHOLE_S", 0)  # Force streaming.
 
     async def app(scope, receive, send) -> None:
         for _ in range(100):
             await asyncio.sleep(0)  # Yield to other tasks.
-        await json_answer("late")(scope, receive, send)
+        await json_response("late")(scope, receive, send)
 
     async def speak(url: str) -> tuple[int, bytes]:
         one, two = await connect(url, "one"), await connect(url, "two")

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.cluster import files
-from maxwell.cluster.folders import Folders
+from maxwell.cluster.folders import JobDirectories
 from maxwell.cluster.rows import JobRow
-from maxwell.serve.uploads import Uploads
+from maxwell.serve.uploads import UploadStore
 
 
 @pytest.mark.parametrize(
@@ -17,9 +17,9 @@ from maxwell.serve.uploads import Uploads
     [(True, True, {"delivered"}), (True, False, set()), (False, False, set())],
 )
 def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease, expired):
-    monkeypatch.setattr(files, "LOOK_S", 0)
+    monkeypatch.setattr(files, "POLL_INTERVAL_S", 0)
     monkeypatch.setattr(files, "CLEANUP_S", 0)
-    uploads, rows = Uploads(tmp_path / "uploads"), {}
+    uploads, rows = UploadStore(tmp_path / "uploads"), {}
     for name, state, folder_at in [
         ("queued", "waiting", "/work"),
         ("undelivered", "ended", "/work"),
@@ -40,9 +40,9 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         is_connected=is_connected,
         core=SimpleNamespace(holds=lambda _: has_lease),
         now_ms=int,
-        folders=Folders(tmp_path / "jobs", uploads),
+        folders=JobDirectories(tmp_path / "jobs", uploads),
     )
     with pytest.raises(IndexError):
-        asyncio.run(files.Files(member, uploads).retain())
-    Uploads(uploads.folder).keep(())
+        asyncio.run(files.JobFiles(member, uploads).retain())
+    UploadStore(uploads.folder).sweep(())
     assert {name for name, row in rows.items() if uploads.find(row.folder) is None} == expired

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from maxwell.cluster.actions import WriteNode
-from maxwell.cluster.jetstream import STREAM, Rows, connect
+from maxwell.cluster.jetstream import STREAM, ClusterStore, connect
 from maxwell.cluster.relay import Relay
 from maxwell.cluster.rows import NodeRow
 from maxwell.cluster.server import LocalServer, check_program
 from maxwell.errors import ConfigError, NodeError
-from maxwell.serve.certificate import own_certificate
-from maxwell.serve.http.answers import json_answer
+from maxwell.serve.certificate import self_signed_certificate
+from maxwell.serve.http.answers import json_response
 from support.guests import REPOSITORY
 
 PAGE = REPOSITORY / "docs/how-to/run-a-cluster.md"
@@ -33,14 +33,14 @@ def manual() -> str:
 
 @pytest.fixture
 def address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    certificate = own_certificate(tmp_path, ["127.0.0.1", "localhost"])
+    certificate = self_signed_certificate(tmp_path, ["127.0.0.1", "localhost"])
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate.path))
     tls = f'tls {{ cert_file: "{certificate.path}", key_file: "{certificate.key}" }}\n'
     with LocalServer(tmp_path / "nats", settings=tls + manual()) as server:
         yield server.url.removeprefix("nats://")
 
 
-def test_a_node_reads_what_is_for_it_alone(address: str) -> None:
+def test_node_permissions_are_restricted(address: str) -> None:
     asyncio.run(speak(address))
 
 
@@ -48,10 +48,10 @@ async def speak(address: str) -> None:
     one = await connect(f"tls://box-1:secret@{address}", "box-1")
     two = await connect(f"tls://box-2:secret@{address}", "box-2")
     heard: asyncio.Queue[str] = asyncio.Queue()
-    rows = Rows(two, lambda row, _: heard.put_nowait(row.name), lambda *_: None)
+    rows = ClusterStore(two, lambda row, _: heard.put_nowait(row.name), lambda *_: None)
     await rows.open()
     listening = asyncio.create_task(rows.listen())
-    writing = Rows(one, lambda *_: None, lambda *_: None)
+    writing = ClusterStore(one, lambda *_: None, lambda *_: None)
     junk = "$KV.maxwell.node.junk"
     await one.jetstream(timeout=5).publish(junk, b'{"name": 7}')  # An invalid row is ignored.
     row = NodeRow(name="box-1", id="x", epoch=1)
@@ -60,11 +60,11 @@ async def speak(address: str) -> None:
     assert await heard.get() == "box-1"
 
     async def app(scope, receive, send) -> None:
-        await json_answer({"path": scope["path"]})(scope, receive, send)
+        await json_response({"path": scope["path"]})(scope, receive, send)
 
     await Relay(two).serve("box-2", app)
     await asyncio.sleep(0.1)
-    assert (await Relay(one).ask("box-2", "GET", "/v1/node")).body == b'{"path":"/v1/node"}'
+    assert (await Relay(one).request("box-2", "GET", "/v1/node")).body == b'{"path":"/v1/node"}'
     head, pieces = await Relay(one).stream("box-2", "/v1/node")
     assert (head.status, b"".join([piece async for piece in pieces])) == (200, head.body)
 
@@ -76,7 +76,7 @@ async def speak(address: str) -> None:
 
     for subject in ("maxwell.to.box-2", "_INBOX.box-2.>", "$KV.maxwell.>", ">"):
         await one.subscribe(subject, cb=spy)
-    await Relay(one).ask("box-2", "GET", "/v1/node")
+    await Relay(one).request("box-2", "GET", "/v1/node")
     with pytest.raises(Exception, match=r"timeout|no responders"):
         await one.request(f"$JS.API.STREAM.DELETE.{STREAM}", b"", timeout=0.5)
     with pytest.raises(Exception, match=r"timeout|no responders"):
@@ -88,14 +88,14 @@ async def speak(address: str) -> None:
         await client.close()
 
 
-def test_nobody_joins_without_a_password_or_over_plain_text(address: str) -> None:
+def test_invalid_credentials_are_rejected(address: str) -> None:
     for url in (f"tls://box-1:wrong@{address}", f"tls://{address}"):
         with pytest.raises(NodeError, match="does not take this node's user") as refused:
             asyncio.run(asyncio.wait_for(connect(url, "box-1"), 60))
         assert "wrong" not in str(refused.value)
 
 
-def test_a_server_that_was_changed_does_not_start(tmp_path: Path) -> None:
+def test_modified_server_binary_is_rejected(tmp_path: Path) -> None:
     program = tmp_path / "nats-server"
     program.write_bytes(b"\x7fELF something else")
     with pytest.raises(ConfigError, match="not the NATS server") as refused:

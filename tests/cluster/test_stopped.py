@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_books
+from cluster.books import check_accounting
 from cluster.nodes import Member, cluster
-from cluster.witness import Witness
+from cluster.witness import ProbeJob
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
@@ -19,14 +19,14 @@ pytestmark = pytest.mark.slow
 STILL_S = 60
 
 
-def test_a_node_that_stood_still_finds_itself_fenced(tmp_path: Path) -> None:
+def test_suspended_node_is_fenced(tmp_path: Path) -> None:
     with cluster(tmp_path, "a", "b", "c") as members:
         a, b, _ = members
-        never: dict[str, Witness] = {}
+        never: dict[str, ProbeJob] = {}
         lost: list[str] = []
         while len(lost) < 40 and not (at(a, "b", lost) and at(a, "b", never)):
             name = f"never-{len(never)}"
-            never[name] = Witness(a, tmp_path, name, restart="never")
+            never[name] = ProbeJob(a, tmp_path, name, restart="never")
             work = {"args": ["1000"], "funds": "1 kJ", "restart": "lost"}
             lost += [a.client.submit("samples:sleeper.wasm", **work).name for _ in range(3)]
         moved, stays = at(a, "b", lost), at(a, "b", never)
@@ -45,8 +45,8 @@ def test_a_node_that_stood_still_finds_itself_fenced(tmp_path: Path) -> None:
         assert at(a, "b", never) == stays
         for name in (*lost, *never):
             a.client.process(name).kill()
-        assert all(len(job.lives) == 1 for job in never.values())
-        check_books(members, tmp_path, {"a": [*lost, *never]})
+        assert all(len(job.attempts) == 1 for job in never.values())
+        check_accounting(members, tmp_path, {"a": [*lost, *never]})
 
 
 def at(member: Member, node: str, names: Iterable[str]) -> list[str]:

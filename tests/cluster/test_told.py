@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from maxwell.cluster.rows import JobRow, Restart
-from maxwell.cluster.told import process_of, standing_of
+from maxwell.cluster.told import describe_status, process_of
 
 
 @pytest.mark.parametrize(
@@ -25,6 +25,6 @@ def test_a_job_whose_node_is_gone_is_unknown(restart: Restart, then: str) -> Non
     )
     assert process_of(row).state == "running"
     assert process_of(row, is_lost=True).state == "unknown"
-    words = standing_of(row, is_lost=True)
+    words = describe_status(row, is_lost=True)
     assert "its node is gone (b)" in words
     assert then in words

@@ -15,7 +15,7 @@ from maxwell.cluster.server import LocalServer, local_servers
 from maxwell.errors import MaxwellError
 
 
-class Trio:
+class ReplicatedCluster:
     def __init__(self, folder: Path) -> None:
         self.servers = local_servers(folder, 3)
         self.members: list[Member] = []
@@ -50,9 +50,9 @@ class Trio:
 
 
 @contextmanager
-def trio(folder: Path, *options: str) -> Iterator[Trio]:
+def trio(folder: Path, *options: str) -> Iterator[ReplicatedCluster]:
     """Starts the servers and nodes `a`, `b` and `c`, and stops them on exit."""
-    found = Trio(folder)
+    found = ReplicatedCluster(folder)
     try:
         found.start()
         with cluster(folder, "a", "b", "c", url=found.url, options=options) as found.members:
@@ -61,7 +61,7 @@ def trio(folder: Path, *options: str) -> Iterator[Trio]:
         found.close()
 
 
-def takes(member: Member, name: str) -> bool:
+def accepts_job(member: Member, name: str) -> bool:
     """Returns whether a node currently accepts a job."""
     with suppress(MaxwellError):
         member.client.submit("samples:hello.wasm", name=name).wait()

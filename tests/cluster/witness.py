@@ -10,7 +10,7 @@ from cluster.nodes import Member
 LOOP = 'id=$(cat /proc/sys/kernel/random/uuid); while :; do echo "$id" >> "$0"; sleep 0.1; done'
 
 
-class Witness:
+class ProbeJob:
     """A job whose attempts each append a unique ID to one shared file."""
 
     def __init__(self, member: Member, folder: Path, name: str, *, restart: str) -> None:
@@ -29,7 +29,7 @@ class Witness:
         )
 
     @property
-    def lives(self) -> list[str]:
+    def attempts(self) -> list[str]:
         """Attempt IDs in write order. An ID repeats if attempts were interleaved."""
         return [life for life, _ in groupby(self._file.read_text().split())]
 
@@ -40,5 +40,5 @@ class Witness:
 
     def check(self) -> None:
         """Asserts that no two attempts overlapped."""
-        lives = self.lives
+        lives = self.attempts
         assert len(lives) == len(set(lives)), f"{self.name} ran at two places: {lives}"

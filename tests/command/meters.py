@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from maxwell.command.groups import METERS, make_group
+from maxwell.command.groups import METERS, create_cgroup
 
 
 def _is_here(meter: str) -> bool:
     if meter == METERS[-1]:
         return True
-    group = make_group(16, meter)
+    group = create_cgroup(16, meter)
     if group is None:
         return False
     group.remove()

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from command.walls import Place, refusal, skip_if_refused
+from command.walls import Workspace, sandbox_error, skip_without_sandbox
 
 FILES = {
     "reads a file of the home folder": "open(HOME + '/secret').read()",
@@ -58,7 +58,7 @@ print(json.dumps(failed))
 """
 
 
-def make_place(top: Path) -> Place:
+def make_place(top: Path) -> Workspace:
     """Creates a home directory with private files and a git repository."""
     work = top / "home" / "work"
     (work / ".git" / "hooks").mkdir(parents=True)
@@ -66,11 +66,11 @@ def make_place(top: Path) -> Place:
     (top / "home" / "secret").write_text("secret")
     (top / "home" / "spare").touch()
     (work / "link").symlink_to("../secret")
-    return Place(top / "home", work)
+    return Workspace(top / "home", work)
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def place(tmp_path: Path) -> Workspace:
     return make_place(tmp_path)
 
 
@@ -109,7 +109,7 @@ def test_confined_code_fails_where_other_code_succeeds(
     assert attempt in confined
 
 
-def test_confined_code_works_in_its_folder(place: Place) -> None:
+def test_confined_code_works_in_its_folder(place: Workspace) -> None:
     (place.work / "in").write_text("5")
     program = (
         "import sys; open('out', 'w').write(open('in').read() + sys.stdin.read()); sys.exit(3)"
@@ -120,7 +120,7 @@ def test_confined_code_works_in_its_folder(place: Place) -> None:
     assert "no network but model calls" in done.stderr
 
 
-def test_of_the_environment_only_what_is_named_passes(place: Place) -> None:
+def test_only_allowed_variables_are_passed(place: Workspace) -> None:
     program = "import json, os; print(json.dumps(sorted(os.environ)))"
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
     named = ("--env", "WANTED", "--env", "MADE=z")
@@ -128,7 +128,7 @@ def test_of_the_environment_only_what_is_named_passes(place: Place) -> None:
     assert done.stdout == '["LANG", "MADE", "PATH", "TERM", "WANTED"]\n', done.stderr
 
 
-def test_of_the_real_home_folder_only_the_interpreter_is_there(place: Place) -> None:
+def test_home_exposes_only_interpreter(place: Workspace) -> None:
     home = Path("~").expanduser()
     program = f"import os; print(os.path.exists({str(home)!r}) and os.listdir({str(home)!r}))"
     done = place.confined("--", sys.executable, "-c", program)
@@ -139,7 +139,7 @@ def test_of_the_real_home_folder_only_the_interpreter_is_there(place: Place) -> 
     assert seen <= roots
 
 
-def test_files_that_others_may_not_read_are_hidden_from_root_too(place: Place) -> None:
+def test_private_files_are_hidden_from_root(place: Workspace) -> None:
     """This matters only for root, since other users cannot read these files anyway."""
     program = """
 import os
@@ -161,20 +161,20 @@ for folder, _, names in os.walk('/etc'):
 
 
 @pytest.mark.parametrize("folder", ["/", "~", "/usr", "/tmp", "/etc/ssl"])
-def test_a_folder_that_holds_too_much_is_refused(folder: str, place: Place) -> None:
-    here = Place(place.home, Path(folder.replace("~", str(place.home))))
+def test_unsafe_working_directory_is_rejected(folder: str, place: Workspace) -> None:
+    here = Workspace(place.home, Path(folder.replace("~", str(place.home))))
     done = here.maxwell("run", "--confine", "--", "true")
     assert done.returncode == 2, done.stderr
     assert "MX1060" in done.stderr
     assert "hint: " in done.stderr
 
 
-def test_a_kernel_that_refuses_is_named(place: Place) -> None:
+def test_missing_kernel_support_is_reported(place: Workspace) -> None:
     """An outer sandbox simulates a kernel without user namespaces."""
     words = ["bwrap", "--unshare-user", "--disable-userns", "--dev-bind", "/", "/"]
     done = subprocess.run(
         [
-            *([] if refusal() else words),
+            *([] if sandbox_error() else words),
             *(sys.executable, "-m", "maxwell", "run", "--confine", "--", "true"),
         ],
         cwd=place.work,
@@ -183,14 +183,14 @@ def test_a_kernel_that_refuses_is_named(place: Place) -> None:
         check=False,
     )
     assert done.returncode == 2, done.stderr
-    lacking = refusal() or "cannot confine: no more user namespaces are allowed here"
+    lacking = sandbox_error() or "cannot confine: no more user namespaces are allowed here"
     assert str(lacking) in done.stderr
     assert "MX1061" in done.stderr
 
 
-def test_an_ordinary_user_may_confine_to_a_folder_that_is_a_mount(place: Place) -> None:
+def test_unprivileged_user_can_confine_to_mount(place: Workspace) -> None:
     """When run as root, the test drops privileges in a user namespace."""
-    skip_if_refused()
+    skip_without_sandbox()
     user = os.getuid() or 1000
     (place.work / "mounted").mkdir()
     words = ["--unshare-user", "--uid", str(user), "--gid", str(user), "--dev-bind", "/", "/"]
@@ -207,8 +207,8 @@ def test_an_ordinary_user_may_confine_to_a_folder_that_is_a_mount(place: Place) 
     assert (done.returncode, done.stdout) == (0, f"{user} ['made'] ['mounted']\n"), done.stderr
 
 
-def test_from_python_it_is_an_argument(place: Place) -> None:
-    skip_if_refused()
+def test_python_api_supports_confine(place: Workspace) -> None:
+    skip_without_sandbox()
     (place.work / "run").mkdir()
     program = (
         "import os; print(os.path.exists('../secret'), sorted(os.environ)); open('run/new', 'w')"

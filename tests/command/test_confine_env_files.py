@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from command.walls import Place, skip_if_refused
+from command.walls import Workspace, skip_without_sandbox
 from maxwell.command import confine_env_files
-from maxwell.command.confine import Confinement, Door
+from maxwell.command.confine import Confinement, GatewayAddress
 from maxwell.command.confine_env_files import mask, mask_env_files
-from maxwell.command.confine_view import View
+from maxwell.command.confine_view import MountPlan
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import KEY_PREFIX, new_key
 from maxwell.gateway.providers import PROVIDERS
@@ -27,7 +27,7 @@ GATEWAY = {"OPENAI_API_KEY": "KEY", "OPENAI_BASE_URL": "URL"}
 @pytest.fixture
 def place(tmp_path):
     (tmp_path / "home" / "work").mkdir(parents=True)
-    return Place(tmp_path / "home", tmp_path / "home" / "work")
+    return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
 @pytest.mark.parametrize(
@@ -105,10 +105,10 @@ def test_explicit_files_are_masked_if_visible_or_linked(place):
     for path in paths:
         path.write_text(CONTENT)
     (place.work / ".env").symlink_to("../linked")
-    view = View(place.work, {})
+    view = MountPlan(place.work, {})
     mask_env_files(view, [*map(str, paths), "/dev/fd/63"], {})
     assert view.files == [MASKED.encode()] * 2
-    assert [str(path) in view.words() for path in paths] == [True, True, False]
+    assert [str(path) in view.arguments() for path in paths] == [True, True, False]
 
 
 @pytest.mark.parametrize(("limit", "content"), [(256, CONTENT), (2_000, "")])
@@ -116,20 +116,20 @@ def test_too_many_files_are_rejected(place, limit, content):
     for number in range(limit + 1):
         (place.work / f".env.{number}").write_text(content)
     with pytest.raises(ConfigError, match=rf"more than {limit:,} \.env files"):
-        mask_env_files(View(place.work, {}), (), {})
+        mask_env_files(MountPlan(place.work, {}), (), {})
 
 
 def test_dotenv_is_found_in_a_directory_too_large_to_list(place, monkeypatch):
     monkeypatch.setattr(confine_env_files, "ENTRIES_MAX", 1)
     (place.work / "data").mkdir()
     (place.work / "data/.env").write_text(CONTENT)
-    view = View(place.work, {})
+    view = MountPlan(place.work, {})
     mask_env_files(view, (), {})
     assert view.files == [MASKED.encode()]
 
 
 def test_all_gateway_variables_pass_and_arguments_hold_no_secret(place):
-    skip_if_refused()
+    skip_without_sandbox()
     (place.work / ".env").write_text(f"{CONTENT}GEMINI_API_KEY={SECRET}\n")
     key, address = new_key(), "http://127.0.0.1:4000"
     routed = {"MAXWELL_GATEWAY": address, "GEMINI_API_KEY": key, "OLLAMA_HOST": f"{address}/ollama"}
@@ -137,7 +137,7 @@ def test_all_gateway_variables_pass_and_arguments_hold_no_secret(place):
         [sys.executable],
         environ={**routed, "HF_TOKEN": SECRET, "OTHER": f"{address}1"},
         cwd=place.work,
-        door=Door(4000, place.home / "socket"),
+        door=GatewayAddress(4000, place.home / "socket"),
     )
     assert routed.items() <= environ.items()
     assert not {"HF_TOKEN", "OTHER"} & environ.keys()

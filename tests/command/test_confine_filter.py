@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from maxwell.command.confine_filter import call_filter
+from maxwell.command.confine_filter import seccomp_filter
 
 X86_64, I386, AARCH64, RISCV64 = 0xC000003E, 0x40000003, 0xC00000B7, 0xC00000F3
 ALLOW, NO_SUCH_CALL = 0x7FFF0000, 0x00050026
@@ -38,15 +38,15 @@ def verdict(rules: bytes, machine: int, number: int) -> int:
         ("riscv64", RISCV64, (217, 218, 219, 241, 280, 282, 425), (0, 56, 216, 221, 426)),
     ],
 )
-def test_keys_and_what_opens_the_kernel_are_refused(
+def test_dangerous_syscalls_are_denied(
     name: str, machine: int, refused: tuple[int, ...], allowed: tuple[int, ...]
 ) -> None:
-    rules = call_filter(name)
+    rules = seccomp_filter(name)
     assert {verdict(rules, machine, number) for number in refused} == {NO_SUCH_CALL}
     assert {verdict(rules, machine, number) for number in allowed} == {ALLOW}
     # Other architectures number their calls differently, so they are denied.
     assert verdict(rules, I386, 1) == NO_SUCH_CALL
 
 
-def test_a_machine_whose_numbers_are_not_known_has_no_filter() -> None:
-    assert call_filter("vax") == b""
+def test_unknown_architecture_has_no_filter() -> None:
+    assert seccomp_filter("vax") == b""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from command.walls import Place
+from command.walls import Workspace
 from gateway.provider import Provider
 
 CALLS = """
@@ -26,9 +26,9 @@ except ConnectionRefusedError:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def place(tmp_path: Path) -> Workspace:
     (tmp_path / "home" / "work").mkdir(parents=True)
-    return Place(tmp_path / "home", tmp_path / "home" / "work")
+    return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def provider() -> Iterator[Provider]:
 
 
 def test_a_confined_program_reaches_its_provider_through_the_gateway(
-    place: Place, provider: Provider
+    place: Workspace, provider: Provider
 ) -> None:
     port = str(provider.server_address[1])
     words = ("--budget", "10 kJ", "--", sys.executable, "-c", CALLS, port)
@@ -53,7 +53,9 @@ def test_a_confined_program_reaches_its_provider_through_the_gateway(
     assert len(provider.seen) == 1
 
 
-def test_load_dotenv_with_override_still_uses_the_gateway(place: Place, provider: Provider) -> None:
+def test_load_dotenv_with_override_still_uses_the_gateway(
+    place: Workspace, provider: Provider
+) -> None:
     lines = [f"{name}={value}\n" for name, value in provider.environ.items()]
     (place.work / ".env").write_text("".join(lines))
     script = "import dotenv; assert dotenv.load_dotenv(override=True)" + CALLS

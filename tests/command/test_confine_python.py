@@ -8,20 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from command.walls import Place
+from command.walls import Workspace
 from maxwell.command.confine_python import find_program
 
 SAYS = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def place(tmp_path: Path) -> Workspace:
     work = tmp_path / "home" / "work"
     work.mkdir(parents=True)
-    return Place(tmp_path / "home", work)
+    return Workspace(tmp_path / "home", work)
 
 
-def test_an_environment_whose_interpreter_is_behind_links(place: Place) -> None:
+def test_venv_with_symlinked_interpreter_runs(place: Workspace) -> None:
     """As with uv, the interpreter's directory is a symlink to the active version."""
     installed = place.home / "installed"
     installed.symlink_to(sys.base_prefix)
@@ -41,7 +41,7 @@ def test_an_environment_whose_interpreter_is_behind_links(place: Place) -> None:
     assert "secret" not in listed.stdout
 
 
-def test_an_environment_in_the_working_folder_cannot_be_changed(place: Place) -> None:
+def test_venv_in_working_directory_is_read_only(place: Workspace) -> None:
     made = place.work / "tools" / "environment"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", made], check=True)
     program = """
@@ -67,8 +67,8 @@ open("tools/mine", "w")
     ("chosen", "global_version", "expected"),
     [("3.12", "3.11.1", "3.12.10"), ("", "3.11.1", "3.11.1"), ("3.12.9", "", "3.12.9")],
 )
-def test_a_shim_of_pyenv_stands_for_the_version_of_the_folder(
-    chosen: str, global_version: str, expected: str, place: Place
+def test_pyenv_shim_resolves_to_local_version(
+    chosen: str, global_version: str, expected: str, place: Workspace
 ) -> None:
     root = place.home / ".pyenv"
     for version in ("3.11.1", "3.12.9", "3.12.10"):

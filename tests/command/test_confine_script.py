@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from command.walls import Place
+from command.walls import Workspace
 from support.guests import REPOSITORY
 
 REPORT = (
@@ -24,16 +24,16 @@ needs_cpython = pytest.mark.skipif(
 
 
 @pytest.fixture(params=["my work"])
-def place(tmp_path: Path, request: pytest.FixtureRequest) -> Place:
+def place(tmp_path: Path, request: pytest.FixtureRequest) -> Workspace:
     work = tmp_path / "home" / request.param
     work.mkdir(parents=True)
     (work / "agent.py").write_text(REPORT)
     (work / "data").write_text("text")
-    return Place(tmp_path / "home", work)
+    return Workspace(tmp_path / "home", work)
 
 
 @pytest.mark.parametrize("place", ["a\nfolder\udcff"], indirect=True, ids=["no text"])
-def test_a_script_runs_confined_on_the_active_environment(place: Place) -> None:
+def test_a_script_runs_confined_on_the_active_environment(place: Workspace) -> None:
     active = place.home / "active"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", active], check=True)
     env = {"VIRTUAL_ENV": str(active)}
@@ -46,7 +46,7 @@ def test_a_script_runs_confined_on_the_active_environment(place: Place) -> None:
     assert first.endswith(f"on {active}/bin/python")
 
 
-def test_without_an_environment_it_is_the_python_on_path(place: Place) -> None:
+def test_interpreter_defaults_to_path(place: Workspace) -> None:
     folder = Path(sys.executable).parent
     path = f"{folder}:{os.environ['PATH']}"
     done = place.script("agent.py", env={"VIRTUAL_ENV": "", "PATH": path}, input="")
@@ -55,14 +55,14 @@ def test_without_an_environment_it_is_the_python_on_path(place: Place) -> None:
 
 
 @needs_cpython
-def test_with_wasm_the_same_script_needs_no_walls(place: Place) -> None:
+def test_script_runs_under_wasm(place: Workspace) -> None:
     done = place.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")
     assert done.returncode == 3, done.stderr
     assert done.stdout == "['agent.py', '-v'] /usr/python text typed\n"
 
 
 @needs_cpython
-def test_with_wasm_its_folder_is_all_it_sees_and_read_only(place: Place) -> None:
+def test_wasm_sees_only_read_only_script_directory(place: Workspace) -> None:
     (place.work / "agent.py").write_text("import os; print(os.listdir('/')); open('new', 'w')")
     (place.home / "secret").touch()
     done = place.maxwell("run", "--wasm", "agent.py")
@@ -90,8 +90,8 @@ def test_with_wasm_its_folder_is_all_it_sees_and_read_only(place: Place) -> None
     ],
     ids=str,
 )
-def test_what_makes_no_sense_is_refused_by_name(
-    words: list[str], code: int, said: str, place: Place
+def test_invalid_arguments_are_rejected(
+    words: list[str], code: int, said: str, place: Workspace
 ) -> None:
     (place.home / "other.py").touch()
     (place.home / "tool").write_text("#!/bin/sh\n")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from command.terminals import CTRL_C, CTRL_Z, Terminal
-from command.walls import skip_if_refused
+from command.walls import skip_without_sandbox
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -43,7 +43,7 @@ while "SIGTERM" not in heard[:shown]:
 
 @pytest.fixture
 def terminal(tmp_path: Path) -> Generator[Terminal]:
-    skip_if_refused()
+    skip_without_sandbox()
     (tmp_path / "work").mkdir()
     (tmp_path / "work" / "injects.py").write_text(TYPES)
     (tmp_path / "work" / "counts.py").write_text(COUNTS)
@@ -51,13 +51,13 @@ def terminal(tmp_path: Path) -> Generator[Terminal]:
         yield made
 
 
-def test_it_cannot_type_into_the_terminal(terminal: Terminal) -> None:
+def test_terminal_injection_is_blocked(terminal: Terminal) -> None:
     shown = terminal.run("maxwell run injects.py")
     assert "refused 1\r\n" in shown
     assert "no terminal 6\r\n" in shown
 
 
-def test_what_the_terminal_sends_reaches_it_once(terminal: Terminal) -> None:
+def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
     terminal.write(b"maxwell run --budget 1kJ counts.py\n")
     terminal.read_until("working")
     terminal.write(CTRL_C)

@@ -31,7 +31,7 @@ def run(program: str, *words: str, **options: Any) -> maxwell.CompletedCommand:
 
 
 @pytest.mark.parametrize("code", [0, 3, 120, 255])
-def test_the_exit_code_is_its_own(code: int) -> None:
+def test_exit_code_is_preserved(code: int) -> None:
     done = run(f"raise SystemExit({code})")
     assert (done.returncode, done.bill.exit_code, done.bill.outcome) == (code, code, "finished")
 
@@ -39,7 +39,7 @@ def test_the_exit_code_is_its_own(code: int) -> None:
 @pytest.mark.parametrize(
     ("number", "outcome"), [(signal.SIGTERM, "killed"), (signal.SIGSEGV, "trapped")]
 )
-def test_a_signal_that_ends_it_is_told(number: signal.Signals, outcome: str) -> None:
+def test_fatal_signal_is_reported(number: signal.Signals, outcome: str) -> None:
     done = run(
         "import os, resource; resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); "
         f"os.kill(os.getpid(), {number})"
@@ -58,7 +58,7 @@ while True: pass
 """
 
 
-def test_whoever_heeds_sigterm_ends_with_a_tenth_left() -> None:
+def test_low_budget_allows_graceful_exit() -> None:
     done = run(HEEDS, budget="2 J")
     assert (done.returncode, done.bill.outcome, done.stdout) == (120, "bankrupt", "saved\n")
     assert done.bill.reason == "a tenth of its budget of 2 J was left"
@@ -75,7 +75,7 @@ while True: pass
 """
 
 
-def test_whoever_ignores_sigterm_is_killed_when_all_is_spent() -> None:
+def test_ignoring_sigterm_leads_to_sigkill() -> None:
     done = run(IGNORES, budget="2 J")
     assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
     assert done.bill.reason == "its budget of 2 J is spent"
@@ -85,7 +85,7 @@ def test_whoever_ignores_sigterm_is_killed_when_all_is_spent() -> None:
     assert not any(map(is_running, pids))
 
 
-def test_whoever_holds_too_much_memory_is_killed() -> None:
+def test_memory_limit_kills_command() -> None:
     done = run("data = bytearray(200 << 20); import time; time.sleep(1000)", memory_max="100 MiB")
     assert (done.returncode, done.bill.outcome) == (137, "out_of_memory")
     assert "its limit is 100 MiB" in done.bill.reason
@@ -97,12 +97,12 @@ def test_a_command_that_is_not_found_leaves_no_folder(tmp_path: Path) -> None:
     assert not (tmp_path / "run").exists()
 
 
-def test_a_duration_ends_it() -> None:
+def test_duration_limit_ends_command() -> None:
     done = run("import time; time.sleep(1000)", duration="0.3 s")
     assert (done.returncode, done.bill.outcome) == (124, "deadline")
 
 
-def test_a_cancelled_command_ends_with_all_that_it_started(tmp_path: Path) -> None:
+def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
     import asyncio
 
     path = tmp_path / "pids"
@@ -132,7 +132,7 @@ def test_a_small_power_is_enough_on_any_number_of_cores(power: str) -> None:
     assert done.bill.cpu_ns > 0
 
 
-def test_whoever_cannot_earn_its_memory_is_killed() -> None:
+def test_unaffordable_rent_kills_command() -> None:
     done = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
     assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
     assert done.bill.reason == "the purse could not pay its rent"

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from command.meters import METERS_HERE
-from maxwell.command.keeping import Keeping
+from maxwell.command.keeping import SupervisorHandle
 
 FORKS = """
 import os
@@ -23,9 +23,9 @@ CPU_NS = 500_000_000
 
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_a_loop_of_forks_is_bounded_and_ends(meter: str) -> None:
-    keeping = Keeping()
+    keeping = SupervisorHandle()
     command = [sys.executable, "-S", "-c", FORKS]
-    keeping.begin(command, processes_max=PROCESSES_MAX, meter=meter)
+    keeping.prepare(command, processes_max=PROCESSES_MAX, meter=meter)
     counts: list[int] = []
     refused = status = None
     while status is None:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from command.meters import METERS_HERE
-from maxwell.command.keeping import Keeping
+from maxwell.command.keeping import SupervisorHandle
 
 UNHEARD = """
 import os, signal, time
@@ -34,9 +34,9 @@ UNLIMITED_NS = 1 << 62
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
-def test_a_bill_does_not_shrink(meter: str) -> None:
-    keeping = Keeping()
-    keeping.begin([sys.executable, "-S", "-c", UNHEARD], meter=meter)
+def test_billed_cpu_time_never_decreases(meter: str) -> None:
+    keeping = SupervisorHandle()
+    keeping.prepare([sys.executable, "-S", "-c", UNHEARD], meter=meter)
     guard = keeping.process.pid
     seen_ns = 0
     while not keeping.closed:
@@ -51,6 +51,6 @@ def test_a_bill_does_not_shrink(meter: str) -> None:
     assert keeping.cpu_ns >= seen_ns >= SEEN_NS
 
 
-def _is_quiet(keeping: Keeping, report: tuple[object, ...]) -> bool:
+def _is_quiet(keeping: SupervisorHandle, report: tuple[object, ...]) -> bool:
     """Whether the children have ended: one process is left."""
     return keeping.cpu_ns >= SEEN_NS and report[3] == 1

@@ -136,7 +136,7 @@ def test_the_command_line_ends_with_the_bill(provider: Provider) -> None:
     assert "0.00045 USD (genai-prices" in model
 
 
-def test_a_call_beyond_the_default_budget_says_what_to_type(provider: Provider) -> None:
+def test_call_exceeding_default_budget_suggests_option(provider: Provider) -> None:
     # Avoid the client library, whose import would use most of the 10 J budget.
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"
     done = run(provider, code)
@@ -151,7 +151,7 @@ def test_a_call_beyond_the_default_budget_says_what_to_type(provider: Provider) 
     assert run(provider, code, budget=budget).bill.models[0].calls == 1
 
 
-def test_fifty_calls_at_once_with_money_for_ten(provider: Provider) -> None:
+def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     code = OPENAI + dedent("""
         from concurrent.futures import ThreadPoolExecutor
         def call(number):
@@ -177,7 +177,7 @@ def test_fifty_calls_at_once_with_money_for_ten(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_a_cut_stream_costs_what_was_set_aside(provider: Provider) -> None:
+def test_truncated_stream_is_charged_its_reservation(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
             list(ask("cut 3", stream=True))
@@ -241,7 +241,7 @@ def test_either_ceiling_ends_the_run(
     assert provider.seen == []
 
 
-def test_who_goes_on_with_nothing_left_is_ended(
+def test_retrying_after_exhaustion_is_terminated(
     provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("maxwell.command.calls.REFUSED_NS", 100_000_000)
@@ -259,7 +259,7 @@ def test_who_goes_on_with_nothing_left_is_ended(
     assert 9 <= done.bill.models[0].calls <= 10
 
 
-def test_who_gets_over_a_refusal_has_finished(provider: Provider) -> None:
+def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
             ask("2+2?", n=100)
@@ -272,7 +272,7 @@ def test_who_gets_over_a_refusal_has_finished(provider: Provider) -> None:
     assert (done.bill.models[0].calls, done.bill.models[0].refused) == (1, 1)
 
 
-def test_a_helper_with_a_part(provider: Provider) -> None:
+def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     helper = OPENAI + dedent("""
         calls = 0
         try:
@@ -300,7 +300,7 @@ def test_a_helper_with_a_part(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_cpu_time_waits_for_joules_that_a_call_may_need(provider: Provider, tmp_path: Path) -> None:
+def test_command_pauses_while_energy_is_reserved(provider: Provider, tmp_path: Path) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     # The call reserves 16,000 tokens and uses 500, leaving 1.25 s of CPU time until it settles.
     token_uj = 15 * second_uj // 4 // 16_000
@@ -329,7 +329,7 @@ def test_cpu_time_waits_for_joules_that_a_call_may_need(provider: Provider, tmp_
     assert done.report.conservation_ok
 
 
-def test_a_part_that_nobody_uses_stops_nobody_for_ever(provider: Provider) -> None:
+def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     code = ASK + dedent(f"""
         request = urllib.request.Request(
@@ -358,7 +358,7 @@ def test_a_power_cap_counts_calls_and_does_not_pay_for_them(provider: Provider) 
     assert done.report.conservation_ok
 
 
-def test_who_has_no_provider_sees_no_gateway() -> None:
+def test_gateway_is_absent_without_provider() -> None:
     hidden = {
         f"{who}_{name}": "" for who in ("OPENAI", "ANTHROPIC") for name in ("API_KEY", "BASE_URL")
     }
@@ -370,7 +370,7 @@ def test_who_has_no_provider_sees_no_gateway() -> None:
     assert caught.value.code == "MX1050"
 
 
-def test_an_address_that_no_gateway_can_use_stops_nobody_without_a_limit(
+def test_invalid_base_url_only_warns_without_limit(
     provider: Provider,
 ) -> None:
     odd = {"OPENAI_BASE_URL": "https://models.invalid/v1?version=3"}

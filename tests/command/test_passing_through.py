@@ -35,7 +35,7 @@ def variables(request: pytest.FixtureRequest) -> dict[str, str]:
     return environment({"MAXWELL_METER": request.param, "EMPTY": "", "WORDS": "a b\nc = ü"})
 
 
-def test_it_finds_what_it_would_find_alone(variables: dict[str, str], tmp_path: Path) -> None:
+def test_process_state_is_inherited(variables: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "inherited").write_text("passed on")
     descriptor = os.open(tmp_path / "inherited", os.O_RDONLY)
     words = [sys.executable, "-S", "-c", SAYS, str(descriptor), "two words", "--budget", ""]
@@ -62,7 +62,7 @@ def test_it_finds_what_it_would_find_alone(variables: dict[str, str], tmp_path: 
         os.close(descriptor)
 
 
-def test_megabytes_go_through_it(variables: dict[str, str]) -> None:
+def test_large_stream_passes_unchanged(variables: dict[str, str]) -> None:
     data = bytes(range(256)) * (1 << 16)
     done = subprocess.run(
         [*MAXWELL, "cat"], input=data, capture_output=True, env=variables, timeout=HANG_S
@@ -71,7 +71,7 @@ def test_megabytes_go_through_it(variables: dict[str, str]) -> None:
     assert hashlib.sha256(done.stdout).digest() == hashlib.sha256(data).digest()
 
 
-def test_a_reader_that_leaves_ends_it_as_in_a_shell(variables: dict[str, str]) -> None:
+def test_closed_pipe_raises_sigpipe(variables: dict[str, str]) -> None:
     line = '"$@" yes | head -n 2; echo "${PIPESTATUS[0]}"'
     done = subprocess.run(
         ["bash", "-c", line, "bash", *MAXWELL], capture_output=True, env=variables, timeout=HANG_S
@@ -97,7 +97,7 @@ def test_exit_codes_are_those_of_a_shell(line: str, code: int, variables: dict[s
     )
 
 
-def test_what_cannot_be_executed_is_told_as_by_a_shell(tmp_path: Path) -> None:
+def test_exec_failures_use_shell_exit_codes(tmp_path: Path) -> None:
     (tmp_path / "plain").write_text("echo it is no program\n")
     (tmp_path / "script").write_text("echo a script without its first line\n")
     (tmp_path / "script").chmod(0o755)
@@ -138,7 +138,7 @@ def test_signals_for_maxwell_reach_the_command(
         assert child.wait(HANG_S) == 11
 
 
-def test_it_may_use_as_many_cores_as_cells(variables: dict[str, str]) -> None:
+def test_cells_option_limits_cores(variables: dict[str, str]) -> None:
     program = "import os; print(len(os.sched_getaffinity(0)))"
     words = [*MAXWELL[:-1], "--cells", "1", "--", sys.executable, "-S", "-c", program]
     done = subprocess.run(words, capture_output=True, env=variables, timeout=HANG_S)
@@ -160,7 +160,7 @@ ROUNDS = 20
 
 
 @pytest.mark.parametrize("whole_group", [False, True])
-def test_it_hears_a_signal_once(whole_group: bool, variables: dict[str, str]) -> None:
+def test_signal_is_delivered_once(whole_group: bool, variables: dict[str, str]) -> None:
     """A signal arrives once, whether sent to Maxwell alone or to the process group.
 
     Pending signals are delivered lowest number first, so SIGTERM acts as a barrier for SIGHUP.

@@ -8,16 +8,16 @@ from __future__ import annotations
 import pytest
 
 from command.meters import METERS_HERE
-from maxwell.command.keeping import Keeping
+from maxwell.command.keeping import SupervisorHandle
 
 UNLIMITED_NS = 1 << 62
 SLEEP_S = 3
 
 
 @pytest.mark.parametrize("meter", [meter for meter in METERS_HERE if meter != "process-group"])
-def test_a_command_that_sleeps_is_left_alone(meter: str) -> None:
-    keeping = Keeping()
-    keeping.begin(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
+def test_polling_backs_off_for_idle_command(meter: str) -> None:
+    keeping = SupervisorHandle()
+    keeping.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
     count = 0
     while not keeping.closed:
         for report in keeping.read():

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from command.users import NOBODY, as_nobody
-from maxwell.command.groups import make_group, own_groups
+from maxwell.command.groups import create_cgroup, own_cgroups
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -30,7 +30,7 @@ mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
 @pytest.fixture
 def session() -> Generator[Path]:
     """A root-owned session cgroup inside a user-writable parent."""
-    place = own_groups().get("")
+    place = own_cgroups().get("")
     if os.geteuid() != 0 or place is None or not os.access(place.folder, os.W_OK):
         pytest.skip("only root can put a process into a session")
     parent = Path(place.folder, f"test-{os.getpid()}")
@@ -62,7 +62,7 @@ def stand_in(folder: Path, session: Path, refusal: str = "") -> None:
 
 def metered() -> object:
     """Makes a group, has a child use it, and removes it."""
-    group = make_group(100, "cgroup-v2")
+    group = create_cgroup(100, "cgroup-v2")
     if group is None:
         return None
     child = os.fork()
@@ -74,11 +74,11 @@ def metered() -> object:
     cpu_ns, pids = group.cpu_ns(), group.pids()
     group.remove()
     with suppress(OSError):
-        Path(own_groups()[""].folder).rmdir()
-    return [group.words, cpu_ns > 0, pids]
+        Path(own_cgroups()[""].folder).rmdir()
+    return [group.label, cpu_ns > 0, pids]
 
 
-def test_a_session_of_roots_gets_a_group_from_systemd(folder: Path, session: Path) -> None:
+def test_root_owned_session_gets_systemd_scope(folder: Path, session: Path) -> None:
     stand_in(folder, session)
     assert as_nobody(metered, session) == ["control group v2", True, []]
     call = (folder / "call").read_text()
@@ -86,14 +86,14 @@ def test_a_session_of_roots_gets_a_group_from_systemd(folder: Path, session: Pat
     assert "Delegate b true" in call
 
 
-def test_without_an_answer_the_process_tree_is_watched(folder: Path, session: Path) -> None:
+def test_systemd_failure_falls_back_to_process_tree(folder: Path, session: Path) -> None:
     assert as_nobody(metered, session) is None  # No working busctl.
     stand_in(folder, session, refusal="exit 1")
     assert as_nobody(metered, session) is None
     assert (folder / "call").exists()
 
 
-def test_who_may_make_groups_asks_nobody(folder: Path, session: Path) -> None:
+def test_writable_cgroup_skips_systemd(folder: Path, session: Path) -> None:
     stand_in(folder, session)
     assert as_nobody(metered, session.parent) == ["control group v2", True, []]
     assert not (folder / "call").exists()

@@ -16,7 +16,7 @@ import pytest
 from command.meters import METERS_HERE
 from command.users import as_nobody
 from maxwell.command.killing import kill_all
-from maxwell.command.tree import Tree
+from maxwell.command.tree import ProcessTree
 from support.program import CODE, await_true, children_of, is_running, started
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def begin(child: subprocess.Popen[bytes], folder: Path) -> tuple[list[int], int,
     "victims",
     ["maxwell", "guard", "keeper", "maxwell keeper", "maxwell guard", "keeper guard"],
 )
-def test_nothing_outlives_whoever_is_killed(victims: str, meter: str, tmp_path: Path) -> None:
+def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_path: Path) -> None:
     if victims == "keeper guard" and meter == "process-group":
         pytest.skip("orphans of both are nobody's without a control group, as the docs say")
     words = [sys.executable, "-S", "-c", FAMILY, str(tmp_path / "pids")]
@@ -93,7 +93,7 @@ def test_nothing_outlives_whoever_is_killed(victims: str, meter: str, tmp_path: 
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
-def test_what_a_command_leaves_running_ends_with_it(meter: str, tmp_path: Path) -> None:
+def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
     leaves = FAMILY.replace("os.wait()\nstay()", "while True:\n    pass")
     leaves = leaves.replace("while True:\n    pass", WAIT_FOR_ALL)
     words = [sys.executable, "-S", "-c", leaves, str(tmp_path / "pids")]
@@ -114,7 +114,7 @@ os._exit(7)
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
-def test_a_run_within_a_run_ends_with_it(meter: str, tmp_path: Path) -> None:
+def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
     family = [sys.executable, "-S", "-c", FAMILY, str(tmp_path / "pids")]
     inner = [sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--", *family]
     environment = {"MAXWELL_METER": meter}
@@ -124,7 +124,7 @@ def test_a_run_within_a_run_ends_with_it(meter: str, tmp_path: Path) -> None:
         await_true("it is dead", lambda: not any(map(is_running, members(tmp_path))))
 
 
-def test_who_belongs_to_another_user_is_left_and_told() -> None:
+def test_other_users_process_is_reported() -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can start a process of another user")
 
@@ -136,4 +136,4 @@ def test_who_belongs_to_another_user_is_left_and_told() -> None:
             os._exit(0)
         os.close(read)
 
-    assert as_nobody(lambda: kill_all(Tree()), before=start) == 1
+    assert as_nobody(lambda: kill_all(ProcessTree()), before=start) == 1

@@ -59,7 +59,7 @@ def python(name: str) -> str:
     return f"maxwell run --budget 1kJ -- {sys.executable} -S {name}.py"
 
 
-def test_it_sees_the_terminal_and_its_size(terminal: Terminal) -> None:
+def test_command_sees_terminal_size(terminal: Terminal) -> None:
     shown = terminal.run(python("sees"))
     assert "terminals [True, True, True] True" in shown
     assert f"size {ROWS} {COLUMNS}" in shown
@@ -69,14 +69,14 @@ def test_it_sees_the_terminal_and_its_size(terminal: Terminal) -> None:
     assert "size 20 50" in terminal.read_until("ready> ")
 
 
-def test_it_may_open_the_terminal_itself(terminal: Terminal) -> None:
+def test_command_can_open_dev_tty(terminal: Terminal) -> None:
     terminal.write(f"{python('asks')} < /dev/null | cat\n".encode())
     terminal.read_until("who? ")
     terminal.write(b"Clerk\n")
     assert "it is Clerk" in terminal.read_until("ready> ")
 
 
-def test_ctrl_c_reaches_it_and_not_maxwell(terminal: Terminal) -> None:
+def test_ctrl_c_interrupts_only_command(terminal: Terminal) -> None:
     terminal.write(f"{python('counts')}\n".encode())
     terminal.read_until("working")
     terminal.write(CTRL_C)
@@ -92,7 +92,7 @@ def test_ctrl_c_reaches_it_and_not_maxwell(terminal: Terminal) -> None:
     assert "130" in terminal.run("echo $?").splitlines()
 
 
-def test_ctrl_z_stops_it_and_fg_lets_it_go_on(terminal: Terminal) -> None:
+def test_ctrl_z_suspends_and_fg_resumes(terminal: Terminal) -> None:
     terminal.write(f"{python('counts')}\n".encode())
     terminal.read_until("working")
     terminal.write(CTRL_Z)
@@ -106,7 +106,7 @@ def test_ctrl_z_stops_it_and_fg_lets_it_go_on(terminal: Terminal) -> None:
     assert "9" in terminal.run("echo $?").splitlines()
 
 
-def test_a_shell_inside_has_jobs_of_its_own(terminal: Terminal) -> None:
+def test_nested_shell_has_job_control(terminal: Terminal) -> None:
     terminal.write(b"maxwell run --budget 1kJ -- bash --noprofile --norc -i\n")
     terminal.read_until("# ")
     terminal.write(b"PS1='inner> '\n")
@@ -126,7 +126,7 @@ def test_a_shell_inside_has_jobs_of_its_own(terminal: Terminal) -> None:
     assert "5" in terminal.run("echo $?").splitlines()
 
 
-def test_the_end_of_input_reaches_it(terminal: Terminal) -> None:
+def test_ctrl_d_sends_eof(terminal: Terminal) -> None:
     terminal.write(b"maxwell run -- cat\n")
     terminal.read_until("not confined")
     terminal.write(b"line\n" + CTRL_D)

@@ -11,30 +11,30 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from maxwell.command.confine_kernel import Attempt
+from maxwell.command.confine_kernel import SandboxProbe
 from maxwell.errors import ConfigError
 from support.program import HANG_S
 
 
 @cache
-def refusal() -> ConfigError | None:
+def sandbox_error() -> ConfigError | None:
     """Returns the error if this system cannot create sandboxes, otherwise None."""
     try:
-        with Attempt() as attempt:
+        with SandboxProbe() as attempt:
             attempt.check()
     except ConfigError as error:
         return error
     return None
 
 
-def skip_if_refused() -> None:
+def skip_without_sandbox() -> None:
     """Skips the test if sandboxes are unavailable."""
-    refused = refusal()
+    refused = sandbox_error()
     if refused is not None:
         pytest.skip(f"refused by name: {refused.message}")
 
 
-class Place(NamedTuple):
+class Workspace(NamedTuple):
     """A home directory that contains a working directory."""
 
     home: Path
@@ -73,10 +73,10 @@ class Place(NamedTuple):
 def _unless_refused(
     done: subprocess.CompletedProcess[str],
 ) -> subprocess.CompletedProcess[str]:
-    refused = refusal()
+    refused = sandbox_error()
     if refused is not None:
         assert done.returncode == 2
         assert refused.message in done.stderr
         assert "MX1061" in done.stderr
-        skip_if_refused()
+        skip_without_sandbox()
     return done

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.config.places import find_places
+from maxwell.config.places import find_key_lines
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ env.LANG = "C"
 [[process]]
 name = "q"
 '''
-    places = find_places(text)
+    places = find_key_lines(text)
     assert places["process", 0, ""] == 9
     assert places["process", 0, "name"] == 10
     assert places["process", 0, "env"] == 11

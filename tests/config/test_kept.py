@@ -22,39 +22,39 @@ def files(tmp_path):
 
 
 def test_a_record_is_found_again_under_its_own_key(tmp_path):
-    assert kept.recall("trial", "a", Cost) is None
-    kept.keep("trial", "a", Cost(5_300))
-    assert kept.recall("trial", "a", Cost) == Cost(5_300)
-    assert kept.recall("trial", "b", Cost) is None
-    assert kept.recall("calibration", "a", Cost) is None
+    assert kept.load_measurement("trial", "a", Cost) is None
+    kept.store_measurement("trial", "a", Cost(5_300))
+    assert kept.load_measurement("trial", "a", Cost) == Cost(5_300)
+    assert kept.load_measurement("trial", "b", Cost) is None
+    assert kept.load_measurement("calibration", "a", Cost) is None
     assert len(files(tmp_path)) == 1
-    kept.forget("trial")
-    assert kept.recall("trial", "a", Cost) is None
+    kept.clear_measurements("trial")
+    assert kept.load_measurement("trial", "a", Cost) is None
 
 
 @pytest.mark.parametrize("damage", [b"", b"{", b'{"energy_uj":"x"}', b"[]", b"\xff" * 100_000])
 def test_a_damaged_record_counts_as_none(tmp_path, damage):
-    kept.keep("trial", "a", Cost(1))
+    kept.store_measurement("trial", "a", Cost(1))
     files(tmp_path)[0].write_bytes(damage)
-    assert kept.recall("trial", "a", Cost) is None
+    assert kept.load_measurement("trial", "a", Cost) is None
 
 
 def test_an_old_record_is_measured_again(tmp_path):
-    kept.keep("trial", "a", Cost(1))
+    kept.store_measurement("trial", "a", Cost(1))
     file = files(tmp_path)[0]
     os.utime(file, (1_000_000, 1_000_000))
-    assert kept.recall("trial", "a", Cost) == Cost(1)
-    assert kept.recall("trial", "a", Cost, age_s_max=3_600) is None
+    assert kept.load_measurement("trial", "a", Cost) == Cost(1)
+    assert kept.load_measurement("trial", "a", Cost, age_s_max=3_600) is None
 
 
 def test_another_machine_measures_for_itself(monkeypatch):
-    kept.keep("trial", "a", Cost(1))
+    kept.store_measurement("trial", "a", Cost(1))
     monkeypatch.setattr(kept, "machine_id", lambda: "0" * 16)
-    assert kept.recall("trial", "a", Cost) is None
+    assert kept.load_measurement("trial", "a", Cost) is None
 
 
 def test_a_cache_that_cannot_be_written_to_is_no_error(monkeypatch, tmp_path):
     (tmp_path / "file").write_text("")
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path / "file"))
-    kept.keep("trial", "a", Cost(1))
-    assert kept.recall("trial", "a", Cost) is None
+    kept.store_measurement("trial", "a", Cost(1))
+    assert kept.load_measurement("trial", "a", Cost) is None

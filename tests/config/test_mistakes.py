@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.config import load_fleet, parse_fleet
-from maxwell.config.mistakes import MISTAKES_MAX
+from maxwell.config.mistakes import ERRORS_MAX
 from maxwell.errors import ConfigError, MaxwellError
 from support.work import calls_of
 
@@ -89,8 +89,8 @@ def test_there_is_an_end_to_mistakes(tmp_path: Path) -> None:
     processes = [{"name": f"p{i}", "module": "x", "funds": i} for i in range(4_000)]
     with pytest.raises(ConfigError) as caught:
         parse_fleet({"process": processes}, tmp_path, cpus=1)
-    assert len(all_of(caught.value)) == MISTAKES_MAX
-    assert len(caught.value.__notes__) == MISTAKES_MAX - 1
+    assert len(all_of(caught.value)) == ERRORS_MAX
+    assert len(caught.value.__notes__) == ERRORS_MAX - 1
 
 
 def test_an_unknown_key_is_not_echoed_whole(tmp_path: Path) -> None:

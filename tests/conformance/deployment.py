@@ -14,8 +14,8 @@ from pathlib import Path
 
 from conformance.job import toml_table
 from maxwell.cluster.server import LocalServer
-from maxwell.serve.state import read_card
-from support.program import HANG_S, Done, assert_no_inside_view, await_true, environment
+from maxwell.serve.state import read_connection_info
+from support.program import HANG_S, CliResult, assert_no_traceback, await_true, environment
 
 CORE_POWER_MW = 5_000
 AMPLE_SUPPLY = ("--budget", "10000MJ")
@@ -42,7 +42,7 @@ def terminate(process: subprocess.Popen, number: int = signal.SIGTERM) -> None:
         process.wait()
 
 
-def cli(*arguments: object, invariant: Callable[[], None] = lambda: None, **options) -> Done:
+def cli(*arguments: object, invariant: Callable[[], None] = lambda: None, **options) -> CliResult:
     """Runs `maxwell` to completion. A failed `invariant` aborts a run that might never end."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         process = spawn(*arguments, stdout=out, stderr=err, **options)
@@ -56,8 +56,8 @@ def cli(*arguments: object, invariant: Callable[[], None] = lambda: None, **opti
             terminate(process)
         out.seek(0)
         err.seek(0)
-        done = Done(process.returncode, out.read(), err.read().decode())
-    assert_no_inside_view(done.err)
+        done = CliResult(process.returncode, out.read(), err.read().decode())
+    assert_no_traceback(done.err)
     return done
 
 
@@ -86,7 +86,7 @@ class Daemon:
     def await_ready(self) -> None:
         def is_ready() -> bool:
             assert self.process.poll() is None, self.log.read_text()
-            card = read_card(self.state)
+            card = read_connection_info(self.state)
             return card is not None and card.pid == self.process.pid
 
         await_true(f"{self.name} accepts requests", is_ready)
@@ -141,5 +141,5 @@ def deploy(kind: str, root: Path, supply: tuple[str, ...] = AMPLE_SUPPLY) -> Ite
             daemons[0].request("node", "drain", "home")
         yield Deployment(daemons[0], daemons[-1])
     for daemon in daemons:
-        assert_no_inside_view(daemon.log.read_text())
+        assert_no_traceback(daemon.log.read_text())
         output_of("audit", daemon.state)

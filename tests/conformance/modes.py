@@ -9,7 +9,7 @@ from pathlib import Path
 from conformance.deployment import CORE_POWER_MW, Deployment, cli, output_of
 from conformance.job import Job, toml_table
 from conformance.result import Result, Run
-from support.program import Done, report_of
+from support.program import CliResult, report_of
 from support.provider import Provider
 
 MODES = ("command", "fleet", "node", "cluster")
@@ -96,7 +96,7 @@ class NodeMode(Mode):
         assert done.code == 0, done.err
         return run
 
-    def wait(self, run: Run, attached: Done | None = None) -> Result:
+    def wait(self, run: Run, attached: CliResult | None = None) -> Result:
         def is_not_restarted_forever() -> None:
             assert len(run.events("start")) <= RESTARTS_MAX, run.invoice.total_microusd
 
@@ -115,7 +115,7 @@ class NodeMode(Mode):
         self._unfinished.discard(run.name)
         return Result(self, run, done, records[0], CORE_POWER_MW)
 
-    def _submit(self, run: Run, *flags: str) -> Done:
+    def _submit(self, run: Run, *flags: str) -> CliResult:
         self._unfinished.add(run.name)
         arguments = ("--node", self.home.state, "--name", run.name, *run.job.flags(), *flags)
         return cli("submit", *arguments, *run.target, cwd=run.directory, environ=run.environ)
@@ -144,7 +144,7 @@ class ClusterMode(NodeMode):
         root = self.home.state.parent
         return [Path(start["cwd"]).relative_to(root).parts[0] for start in run.events("start")]
 
-    def _submit(self, run: Run, *flags: str) -> Done:
+    def _submit(self, run: Run, *flags: str) -> CliResult:
         if not run.job.module:
             flags += ("--carry", *(f"--env={name}" for name in run.environ))
         # A job that reads the client's standard input stays on the home node.

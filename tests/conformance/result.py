@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from conformance.job import Job, millionths
 from conformance.steps import TARIFF_MODEL
-from support.program import Done, await_true
+from support.program import CliResult, await_true
 from support.provider import Invoice, Provider
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Run:
 class Result:
     mode: CommandMode | NodeMode
     run: Run
-    done: Done
+    done: CliResult
     record: dict
     """The process in report.json or in `maxwell wait --json`."""
     core_power_mw: int

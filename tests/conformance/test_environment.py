@@ -5,7 +5,7 @@ import resource
 
 import pytest
 
-from command.walls import skip_if_refused
+from command.walls import skip_without_sandbox
 from conformance import extended, only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -36,7 +36,7 @@ def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
 
 @extended
 def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
-    skip_if_refused()
+    skip_without_sandbox()
     plan = [LOAD_DOTENV, INSPECT, one_cent_call()]
     job = Job(plan, files={".env": dotenv}, confine=True, spend_max="1USD")
     result = mode.run(job).verify("finished")
@@ -72,7 +72,7 @@ def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
 @extended
 def test_confined_job_has_a_default_memory_limit(mode):
     """Reads the RLIMIT_DATA that backs a memory limit, instead of allocating 4 GiB."""
-    skip_if_refused()
+    skip_without_sandbox()
     result = mode.run(Job([INSPECT], confine=True, services=())).verify("finished")
     limit_bytes = result.run.events("inspect")[0]["data_limit_bytes"]
     assert limit_bytes != resource.RLIM_INFINITY

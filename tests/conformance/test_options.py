@@ -14,14 +14,14 @@ from pathlib import Path
 import click
 import pytest
 
-from command.walls import skip_if_refused
+from command.walls import skip_without_sandbox
 from conformance import extended
 from conformance.deployment import Daemon, cli
 from conformance.job import toml_table
 from maxwell.cli import run, submit
 from maxwell.config.node import NODE_KEYS
 from support import guests
-from support.program import Done, report_of
+from support.program import CliResult, report_of
 
 PROBE_SCRIPT = (
     "env; ls; cat; nproc; readlink /proc/self/ns/net; echo data=$(ulimit -d); exec sleep $0"
@@ -58,7 +58,7 @@ _probe_numbers = itertools.count(1)
 class Probe:
     """The traces of one short job."""
 
-    done: Done
+    done: CliResult
     directory: Path
     report: dict
     read_processes: Callable[[], list[dict]]
@@ -276,7 +276,7 @@ def test_supported_options_take_effect(subcommand, target, subtests):
         if target.kind in option.kinds and option.effect:
             with subtests.test(flag):
                 if flag == "--confine":
-                    skip_if_refused()
+                    skip_without_sandbox()
                 assert not option.effect(control), "the check passes without the option"
                 assert option.effect(target.probe(flag, option.value, sleeps=option.sleeps))
 

@@ -10,9 +10,9 @@ import pytest
 from energy.fakes import RANGE_UJ, Clock, Machine
 from energy.test_meter import MODEL, NOWHERE, Cpu
 from maxwell.energy import NodeMeter
-from maxwell.energy.hours import HOUR_NS, Hours
+from maxwell.energy.hours import HOUR_NS, HourlyGapTracker
 from maxwell.energy.sources import rapl
-from maxwell.node.figures import Figures
+from maxwell.node.figures import StatsSampler
 
 J = 10**6
 S = 10**9
@@ -89,13 +89,13 @@ def test_the_model_is_exact_after_a_year() -> None:
 
 @pytest.mark.parametrize(("each", "modelled"), [(True, 4), (False, 1)])
 def test_a_gap_marks_all_hours_that_it_touches(each: bool, modelled: int) -> None:
-    hours = Hours(each=each)
-    hours.note(0, HOUR_NS // 2, has_gap=False)
+    hours = HourlyGapTracker(each=each)
+    hours.record(0, HOUR_NS // 2, has_gap=False)
     assert hours.is_measured
-    hours.note(HOUR_NS // 2, 3 * HOUR_NS, has_gap=True)
-    hours.note(3 * HOUR_NS, 3 * HOUR_NS + 1, has_gap=True)
+    hours.record(HOUR_NS // 2, 3 * HOUR_NS, has_gap=True)
+    hours.record(3 * HOUR_NS, 3 * HOUR_NS + 1, has_gap=True)
     assert hours.modelled == modelled
-    hours.note(3 * HOUR_NS + 1, 5 * HOUR_NS, has_gap=False)
+    hours.record(3 * HOUR_NS + 1, 5 * HOUR_NS, has_gap=False)
     assert hours.is_measured == each
 
 
@@ -123,7 +123,7 @@ def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) 
     node = Month(tmp_path, by_hour=True, range_uj=RANGE_UJ)
     clock = SimpleNamespace(is_virtual=False, elapsed_ns=0)
     living = SimpleNamespace(current={})
-    figures = Figures(
+    figures = StatsSampler(
         SimpleNamespace(clock=clock),
         living,
         node.meter,
@@ -136,7 +136,7 @@ def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) 
         for _ in range(5):
             node.clock.advance(S)
             clock.elapsed_ns += S
-            figures.turn()
+            figures.poll()
     node.clock.advance(S)
     node.machine.add("intel-rapl:0", 100 * J)
     reading = node.meter.read()

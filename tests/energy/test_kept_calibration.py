@@ -42,9 +42,9 @@ def plant(monkeypatch, tmp_path):
 
 def age(seconds):
     """Backdates the cached calibration."""
-    old = kept.recall(kept.KIND, kept._key(counters=True), Calibration)
+    old = kept.load_measurement(kept.KIND, kept._key(counters=True), Calibration)
     changed = msgspec.structs.replace(old, measured_s=old.measured_s - seconds)
-    kept.keep(kept.KIND, kept._key(counters=True), changed)
+    kept.store_measurement(kept.KIND, kept._key(counters=True), changed)
 
 
 def test_a_machine_is_measured_once(plant):
@@ -58,7 +58,7 @@ def test_a_machine_is_measured_once(plant):
     age(2 * DAY)
     kept.energy_model()
     assert len(plant.runs) == 2 * runs
-    kept.calibrate_anew()
+    kept.recalibrate()
     assert len(plant.runs) == 3 * runs
 
 
@@ -79,11 +79,11 @@ def test_a_cache_that_nobody_may_change_keeps_nobody_from_measuring(plant, monke
     kept.calibration()
     age(HOUR)
     runs = len(plant.runs)
-    monkeypatch.setattr(kept, "forget", lambda kind: None)
-    monkeypatch.setattr(kept, "keep", lambda kind, key, record: None)
-    found = kept.calibrate_anew()
+    monkeypatch.setattr(kept, "clear_measurements", lambda kind: None)
+    monkeypatch.setattr(kept, "store_measurement", lambda kind, key, record: None)
+    found = kept.recalibrate()
     assert len(plant.runs) == 2 * runs
-    assert not kept.is_kept(found)
+    assert not kept.is_cached(found)
 
 
 def test_what_is_given_is_not_kept(plant):
@@ -122,7 +122,7 @@ def test_what_was_measured_beside_others_is_looked_at_again(plant):
 def test_a_damaged_calibration_is_measured_again(plant):
     kept.energy_model()
     absurd = EnergyModel.modelled()
-    kept.keep(
+    kept.store_measurement(
         kept.KIND,
         kept._key(counters=True),
         {"switch_ns": 1, "picoseconds_per_fuel": 1, "fitted": {**msgspec.to_builtins(absurd),
@@ -139,7 +139,7 @@ def silicon(idle_mw):
 def test_a_run_lowers_the_idle_power_that_is_kept():
     found = Calibration(switch_ns=1, picoseconds_per_fuel=20, fitted=silicon(70_000))
     found = msgspec.structs.replace(found, measured_s=int(time.time()))
-    kept.keep(kept.KIND, kept._key(counters=True), found)
+    kept.store_measurement(kept.KIND, kept._key(counters=True), found)
     kept.keep_idle(10_000)
     kept.keep_idle(40_000)
     assert kept.energy_model().idle_power_mw == 10_000

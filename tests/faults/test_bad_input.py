@@ -12,8 +12,8 @@ import pytest
 from maxwell.cli import main
 from support.guests import REPOSITORY, SAMPLES, SPIN_FOREVER, hostile, wasm
 from support.program import (
-    Done,
-    assert_no_inside_view,
+    CliResult,
+    assert_no_traceback,
     assert_refused,
     events_so_far,
     maxwell,
@@ -37,11 +37,11 @@ def with_import(module: str, name: str) -> bytes:
     )
 
 
-def main_here(capfd: pytest.CaptureFixture[str], *arguments: str) -> Done:
+def main_here(capfd: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
     """Runs a command line in this process: for the many refusals that start nothing."""
     code = main(arguments)
     out, err = capfd.readouterr()
-    return Done(code, out.encode(), err)
+    return CliResult(code, out.encode(), err)
 
 
 MODULES: dict[str, tuple[Callable[[], bytes], str]] = {
@@ -108,7 +108,7 @@ def test_a_start_function_that_loops(tmp_path: Path) -> None:
     (tmp_path / "x.wasm").write_bytes(hostile("start_loop"))
     done = maxwell("run", "x.wasm", "--budget", "200mJ", "--deterministic", cwd=tmp_path)
     assert done.code == 120, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     assert "bankrupt" in done.err
 
 
@@ -116,7 +116,7 @@ def test_a_start_function_that_traps(tmp_path: Path) -> None:
     (tmp_path / "x.wasm").write_bytes(hostile("start_trap"))
     done = maxwell("run", "x.wasm", "--deterministic", cwd=tmp_path)
     assert done.code == 134, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_a_start_function_that_traps(tmp_path: Path) -> None:
 def test_exit_codes_of_a_module(tmp_path: Path, arguments: tuple[str, ...], code: int) -> None:
     done = maxwell("run", "--deterministic", *arguments, cwd=tmp_path)
     assert done.code == code, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
 
 
 def test_out_of_memory_is_137(tmp_path: Path) -> None:
@@ -280,7 +280,7 @@ def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text(fleet)
     done = maxwell("run", "f.toml", "--out", "run", cwd=tmp_path)
     assert done.code == 0, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     assert bytes(range(256)) in (tmp_path / "run/output/bad.stdout").read_bytes()
     output = [event for event in events_so_far(tmp_path / "run") if event["event"] == "output"]
     assert "�" in "".join(event["text"] for event in output)
@@ -299,7 +299,7 @@ def test_a_gigabyte_of_output(tmp_path: Path) -> None:
     )
     done = maxwell("run", "f.toml", "--out", "run", "--quiet", cwd=tmp_path)
     assert done.code == 0, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     (process,) = report_of(tmp_path / "run")["processes"]
     assert process["outcome"] == "finished"
     kept, lost = int(process["stdout_bytes"]), int(process["stdout_lost_bytes"])
@@ -336,7 +336,7 @@ def test_a_reader_that_goes_away(tmp_path: Path, unbuffered: str) -> None:
     err = child.stderr.read().decode()
     child.stderr.close()
     assert child.wait(50) == 141, err
-    assert_no_inside_view(err)
+    assert_no_traceback(err)
 
 
 def test_a_disk_that_fills_up(tmp_path: Path) -> None:
@@ -359,7 +359,7 @@ def test_a_disk_that_fills_up(tmp_path: Path) -> None:
             "[[process]]\nname = 'chatty'\nmodule = 'samples:hello.wasm'\ncount = 20\n"
         )
         done = maxwell("run", "f.toml", "--out", "small/run", cwd=tmp_path)
-        assert_no_inside_view(done.err)
+        assert_no_traceback(done.err)
         assert "warning" in done.err
         assert "events.jsonl is incomplete" in done.err
         assert b"conservation: ok" in done.out

@@ -12,7 +12,7 @@ import pytest
 
 from support.file_guest import file_guest
 from support.guests import REPOSITORY, write
-from support.program import CODE, HANG_S, assert_no_inside_view, environment
+from support.program import CODE, HANG_S, assert_no_traceback, environment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,7 +33,7 @@ def maxwell(*arguments: str, cwd: Path, encoding: str = "latin-1") -> tuple[int,
         check=False,
     )
     errors = done.stderr.decode("latin-1")
-    assert_no_inside_view(errors)
+    assert_no_traceback(errors)
     assert "BUG" not in errors, errors
     return done.returncode, done.stdout, errors
 

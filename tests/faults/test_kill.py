@@ -18,7 +18,7 @@ from support.fleets import Run, exited, process, run
 from support.guests import REPOSITORY, SLEEP_FOREVER, hostile_set, program, write
 from support.program import (
     HANG_S,
-    assert_no_inside_view,
+    assert_no_traceback,
     assert_refused,
     await_true,
     cells_of,
@@ -216,7 +216,7 @@ def test_a_module_whose_cell_is_lost_exits_with_125(tmp_path: Path) -> None:
         kill(cells_of(child.pid)[0])
         assert child.wait(HANG_S) == 125
     err = (tmp_path / "stderr").read_text()
-    assert_no_inside_view(err)
+    assert_no_traceback(err)
     assert "lost" in err
     assert report_of(tmp_path / "run")["conservation_ok"] is True
 
@@ -246,7 +246,7 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
         names = {event.name for event in read_events(tmp_path / "run/events.jsonl")}
         assert {"run_started", "started", "sample"} <= names
         why = maxwell("why", "loop", "--run", "run", cwd=tmp_path)
-        assert_no_inside_view(why.err)
+        assert_no_traceback(why.err)
         assert why.code == 0, why.err
         assert why.out.startswith(b"loop: lost ")
         assert "no report" in why.err
@@ -329,7 +329,7 @@ def test_an_interrupted_fleet_settles_first(tmp_path: Path, number: signal.Signa
         child.send_signal(number)
         assert child.wait(HANG_S) == 130
     assert b"conservation: ok" in (tmp_path / "stdout").read_bytes()
-    assert_no_inside_view((tmp_path / "stderr").read_text())
+    assert_no_traceback((tmp_path / "stderr").read_text())
     data = report_of(tmp_path / "run")
     audit = maxwell("audit", "run", cwd=tmp_path)
     assert audit.code == 0, audit.err
@@ -380,7 +380,7 @@ def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
         child.send_signal(signal.SIGINT)
         assert child.wait(HANG_S) == 130
         assert leftovers(child.pid) == []
-    assert_no_inside_view((tmp_path / "stderr").read_text())
+    assert_no_traceback((tmp_path / "stderr").read_text())
 
 
 def slow_module() -> bytes:

@@ -15,7 +15,7 @@ from support.guests import REPOSITORY, SLEEP_FOREVER, program, write
 from support.program import (
     CODE,
     HANG_S,
-    assert_no_inside_view,
+    assert_no_traceback,
     assert_refused,
     await_true,
     environment,
@@ -68,7 +68,7 @@ def test_a_user_without_a_home_runs_modules(tmp_path: Path, home: str) -> None:
         assert "warning: cannot write the cache folder: " in done.err
         assert "MAXWELL_CACHE_DIR" in done.err
         assert "warning: the node's key cannot be read or made: " in done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     assert maxwell("audit", "run", cwd=tmp_path, env=variables).code == 0
 
 
@@ -113,7 +113,7 @@ def test_a_run_folder_that_is_removed_is_missed(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == 124
     error = (tmp_path / "stderr").read_text()
     assert "run was removed while the run wrote to it" in error
-    assert_no_inside_view(error)
+    assert_no_traceback(error)
 
 
 @pytest.mark.parametrize("arguments", [(), ("--version",), ("run", "samples:hello.wasm")])
@@ -151,7 +151,7 @@ def test_a_limit_that_is_reached_is_named(tmp_path: Path, limit: str, words: str
     assert (done.returncode, "[MX1901]" in error) in {(125, True), (126, False)}
     assert words in error
     assert "hint: " in error
-    assert_no_inside_view(error)
+    assert_no_traceback(error)
 
 
 @pytest.mark.parametrize("what", ["module", "fleet"])

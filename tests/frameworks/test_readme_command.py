@@ -2,7 +2,7 @@
 
 import pytest
 
-from command.walls import skip_if_refused
+from command.walls import skip_without_sandbox
 from frameworks.project import NO_TELEMETRY, readme_arguments
 from support.provider import ANSWER, KEYS
 
@@ -109,7 +109,7 @@ def test_unconfined_dotenv_override_is_warned_about(project, provider):
     ],
 )
 def test_confined_dotenv_override_is_counted(project, provider, agent, service, model):
-    skip_if_refused()
+    skip_without_sandbox()
     write_dotenv(project, settings(provider, service, model) | NO_TELEMETRY)
     options = ("--confine", "--env-file", ".env")
     run = project.run_agent(agent, {}, *options, prelude=LOAD_DOTENV.format(True))

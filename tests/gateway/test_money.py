@@ -163,7 +163,7 @@ def test_a_client_that_goes_away_is_settled(provider: Provider, start: StartRun)
 def test_a_client_that_stands_still_is_settled(
     start: StartRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calls, "STILL_S_MAX", 0.2)
+    monkeypatch.setattr(calls, "CLIENT_WRITE_TIMEOUT_S", 0.2)
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)

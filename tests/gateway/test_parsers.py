@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.gateway.apis import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, understand
+from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
 from maxwell.gateway.protocols import gemini, ollama, openai
 from maxwell.gateway.refusal import Refusal
 from maxwell.gateway.streams import EVENT_BYTES_MAX, Events, TooLong, UsageWatch, event_data
@@ -70,7 +70,7 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
     rng, served = random.Random(1), 0
     for _ in range(150):
         with suppress(Refusal):
-            asked = understand(api, json.dumps(random_object(rng, words)).encode(), "m")
+            asked = parse_request(api, json.dumps(random_object(rng, words)).encode(), "m")
             served += 1
             assert asked.input_tokens > 0
             assert asked.choices >= 1
@@ -90,7 +90,7 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
 @settings(derandomize=True, max_examples=60)
 def test_any_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(Refusal):
-        understand(CHAT, data)
+        parse_request(CHAT, data)
 
 
 def body(**more: object) -> bytes:
@@ -104,19 +104,19 @@ def message(*parts: dict[str, object]) -> list[dict[str, object]]:
 def test_what_the_model_reads_is_bounded() -> None:
     picture = "data:image/png;base64," + "A" * 400_000
     image = {"type": "image_url", "image_url": {"url": picture}}
-    plain = understand(CHAT, body(messages=message())).input_tokens
+    plain = parse_request(CHAT, body(messages=message())).input_tokens
     assert plain < 1_500
-    with_image = understand(CHAT, body(messages=message(image))).input_tokens
+    with_image = parse_request(CHAT, body(messages=message(image))).input_tokens
     assert 48_169 < with_image - plain < 51_000, "the published most of this model, not its bytes"
     source = {"type": "base64", "media_type": "image/png", "data": "A" * 400_000}
     nested = {"type": "tool_result", "content": [{"type": "image", "source": source}]}
     claude = body(model="claude-sonnet-5", messages=message(nested))
-    assert 4_784 < understand(MESSAGES, claude).input_tokens < 8_000
+    assert 4_784 < parse_request(MESSAGES, claude).input_tokens < 8_000
     kept = body(input="and then?", previous_response_id="resp_1")
-    assert understand(RESPONSES, kept).references == [("resp_1", UNBOUNDED_TOKENS)]
+    assert parse_request(RESPONSES, kept).references == [("resp_1", UNBOUNDED_TOKENS)]
     file = {"type": "input_file", "file_id": "file_1"}
-    assert understand(RESPONSES, body(input=message(file))).input_tokens > UNBOUNDED_TOKENS
-    batch = understand(EMBEDDINGS, body(input=[[1, 2, 3]] * 1_000))
+    assert parse_request(RESPONSES, body(input=message(file))).input_tokens > UNBOUNDED_TOKENS
+    batch = parse_request(EMBEDDINGS, body(input=[[1, 2, 3]] * 1_000))
     assert batch.input_tokens > 3_000
 
 
@@ -142,7 +142,7 @@ def test_what_has_no_bound_is_refused_by_name(
     api: object, more: dict[str, object], says: str
 ) -> None:
     with pytest.raises(Refusal, match=says):
-        understand(api, body(**more))  # type: ignore[arg-type]
+        parse_request(api, body(**more))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_what_has_no_bound_is_refused_by_name(
 )
 def test_client_side_tools_are_served(tool) -> None:
     for api in (MESSAGES, RESPONSES):
-        assert understand(api, body(tools=[tool])).input_tokens < 12_000
+        assert parse_request(api, body(tools=[tool])).input_tokens < 12_000
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_client_side_tools_are_served(tool) -> None:
 )
 def test_inline_text_is_bounded_by_its_length(block) -> None:
     data = body(messages=message(block))
-    assert len(data) < understand(MESSAGES, data).input_tokens <= len(data) + HIDDEN_TOKENS
+    assert len(data) < parse_request(MESSAGES, data).input_tokens <= len(data) + HIDDEN_TOKENS
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.apis import CHAT, MESSAGES
-from maxwell.gateway.asked import understand
+from maxwell.gateway.asked import parse_request
 from maxwell.gateway.bounds import CostBound
-from maxwell.gateway.own_table import read_own_table, tariff_file
+from maxwell.gateway.own_table import read_tariff_file, tariff_file
 from maxwell.gateway.protocols.base import Api
 from maxwell.gateway.refusal import Refusal
 from maxwell.gateway.tariff import Tariff
@@ -51,7 +51,7 @@ def test_the_reserve_covers_every_usage(
     more: dict[str, object] = {"messages": [{"role": "user", "content": "x" * length}]}
     more |= {"service_tier": tier} if tier else {}
     more |= {"n": choices} if api is CHAT else {"cache_control": {"ttl": "1h"}}
-    asked = understand(api, body(**more, model=name, max_tokens=limit))
+    asked = parse_request(api, body(**more, model=name, max_tokens=limit))
     terms = TARIFF.terms(name, "openai", "https://api.openai.com/v1")
     bound = CostBound(
         asked, lambda _: terms, asked.input_tokens, [asked.context], NOW, has_limit=True
@@ -103,7 +103,7 @@ def test_a_table_of_ones_own(tmp_path: Path) -> None:
         b'"Llama3.2:3b" = { input = "0 USD", output = "0 USD", output_energy = "0.5 J" }\r\n'
         b'["gpt-4o-mini"]\r\noutput_energy = "0.25 J"\r\ncall_energy = "3 J"\r\n'
     )
-    tariff = Tariff(read_own_table(file, wanted=True), str(file))
+    tariff = Tariff(read_tariff_file(file, wanted=True), str(file))
     counts = {"input_tokens": 1_000, "output_tokens": 100}
     own = tariff.terms("llama3.2:3B", "openai", "http://localhost:11434/v1")
     assert own.energy_uj(1_000, 100, 1) == 50_000_000
@@ -130,7 +130,7 @@ def test_a_slip_in_it_is_named(tmp_path: Path, text: str, code: str, says: str) 
     file = tmp_path / "tariff.toml"
     file.write_text(text)
     with pytest.raises(ConfigError, match=r"tariff\.toml") as caught:
-        read_own_table(file, wanted=True)
+        read_tariff_file(file, wanted=True)
     assert caught.value.code == code
     assert says in f"{caught.value.message} {caught.value.hint}"
 
@@ -157,7 +157,7 @@ def test_every_slip_is_named_with_its_line(tmp_path: Path) -> None:
     file = tmp_path / "tariff.toml"
     file.write_text(MANY)
     with pytest.raises(ConfigError) as caught:
-        read_own_table(file, wanted=True)
+        read_tariff_file(file, wanted=True)
     found = [caught.value, *caught.value.more]
     wanted = [(line, words) for line, all_words in LINES.items() for words in all_words]
     assert len(found) == len(wanted), [error.message for error in found]
@@ -169,9 +169,9 @@ def test_every_slip_is_named_with_its_line(tmp_path: Path) -> None:
 def test_where_the_table_is(tmp_path: Path) -> None:
     assert tariff_file({"MAXWELL_TARIFF": "/a/b.toml"}) == Path("/a/b.toml")
     assert tariff_file({}).name == "tariff.toml"
-    assert read_own_table(tmp_path / "none.toml", wanted=False) == {}
+    assert read_tariff_file(tmp_path / "none.toml", wanted=False) == {}
     with pytest.raises(ConfigError, match="cannot read tariff"):
-        read_own_table(tmp_path / "none.toml", wanted=True)
+        read_tariff_file(tmp_path / "none.toml", wanted=True)
 
 
 def test_what_has_no_ceiling_needs_no_figure() -> None:

@@ -15,7 +15,7 @@ from biscuit_auth import (
 )
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from grants.test_tokens import MINT, NOW_S, WHOLE, A, B, blocks_of, grant, use
+from grants.test_tokens import MINT, NOW_S, ROOT_TERMS, A, B, grant, split_token, use
 from maxwell.errors import GrantError
 from maxwell.token.datalog.decode import _Message
 from maxwell.token.grant import BLOCKS_MAX, MODULES_MAX, Terms, Token, narrow, read_grant
@@ -119,7 +119,11 @@ def test_largest_native_token_accepts_a_custom_block():
 )
 def test_expiry_is_found_in_any_spelling(block):
     token = attenuate(block, f"time({date(0)}); deadline({date(99)}); energy_uj(1)")
-    assert [b.expires_s for b in read_grant(token).blocks] == [WHOLE.expires_s, NOW_S + 10, None]
+    assert [b.expires_s for b in read_grant(token).blocks] == [
+        ROOT_TERMS.expires_s,
+        NOW_S + 10,
+        None,
+    ]
     use(token, now_s=NOW_S + 10)
     with pytest.raises(GrantError, match="expired"):
         Token(token, MINT.name).check_time(NOW_S + 11)
@@ -136,7 +140,7 @@ def test_externally_signed_block_has_its_own_symbols():
 
 
 def test_text_in_a_string_is_not_a_limit():
-    assert read_grant(attenuate('note("\nenergy_uj(1);\n")')).energy_uj == WHOLE.energy_uj
+    assert read_grant(attenuate('note("\nenergy_uj(1);\n")')).energy_uj == ROOT_TERMS.energy_uj
 
 
 @pytest.mark.parametrize("name", ["energy_uj", "spend_microusd"])
@@ -193,7 +197,7 @@ def append_raw(token, block):
     def field(number, data):
         return bytes([number << 3 | 2, len(data) & 127 | 128, len(data) >> 7]) + data
 
-    authority, _, proof = blocks_of(base64.urlsafe_b64decode(token))
+    authority, _, proof = split_token(base64.urlsafe_b64decode(token))
     key = Ed25519PrivateKey.from_private_bytes(proof[-32:])
     public = key.public_key().public_bytes_raw()
     signed = field(1, block) + field(2, b"\x08\x00" + field(2, public))

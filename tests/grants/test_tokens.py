@@ -16,16 +16,24 @@ import pytest
 from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 
 from maxwell.errors import ConfigError, GrantError
-from maxwell.token.grant import BLOCKS_MAX, Mint, Terms, check_use, narrow, read_grant, read_modules
+from maxwell.token.grant import (
+    BLOCKS_MAX,
+    GrantIssuer,
+    Terms,
+    check_use,
+    narrow,
+    read_grant,
+    read_modules,
+)
 
-MINT = Mint(bytes(32))
+MINT = GrantIssuer(bytes(32))
 NOW_S = 1_800_000_000
 A, B = (f"sha256:{letter * 64}" for letter in "ab")
-WHOLE = Terms(energy_uj=50_000_000, expires_s=NOW_S + 1_000, cost_microusd=2_000_000)
+ROOT_TERMS = Terms(energy_uj=50_000_000, expires_s=NOW_S + 1_000, cost_microusd=2_000_000)
 
 
 def grant(*terms: Terms) -> str:
-    token = MINT.sign("alice", WHOLE)
+    token = MINT.sign("alice", ROOT_TERMS)
     for one in terms:
         token = narrow(token, one)
     return token
@@ -35,7 +43,7 @@ def use(token: str, *, module: str | None = A, now_s: int = NOW_S) -> None:
     check_use(token, MINT.name, now_s=now_s, module=module)
 
 
-def test_a_token_says_what_it_allows() -> None:
+def test_token_reports_effective_limits() -> None:
     read = read_grant(grant(Terms(energy_uj=5, modules=(A, B)), Terms(expires_s=NOW_S + 10)))
     assert (read.mint, read.holder, read.energy_uj) == (MINT.name, "alice", 5)
     assert (read.expires_s, read.cost_microusd) == (NOW_S + 10, 2_000_000)
@@ -43,14 +51,14 @@ def test_a_token_says_what_it_allows() -> None:
     assert all(account.startswith(read.accounts[0]) for account in read.accounts)
 
 
-def test_nobody_widens_a_grant() -> None:
+def test_attenuation_cannot_raise_limits() -> None:
     read = read_grant(
-        grant(Terms(energy_uj=5, expires_s=NOW_S + 1, cost_microusd=1), WHOLE), MINT.name
+        grant(Terms(energy_uj=5, expires_s=NOW_S + 1, cost_microusd=1), ROOT_TERMS), MINT.name
     )
     assert (read.energy_uj, read.expires_s, read.cost_microusd) == (5, NOW_S + 1, 1)
 
 
-def test_equal_parts_are_two() -> None:
+def test_identical_attenuations_get_distinct_accounts() -> None:
     token = grant()
     parts = {read_grant(narrow(token, Terms(energy_uj=5))).accounts[-1] for _ in range(10)}
     assert len(parts) == 10
@@ -66,21 +74,23 @@ def test_equal_parts_are_two() -> None:
         ((Terms(modules=(A,)),), None, NOW_S, "not good for a command"),
     ],
 )
-def test_conditions_hold(terms: tuple[Terms, ...], module: str, now_s: int, why: str) -> None:
+def test_failed_condition_is_rejected(
+    terms: tuple[Terms, ...], module: str, now_s: int, why: str
+) -> None:
     token = grant(*terms)
     with pytest.raises(GrantError, match=re.escape(why)):
         use(token, module=module, now_s=now_s)
 
 
-def test_what_meets_its_conditions_is_allowed() -> None:
+def test_satisfied_conditions_are_accepted() -> None:
     use(grant())
     use(grant(), module=None)
     use(grant(Terms(modules=(A, B)), Terms(modules=(B,))), module=B)
 
 
-def test_plain_blocks_are_judged_as_biscuit_judges_them() -> None:
+def test_fast_path_matches_biscuit_authorizer() -> None:
     """Appending an always-true check forces evaluation by the library; the verdicts must match."""
-    chance = random.Random(5)
+    rng = random.Random(5)
 
     def verdict(token: str, module: str | None) -> str:
         try:
@@ -93,13 +103,13 @@ def test_plain_blocks_are_judged_as_biscuit_judges_them() -> None:
     for _ in range(40):
         terms = [
             Terms(
-                energy_uj=chance.choice((None, 5)),
-                expires_s=NOW_S + chance.choice((4, 5, 6, 7, 8)),
-                modules=chance.choice(((), (), (A,), (B,), (A, B))),
+                energy_uj=rng.choice((None, 5)),
+                expires_s=NOW_S + rng.choice((4, 5, 6, 7, 8)),
+                modules=rng.choice(((), (), (A,), (B,), (A, B))),
             )
-            for _ in range(chance.randrange(3))
+            for _ in range(rng.randrange(3))
         ]
-        token, module = grant(*terms), chance.choice((A, B, None))
+        token, module = grant(*terms), rng.choice((A, B, None))
         block = BlockBuilder("check if true;")
         judged = Biscuit.from_base64(token, PublicKey(f"ed25519/{MINT.name}")).append(block)
         found.add(verdict(token, module))
@@ -123,24 +133,24 @@ def test_tokens_are_allowed_on_a_busy_machine() -> None:
             other.wait()
 
 
-def test_a_grant_of_another_node_is_told_from_a_forged_one() -> None:
-    other = Mint(bytes([1]) * 32)
+def test_foreign_and_forged_tokens_have_distinct_errors() -> None:
+    other = GrantIssuer(bytes([1]) * 32)
     with pytest.raises(GrantError, match="of another node"):
-        read_grant(other.sign("alice", WHOLE), MINT.name)
+        read_grant(other.sign("alice", ROOT_TERMS), MINT.name)
     # Forge a token that names our mint but is signed with a different key.
     other.name = MINT.name
     with pytest.raises(GrantError, match="changed or forged"):
-        read_grant(other.sign("alice", WHOLE), MINT.name)
+        read_grant(other.sign("alice", ROOT_TERMS), MINT.name)
 
 
-def test_whatever_is_changed_is_refused_or_still_the_same() -> None:
+def test_mutated_token_is_rejected_or_equivalent() -> None:
     """A mutated token is either rejected or parses to the identical grant."""
     token = grant(Terms(energy_uj=5), Terms(energy_uj=4))
     data = base64.urlsafe_b64decode(token)
-    chance = random.Random(17)
+    rng = random.Random(17)
     changed = [data[:length] for length in range(0, len(data), 7)]
     for _ in range(300):
-        at, bit = chance.randrange(len(data)), 1 << chance.randrange(8)
+        at, bit = rng.randrange(len(data)), 1 << rng.randrange(8)
         changed.append(data[:at] + bytes([data[at] ^ bit]) + data[at + 1 :])
     changed += [data + data, data[::-1], data[100:] + data[:100]]
     refused = 0
@@ -154,7 +164,7 @@ def test_whatever_is_changed_is_refused_or_still_the_same() -> None:
     assert refused > 0.98 * len(changed)
 
 
-def test_a_signature_has_one_form() -> None:
+def test_non_canonical_signature_is_rejected() -> None:
     """Sub-grant IDs derive from signatures, so a malleable signature would reset their usage."""
     from biscuit_auth import UnverifiedBiscuit
 
@@ -169,7 +179,7 @@ def test_a_signature_has_one_form() -> None:
             read_grant(base64.urlsafe_b64encode(data.replace(signature, other)).decode())
 
 
-def blocks_of(data: bytes) -> tuple[bytes, list[bytes], bytes]:
+def split_token(data: bytes) -> tuple[bytes, list[bytes], bytes]:
     """Splits a token into its authority, blocks and proof (protobuf fields 2, 3 and 4)."""
     parts: list[tuple[int, bytes]] = []
     at = 0
@@ -190,9 +200,9 @@ def blocks_of(data: bytes) -> tuple[bytes, list[bytes], bytes]:
     return first, [p for tag, p in parts if tag == 3], next(p for tag, p in parts if tag == 4)
 
 
-def test_no_block_can_be_left_out_or_moved() -> None:
+def test_removed_or_reordered_blocks_are_rejected() -> None:
     data = base64.urlsafe_b64decode(grant(*(Terms(energy_uj=n) for n in (5, 4, 3))))
-    first, blocks, proof = blocks_of(data)
+    first, blocks, proof = split_token(data)
     assert len(blocks) == 3
     assert first + b"".join(blocks) + proof == data
     for some in ([], blocks[:2], blocks[1:], blocks[::-1], [*blocks, blocks[-1]]):
@@ -202,12 +212,12 @@ def test_no_block_can_be_left_out_or_moved() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "é" * 300, "A" * 9_000, "Zm9v" * 80])
-def test_what_is_no_grant_is_called_so(text: str) -> None:
+def test_malformed_token_is_rejected(text: str) -> None:
     with pytest.raises(GrantError, match="not a grant"):
         read_grant(text)
 
 
-def test_a_grant_is_narrowed_seven_times() -> None:
+def test_attenuation_depth_is_limited() -> None:
     token = grant(*(Terms(energy_uj=n) for n in range(1, BLOCKS_MAX)))
     use(token)
     with pytest.raises(GrantError, match="narrowed 7 times"):
@@ -216,7 +226,7 @@ def test_a_grant_is_narrowed_seven_times() -> None:
         narrow(grant(), Terms())
 
 
-def test_conditions_of_others_hold_and_are_bounded() -> None:
+def test_custom_checks_are_enforced_and_cost_limited() -> None:
     """Checks added with a Biscuit library are enforced, within an evaluation cost limit."""
     from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 

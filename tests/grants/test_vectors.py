@@ -17,22 +17,22 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from maxwell.errors import GrantError
-from maxwell.token.grant import Mint, read_grant
+from maxwell.token.grant import GrantIssuer, read_grant
 
 VECTORS = json.loads(
     (Path(__file__).resolve().parents[2] / "vectors/grants.json").read_text("utf-8")
 )
 
 
-def test_the_mint_is_derived_from_the_nodes_key() -> None:
+def test_issuer_key_is_derived_from_node_key() -> None:
     secret = bytes.fromhex(VECTORS["node_key"])
-    own = HKDF(SHA256(), 32, salt=None, info=b"maxwell grants 1").derive(secret)
-    public = Ed25519PrivateKey.from_private_bytes(own).public_key().public_bytes_raw()
-    assert Mint(secret).name == public.hex() == VECTORS["mint"]
+    derived_key = HKDF(SHA256(), 32, salt=None, info=b"maxwell grants 1").derive(secret)
+    public = Ed25519PrivateKey.from_private_bytes(derived_key).public_key().public_bytes_raw()
+    assert GrantIssuer(secret).name == public.hex() == VECTORS["mint"]
 
 
 @pytest.mark.parametrize("vector", VECTORS["valid"], ids=lambda vector: vector["accounts"][-1])
-def test_tokens_are_read_alike(vector: dict[str, object]) -> None:
+def test_valid_vectors_are_parsed(vector: dict[str, object]) -> None:
     token = str(vector["token"])
     grant = read_grant(token, VECTORS["mint"])
     cost = None if grant.cost_microusd is None else str(grant.cost_microusd)
@@ -54,6 +54,6 @@ def test_tokens_are_read_alike(vector: dict[str, object]) -> None:
 
 
 @pytest.mark.parametrize("why", VECTORS["refused"])
-def test_tokens_are_refused_alike(why: str) -> None:
+def test_invalid_vectors_are_rejected(why: str) -> None:
     with pytest.raises(GrantError):
         read_grant(VECTORS["refused"][why], VECTORS["mint"])

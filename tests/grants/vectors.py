@@ -9,7 +9,7 @@ import base64
 import json
 import sys
 
-from maxwell.token.grant import Mint, Terms, narrow, read_grant
+from maxwell.token.grant import GrantIssuer, Terms, narrow, read_grant
 
 SECRET = bytes(range(32))
 EXPIRES_S = 4_102_444_800
@@ -18,12 +18,12 @@ MODULE = f"sha256:{'5a' * 32}"
 
 
 def main() -> None:
-    mint = Mint(SECRET)
-    whole = mint.sign("alice", Terms(energy_uj=50_000_000, expires_s=EXPIRES_S))
-    part = narrow(whole, Terms(energy_uj=5_000_000, cost_microusd=1_000_000, modules=(MODULE,)))
-    short = narrow(part, Terms(expires_s=1_800_000_000))
+    mint = GrantIssuer(SECRET)
+    root = mint.sign("alice", Terms(energy_uj=50_000_000, expires_s=EXPIRES_S))
+    sub_grant = narrow(root, Terms(energy_uj=5_000_000, cost_microusd=1_000_000, modules=(MODULE,)))
+    short = narrow(sub_grant, Terms(expires_s=1_800_000_000))
     valid = []
-    for token in (whole, part, short):
+    for token in (root, sub_grant, short):
         grant = read_grant(token, mint.name)
         valid.append(
             {
@@ -35,12 +35,12 @@ def main() -> None:
                 "modules": [list(block.modules) for block in grant.blocks],
             }
         )
-    data = base64.urlsafe_b64decode(part)
+    data = base64.urlsafe_b64decode(sub_grant)
     changed = data.replace(b"sha256:5a", b"sha256:5b")
     refused = {
         "its module was changed": base64.urlsafe_b64encode(changed).decode(),
-        "it was cut": part[:-8],
-        "another mint has signed it": Mint(bytes(32)).sign(
+        "it was cut": sub_grant[:-8],
+        "another mint has signed it": GrantIssuer(bytes(32)).sign(
             "alice", Terms(energy_uj=50_000_000, expires_s=EXPIRES_S)
         ),
     }

@@ -38,7 +38,9 @@ def native(binary: Path, arguments: list[str]) -> tuple[str, int]:
     ("name", "folder", "arguments"),
     [("churner", SAMPLES, ["20", "1000"]), ("churn", OTHERS, ["20000"])],
 )
-def test_own_guests(name: str, folder: Path, arguments: list[str], tmp_path: Path) -> None:
+def test_freed_bytes_match_native_allocator(
+    name: str, folder: Path, arguments: list[str], tmp_path: Path
+) -> None:
     module = folder / f"{name}.wasm"
     if not module.is_file():
         build = [sys.executable, str(REPOSITORY / "guests" / "build.py"), name]
@@ -67,7 +69,7 @@ def prepare_lua() -> ModuleType:
     return prepare
 
 
-def test_the_sources_of_lua_come_from_whoever_has_them(tmp_path: Path) -> None:
+def test_lua_download_falls_back_to_next_mirror(tmp_path: Path) -> None:
     """The download falls back to the next mirror. Local files act as the mirrors."""
     gone, there = (tmp_path / name for name in ("gone", "there"))
     there.write_bytes(b"sources")
@@ -78,7 +80,7 @@ def test_the_sources_of_lua_come_from_whoever_has_them(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_lua_from_its_sources() -> None:
+def test_lua_freed_bytes_match_native_allocator() -> None:
     folder = REPOSITORY / "build" / "lua"
     if not (folder / "lua32").is_file():
         assert prepare_lua().main([]) == 0, "the sources of Lua must be reachable once"

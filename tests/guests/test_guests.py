@@ -51,7 +51,7 @@ def run(
     return subprocess.run(command, capture_output=True, check=False, timeout=HANG_S)
 
 
-def test_every_guest_has_a_comment_that_says_what_it_is_for() -> None:
+def test_every_guest_has_header_comment() -> None:
     for guest in build.guests():
         assert guest.source.read_text(encoding="utf-8").startswith(f"/* {guest.name}: ")
 
@@ -74,14 +74,14 @@ def test_guests_import_only_wasi_and_maxwell() -> None:
 
 
 def test_hello_greets() -> None:
-    done = run("hello", "Maxwell")
-    assert (done.returncode, done.stdout) == (0, b"hello, Maxwell\n")
+    result = run("hello", "Maxwell")
+    assert (result.returncode, result.stdout) == (0, b"hello, Maxwell\n")
 
 
 def test_scientist_reports_exactly_the_primes(tmp_path: Path) -> None:
     meters = tmp_path / "meters.json"
-    done = run("scientist", "0", "1000", options=("--meters", str(meters)))
-    assert done.returncode == 0
+    result = run("scientist", "0", "1000", options=("--meters", str(meters)))
+    assert result.returncode == 0
     reported = [int(line["text"]) for line in json.loads(meters.read_text())["paid"]]
     assert reported == [n for n in range(2, 1000) if all(n % d for d in range(2, n))]
 
@@ -96,9 +96,9 @@ def test_scientist_stops_after_its_count(tmp_path: Path) -> None:
     "arguments", [(), ("1",), ("x", "2"), ("1", "99999999999999999999"), ("-1", "5")]
 )
 def test_scientist_refuses_bad_arguments(arguments: tuple[str, ...]) -> None:
-    done = run("scientist", *arguments)
-    assert done.returncode == 2
-    assert b"usage" in done.stderr
+    result = run("scientist", *arguments)
+    assert result.returncode == 2
+    assert b"usage" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -106,9 +106,9 @@ def test_scientist_refuses_bad_arguments(arguments: tuple[str, ...]) -> None:
     [((), b"usage"), (("/x", "1", "2"), b"usage"), (("/x", "9", "9", "1"), b"not a range")],
 )
 def test_imitator_refuses_bad_arguments(arguments: tuple[str, ...], words: bytes) -> None:
-    done = run("imitator", *arguments)
-    assert done.returncode == 2
-    assert words in done.stderr
+    result = run("imitator", *arguments)
+    assert result.returncode == 2
+    assert words in result.stderr
 
 
 def test_sha256_agrees_with_hashlib() -> None:
@@ -137,18 +137,18 @@ def test_matmul_is_exact() -> None:
     assert f"checksum {product(8):016x}" in run("matmul", "8").stdout.decode()
 
 
-def test_echoargs_returns_their_number() -> None:
-    done = run("echoargs", "a b", "")
-    assert (done.returncode, done.stdout) == (2, b"[a b]\n[]\n")
+def test_echoargs_exits_with_argument_count() -> None:
+    result = run("echoargs", "a b", "")
+    assert (result.returncode, result.stdout) == (2, b"[a b]\n[]\n")
 
 
-def test_files_stays_in_its_folder(tmp_path: Path) -> None:
-    done = run("files", "/w", options=("--dir", f"/w={tmp_path}"))
-    assert done.returncode == 0, done.stdout
+def test_files_guest_is_confined_to_its_directory(tmp_path: Path) -> None:
+    result = run("files", "/w", options=("--dir", f"/w={tmp_path}"))
+    assert result.returncode == 0, result.stdout
     assert not list(tmp_path.iterdir())
 
 
-def test_hog_takes_what_it_is_told_and_sleeps(tmp_path: Path) -> None:
+def test_hog_allocates_requested_memory_and_sleeps(tmp_path: Path) -> None:
     meters = tmp_path / "meters.json"
     run("hog", "8", options=("--meters", str(meters)))
     read = json.loads(meters.read_text())
@@ -160,7 +160,7 @@ def test_build_names_an_unknown_guest(capsys: pytest.CaptureFixture[str]) -> Non
     assert "unknown guest: nonsense" in capsys.readouterr().err
 
 
-def test_build_says_how_to_get_the_compiler(
+def test_missing_compiler_error_has_install_hint(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def nothing(_name: str) -> None:
@@ -171,7 +171,7 @@ def test_build_says_how_to_get_the_compiler(
     assert "pip install ziglang" in capsys.readouterr().err
 
 
-def test_committed_samples_are_what_their_sources_give(tmp_path: Path) -> None:
+def test_committed_samples_match_rebuild(tmp_path: Path) -> None:
     """If this fails after a change to a sample's source, run `make samples`."""
     samples = [guest for guest in build.guests() if guest.name in build.SAMPLES]
     assert [guest.name for guest in samples if not guest.is_fresh()] == []

@@ -31,7 +31,7 @@ hostile = load("tests/security/guests/build.py")
 inspect_wasm = load("tools/inspect_wasm.py")
 
 MALFORMED = {"component", "empty", "not_wasm", "truncated", "wrong_version"}
-SWITCHED_OFF = {"memory64"}
+DISABLED_FEATURES = {"memory64"}
 LARGE = {"giant_custom_section", "giant_data"}
 
 
@@ -39,7 +39,7 @@ def test_every_attack_has_its_expected_outcomes() -> None:
     assert hostile.names() == sorted(hostile.EXPECTED)
 
 
-def test_every_written_attack_says_what_it_does() -> None:
+def test_every_wat_module_has_header_comment() -> None:
     for name in set(hostile.names()) - hostile.GENERATED.keys():
         assert hostile.source(name).startswith(";; ")
 
@@ -57,10 +57,10 @@ def test_attack_is_reproducible_and_valid_exactly_when_it_should_be(name: str) -
         valid = True
     except wasmtime.WasmtimeError:
         valid = False
-    assert valid == (name not in MALFORMED | SWITCHED_OFF)
+    assert valid == (name not in MALFORMED | DISABLED_FEATURES)
 
 
-def test_generated_sizes_are_the_ones_asked_for() -> None:
+def test_generated_modules_have_requested_sizes() -> None:
     assert inspect_wasm.inspect(hostile.functions(1000)).functions == 1000
     assert inspect_wasm.inspect(hostile.giant_function(100_000)).body_bytes_max > 99_000
     assert inspect_wasm.inspect(hostile.many_globals(1000)).globals == 1000
@@ -73,7 +73,7 @@ def test_unknown_attack_is_an_error() -> None:
         hostile.build("kindness")
 
 
-def test_inspection_refuses_what_is_malformed() -> None:
+def test_inspector_rejects_malformed_modules() -> None:
     for name in ("empty", "not_wasm", "truncated"):
         with pytest.raises(inspect_wasm.MalformedModule):
             inspect_wasm.inspect(hostile.build(name))

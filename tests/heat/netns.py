@@ -17,7 +17,7 @@ PORT = 7_411
 LOSS_PERCENT = 10
 
 
-class Place(NamedTuple):
+class Endpoint(NamedTuple):
     """The network configuration of one test process."""
 
     prefix: tuple[str, ...]
@@ -48,40 +48,42 @@ def permitted() -> bool:
 
 
 @contextmanager
-def places(count: int) -> Generator[list[Place]]:
+def endpoints(count: int) -> Generator[list[Endpoint]]:
     """Creates network endpoints for `count` processes."""
     if not permitted():
-        yield [Place((), f"127.0.0.1:{port}", f"0.{LOSS_PERCENT}") for port in free_ports(count)]
+        yield [Endpoint((), f"127.0.0.1:{port}", f"0.{LOSS_PERCENT}") for port in free_ports(count)]
         return
-    keepers = [subprocess.Popen(["unshare", "-n", "sleep", "3600"]) for _ in range(count + 1)]
+    holders = [subprocess.Popen(["unshare", "-n", "sleep", "3600"]) for _ in range(count + 1)]
     try:
-        yield _connect([keeper.pid for keeper in keepers])
+        yield _connect([holder.pid for holder in holders])
     finally:
-        for keeper in keepers:
-            keeper.kill()
-        for keeper in keepers:
-            keeper.wait(10)
+        for holder in holders:
+            holder.kill()
+        for holder in holders:
+            holder.wait(10)
 
 
-def _connect(pids: list[int]) -> list[Place]:
+def _connect(pids: list[int]) -> list[Endpoint]:
     hub, *nodes = pids
     for pid in pids:
         _await_namespace(pid)
-    _must(hub, "ip", "link", "add", "dev", "bridge0", "type", "bridge")
-    _must(hub, "ip", "link", "set", "dev", "bridge0", "up")
-    found: list[Place] = []
+    _run_in_namespace(hub, "ip", "link", "add", "dev", "bridge0", "type", "bridge")
+    _run_in_namespace(hub, "ip", "link", "set", "dev", "bridge0", "up")
+    found: list[Endpoint] = []
     for i, pid in enumerate(nodes, start=1):
         outer, inner = f"hub{i}", f"node{i}"
-        _must(hub, "ip", "link", "add", "name", outer, "type", "veth", "peer", "name", inner)
-        _must(hub, "ip", "link", "set", "dev", inner, "netns", str(pid))
-        _must(hub, "ip", "link", "set", "dev", outer, "master", "bridge0", "up")
-        _must(pid, "ip", "addr", "add", f"10.77.0.{i}/24", "dev", inner)
-        _must(pid, "ip", "link", "set", "dev", inner, "up")
+        _run_in_namespace(
+            hub, "ip", "link", "add", "name", outer, "type", "veth", "peer", "name", inner
+        )
+        _run_in_namespace(hub, "ip", "link", "set", "dev", inner, "netns", str(pid))
+        _run_in_namespace(hub, "ip", "link", "set", "dev", outer, "master", "bridge0", "up")
+        _run_in_namespace(pid, "ip", "addr", "add", f"10.77.0.{i}/24", "dev", inner)
+        _run_in_namespace(pid, "ip", "link", "set", "dev", inner, "up")
         enter = ("nsenter", "-t", str(pid), "-n")
         lossy = _run(
             *enter, "tc", "qdisc", "add", "dev", inner, "root", "netem", "loss", f"{LOSS_PERCENT}%"
         )
-        found.append(Place(enter, f"10.77.0.{i}:{PORT}", "0" if lossy else f"0.{LOSS_PERCENT}"))
+        found.append(Endpoint(enter, f"10.77.0.{i}:{PORT}", "0" if lossy else f"0.{LOSS_PERCENT}"))
     return found
 
 
@@ -92,7 +94,7 @@ def _await_namespace(pid: int) -> None:
     assert _run("timeout", "20", "sh", "-c", line), "the namespace was not made"
 
 
-def _must(pid: int, *command: str) -> None:
+def _run_in_namespace(pid: int, *command: str) -> None:
     assert _run("nsenter", "-t", str(pid), "-n", *command), command
 
 

@@ -1,4 +1,4 @@
-"""A test subprocess that runs a `Pilot` in real time, with OS processes as jobs.
+"""A test subprocess that runs a `ThermalController` in real time, with OS processes as jobs.
 
 Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`, `{"lose_fan": true}`. Prints
 `{"node": …, "port": …}` at startup, `{"move": [job, node]}` for each migration, and its status
@@ -17,13 +17,13 @@ import sys
 import time
 from typing import Any
 
-from heat.pilots import PPM, TURN_MS, lose_fan, make_pilot, temperature
-from maxwell.heat.pilot import Decision, Freeze, Move, Pilot
+from heat.pilots import PPM, TURN_MS, lose_fan, make_controller, temperature
+from maxwell.heat.pilot import Decision, Freeze, Move, ThermalController
 
 STATUS_TURNS = 5
 
 
-def say(**what: Any) -> None:
+def emit(**what: Any) -> None:
     sys.stdout.write(json.dumps(what) + "\n")
     sys.stdout.flush()
 
@@ -31,11 +31,11 @@ def say(**what: Any) -> None:
 class Node:
     """Applies a thermal controller's decisions to real job processes."""
 
-    def __init__(self, pilot: Pilot) -> None:
+    def __init__(self, pilot: ThermalController) -> None:
         self.pilot = pilot
         self.jobs: dict[int, subprocess.Popen[bytes]] = {}
 
-    def take(self, asked: dict[str, Any]) -> None:
+    def handle_command(self, asked: dict[str, Any]) -> None:
         if "meet" in asked:
             self.pilot.meet(("127.0.0.1", asked["meet"]))
         elif "host" in asked:
@@ -45,22 +45,22 @@ class Node:
         else:
             lose_fan(self.pilot)
 
-    def do(self, decision: Decision) -> None:
+    def apply(self, decision: Decision) -> None:
         process = self.jobs[decision.job]
         if isinstance(decision, Move):
             process.kill()
             process.wait()
             del self.jobs[decision.job]
             self.pilot.drop(decision.job)
-            say(move=[decision.job, decision.to_node])
+            emit(move=[decision.job, decision.to_node])
         else:
             frozen = isinstance(decision, Freeze)
             process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
 
-    def show(self) -> None:
+    def emit_status(self) -> None:
         view = len(self.pilot.core.plane.table)
-        said = {"t_c": temperature(self.pilot), "state": self.pilot.state, "view": view}
-        say(jobs=sorted(self.jobs), **said)
+        status = {"t_c": temperature(self.pilot), "state": self.pilot.state, "view": view}
+        emit(jobs=sorted(self.jobs), **status)
 
     def run(self) -> None:
         rest, turn = b"", 0
@@ -71,19 +71,19 @@ class Node:
                     return
                 *lines, rest = (rest + read).split(b"\n")
                 for line in lines:
-                    self.take(json.loads(line))
+                    self.handle_command(json.loads(line))
             if self.jobs or turn:  # Wait for the first jobs, which set the initial temperature.
                 for decision in self.pilot.turn(time.monotonic_ns() // 1_000_000):
-                    self.do(decision)
+                    self.apply(decision)
                 turn += 1
             if turn % STATUS_TURNS == 1:
-                self.show()
+                self.emit_status()
 
 
 def main(number: int, nodes: int) -> None:
-    node = Node(make_pilot(number, nodes=nodes))
+    node = Node(make_controller(number, nodes=nodes))
     _, port = asyncio.run(node.pilot.serve(("127.0.0.1", 0)))
-    say(node=node.pilot.node, port=port)
+    emit(node=node.pilot.node, port=port)
     try:
         node.run()
     finally:

@@ -8,7 +8,7 @@ from typing import Final, Self
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from maxwell.config import HeatConfig
-from maxwell.heat.pilot import Freeze, Move, Pilot, Thaw
+from maxwell.heat.pilot import Freeze, Move, Thaw, ThermalController
 
 CLUSTER_KEY: Final = bytes(range(32))
 IDLE_MW, FULL_MW = 2_000, 12_000
@@ -18,20 +18,24 @@ MEASURED_MS: Final = 1_000
 PPM: Final = 1_000_000
 
 
-def make_pilot(number: int = 1, *, nodes: int = 1, heat: HeatConfig = HEAT) -> Pilot:
+def make_controller(
+    number: int = 1, *, nodes: int = 1, heat: HeatConfig = HEAT
+) -> ThermalController:
     """Creates a controller for a node with two 5 W cores and a simulated sensor."""
     key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
-    return Pilot(key, CLUSTER_KEY, heat, idle_mw=IDLE_MW, full_mw=FULL_MW, boot=1, nodes=nodes)
+    return ThermalController(
+        key, CLUSTER_KEY, heat, idle_mw=IDLE_MW, full_mw=FULL_MW, boot=1, nodes=nodes
+    )
 
 
-def temperature(pilot: Pilot) -> float:
-    assert pilot.sensor.part is not None
-    return pilot.sensor.part.t_c
+def temperature(pilot: ThermalController) -> float:
+    assert pilot.sensor.simulated_cpu is not None
+    return pilot.sensor.simulated_cpu.t_c
 
 
-def lose_fan(pilot: Pilot) -> None:
-    assert pilot.sensor.part is not None
-    pilot.sensor.part.lose_fan()
+def lose_fan(pilot: ThermalController) -> None:
+    assert pilot.sensor.simulated_cpu is not None
+    pilot.sensor.simulated_cpu.fail_fan()
 
 
 class Cluster:
@@ -40,16 +44,16 @@ class Cluster:
     Sockets are real but time is virtual: loopback datagrams arrive between polls.
     """
 
-    def __init__(self, pilots: list[Pilot], *, restart_ms: int = 2_000) -> None:
+    def __init__(self, pilots: list[ThermalController], *, restart_ms: int = 2_000) -> None:
         self.pilots = pilots
         self.now_ms = 0
         self.power_mw: dict[int, int] = {}
-        self.where: dict[int, Pilot | None] = {}
+        self.locations: dict[int, ThermalController | None] = {}
         self.frozen: set[int] = set()
         self.moves: list[tuple[int, int]] = []
         self.hottest = [0.0] * len(pilots)
         self._restart_ms = restart_ms
-        self._coming: list[tuple[int, int, Pilot]] = []
+        self._incoming: list[tuple[int, int, ThermalController]] = []
 
     async def __aenter__(self) -> Self:
         places = [await pilot.serve(("127.0.0.1", 0)) for pilot in self.pilots]
@@ -61,23 +65,23 @@ class Cluster:
         for pilot in self.pilots:
             await pilot.close()
 
-    def start(self, pilot: Pilot, power_mw: int, *, pinned: bool = False) -> int:
+    def start(self, pilot: ThermalController, power_mw: int, *, pinned: bool = False) -> int:
         job = len(self.power_mw) + 1
         self.power_mw[job] = power_mw
-        self.where[job] = pilot
+        self.locations[job] = pilot
         pilot.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
         return job
 
     def end(self, job: int) -> None:
         """Terminates a job on its current node."""
-        pilot = self.where.pop(job)
+        pilot = self.locations.pop(job)
         assert pilot is not None
         pilot.drop(job)
         self.frozen.discard(job)
 
-    def load_mw(self, pilot: Pilot) -> int:
+    def load_mw(self, pilot: ThermalController) -> int:
         """Returns the total power of a node's running jobs."""
-        running = [j for j, at in self.where.items() if at is pilot and j not in self.frozen]
+        running = [j for j, at in self.locations.items() if at is pilot and j not in self.frozen]
         return sum(self.power_mw[job] for job in running)
 
     async def run(self, seconds: float) -> None:
@@ -89,7 +93,7 @@ class Cluster:
                 self._measure()
             for number, pilot in enumerate(self.pilots):
                 for decision in pilot.turn(self.now_ms):
-                    self._do(pilot, decision)
+                    self._apply(pilot, decision)
                 self.hottest[number] = max(self.hottest[number], temperature(pilot))
             self._arrive()
 
@@ -97,22 +101,22 @@ class Cluster:
         """Reports job power to each controller, scaled down on oversubscribed nodes."""
         for pilot in self.pilots:
             ratio = min(1.0, (FULL_MW - IDLE_MW) / max(1, self.load_mw(pilot)))
-            for job, at in self.where.items():
+            for job, at in self.locations.items():
                 if at is pilot and job not in self.frozen:
                     power_mw = int(ratio * self.power_mw[job])
                     pinned = pilot.core.hosted[job].pinned
                     pilot.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
 
-    def _do(self, pilot: Pilot, decision: Move | Freeze | Thaw) -> None:
+    def _apply(self, pilot: ThermalController, decision: Move | Freeze | Thaw) -> None:
         job = decision.job
-        assert self.where[job] is pilot, "only who runs a job decides on it"
+        assert self.locations[job] is pilot, "only who runs a job decides on it"
         if isinstance(decision, Move):
             target = next(p for p in self.pilots if p.node == decision.to_node)
             self.moves.append((job, target.node))
-            self.where[job] = None
+            self.locations[job] = None
             self.frozen.discard(job)
             pilot.drop(job)
-            self._coming.append((self.now_ms + self._restart_ms, job, target))
+            self._incoming.append((self.now_ms + self._restart_ms, job, target))
         elif isinstance(decision, Freeze):
             assert job not in self.frozen
             self.frozen.add(job)
@@ -120,8 +124,8 @@ class Cluster:
             self.frozen.remove(job)
 
     def _arrive(self) -> None:
-        for due_ms, job, target in list(self._coming):
+        for due_ms, job, target in list(self._incoming):
             if due_ms <= self.now_ms:
-                self._coming.remove((due_ms, job, target))
-                self.where[job] = target
+                self._incoming.remove((due_ms, job, target))
+                self.locations[job] = target
                 target.host(job, power_mw=self.power_mw[job], value_ppm=PPM)

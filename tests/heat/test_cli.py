@@ -15,7 +15,7 @@ from maxwell.market.thermal import ThermalReserve
 Capture = pytest.CaptureFixture[str]
 
 
-def test_lab_heat_prints_json_and_repeats_it(capsys: Capture, tmp_path: Path) -> None:
+def test_lab_heat_json_is_reproducible(capsys: Capture, tmp_path: Path) -> None:
     trace, picture = tmp_path / "trace", tmp_path / "run.svg"
     line = ["lab", "heat", "--nodes", "6", "--seed", "3", "--duration", "90", "--json", "-q"]
     assert main([*line, "--trace", str(trace), "--picture", str(picture)]) == 0
@@ -29,7 +29,7 @@ def test_lab_heat_prints_json_and_repeats_it(capsys: Capture, tmp_path: Path) ->
     assert capsys.readouterr().out == first
 
 
-def test_the_animated_picture_is_small_and_moves(tmp_path: Path) -> None:
+def test_animation_is_small_and_has_frames(tmp_path: Path) -> None:
     picture = tmp_path / "run.gif"
     line = ["lab", "heat", "--nodes", "6", "--seed", "3", "--duration", "70", "-q"]
     assert main([*line, "--figure", str(picture)]) == 0
@@ -38,21 +38,21 @@ def test_the_animated_picture_is_small_and_moves(tmp_path: Path) -> None:
         assert getattr(image, "n_frames", 1) >= 14
 
 
-def test_lab_heat_names_near_misses(capsys: Capture) -> None:
+def test_lab_heat_suggests_close_matches(capsys: Capture) -> None:
     assert main(["lab", "heat", "--scenario", "fan-deth"]) == 2
     assert "did you mean 'fan-death'?" in capsys.readouterr().err
     assert main(["lab", "heat", "--policy", "our"]) == 2
     assert "did you mean 'ours'?" in capsys.readouterr().err
 
 
-def test_heat_without_a_node_says_what_to_do(capsys: Capture, tmp_path: Path) -> None:
+def test_missing_status_file_gives_hint(capsys: Capture, tmp_path: Path) -> None:
     assert main(["heat", "--status", str(tmp_path / "none.json")]) == 125
     error = capsys.readouterr().err
     assert "MX1803" in error
     assert "heat node" in error
 
 
-def test_heat_shows_a_status(capsys: Capture, tmp_path: Path) -> None:
+def test_heat_prints_status(capsys: Capture, tmp_path: Path) -> None:
     from heat.test_udp import live
 
     node = live(0, [1, 2])
@@ -66,7 +66,7 @@ def test_heat_shows_a_status(capsys: Capture, tmp_path: Path) -> None:
     assert "maxwell_heat_temperature_celsius" in text
 
 
-def test_a_hot_node_raises_the_reserve_and_a_cool_one_does_not_sell_below_cost() -> None:
+def test_reserve_rises_with_heat_and_is_floored_at_cost() -> None:
     reserve = ThermalReserve(1_000_000)
     assert reserve.update(-1.0) is None
     raised = reserve.update(1.0)
@@ -75,9 +75,7 @@ def test_a_hot_node_raises_the_reserve_and_a_cool_one_does_not_sell_below_cost()
     assert reserve.update(0.0) == 1_000_000
 
 
-def test_calibrate_says_when_a_host_shows_no_temperature(
-    capsys: Capture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_calibrate_without_sensor_fails(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     def none() -> Thermometer:
         return Thermometer(())
 

@@ -13,21 +13,21 @@ from hypothesis import strategies as st
 from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.errors import EnergyError
 from maxwell.heat import Guard, HeatCounters, HeatSettings, Hosted, PriceLaw, State, reserve_ppm
-from maxwell.heat.admission import Admission
-from maxwell.heat.machine import DistressMachine
+from maxwell.heat.admission import AdmissionControl
+from maxwell.heat.machine import DistressStateMachine
 from maxwell.heat.offers import Offer, OfferBook, freeze_count
 from maxwell.heat.price import LN_PRICE_MAX, redecide_s, target_ln_price
 from maxwell.heat.sensor import ThermalEstimate
 from maxwell.heat.stability import loop_gain_per_s, margins
 from maxwell.heat.thermal import Plant, PlantModel, cooling_cop, recirculation_matrix
-from maxwell.heat.trust import OutletWitness, PushSum, Quarantine
+from maxwell.heat.trust import PowerReportChecker, PushSum, Quarantine
 from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
 
 SETTINGS = HeatSettings()
 
 
 @given(st.lists(st.tuples(st.floats(0, 2), st.floats(0, 2)), max_size=60))
-def test_the_price_moves_within_its_slew(steps: list[tuple[float, float]]) -> None:
+def test_price_respects_slew_limits(steps: list[tuple[float, float]]) -> None:
     law = PriceLaw(SETTINGS)
     for h, mean in steps:
         before = law.ln_price
@@ -36,7 +36,7 @@ def test_the_price_moves_within_its_slew(steps: list[tuple[float, float]]) -> No
         assert after <= LN_PRICE_MAX
 
 
-def test_the_barrier_is_absolute_and_the_relative_term_is_not() -> None:
+def test_barrier_term_is_independent_of_peers() -> None:
     assert target_ln_price(SETTINGS, 0.5, 0.5) == 0
     assert target_ln_price(SETTINGS, 0.9, 0.9) == pytest.approx(4 * 0.75**2)
     assert target_ln_price(SETTINGS, 0.5, 0.6) == pytest.approx(-0.15)
@@ -48,7 +48,7 @@ def test_the_reserve_is_never_below_its_base(base: int, ln_price: float) -> None
     assert base <= ppm <= base * 256
 
 
-def test_redecision_keeps_the_loop_gain() -> None:
+def test_decision_interval_preserves_loop_gain() -> None:
     wait = redecide_s(SETTINGS, 162, 5.0)
     gain = loop_gain_per_s(
         movable_w=162, kappa=SETTINGS.kappa, resistance_k_per_w=SETTINGS.resistance_k_per_w,
@@ -68,7 +68,7 @@ def test_margins_agree_with_the_theory() -> None:
 def distressed(seed: int, *, dead_fan: bool) -> bool:
     """Returns whether a warm node enters distress within 80 s of a 120 W load step."""
     plant = Plant(1, PlantModel(supply_c=28.0), np.random.Generator(np.random.PCG64(seed)))
-    estimate, machine = ThermalEstimate(SETTINGS, HeatCounters()), DistressMachine(SETTINGS)
+    estimate, machine = ThermalEstimate(SETTINGS, HeatCounters()), DistressStateMachine(SETTINGS)
     plant.load_w[:] = 100.0
     plant.settle()
     for tick in range(2_000):
@@ -79,19 +79,19 @@ def distressed(seed: int, *, dead_fan: bool) -> bool:
         if tick % 5 == 0:
             die, power, inlet = plant.read()
             estimate.update(tick * 100, float(die[0]), float(power[0]), float(inlet[0]))
-            if machine.why_distress(estimate):
+            if machine.distress_reason(estimate):
                 return True
     return False
 
 
-def test_a_step_of_load_is_no_distress_and_a_dead_fan_is() -> None:
+def test_fan_failure_triggers_distress_but_load_step_does_not() -> None:
     # Regression: for two of these seeds, faster fans lowered R and a steady reading looked stuck.
     # The substituted model value then caused a false temperature spike.
     assert not any(distressed(seed, dead_fan=False) for seed in range(8))
     assert all(distressed(seed, dead_fan=True) for seed in range(8))
 
 
-def test_nonsense_readings_are_counted_and_not_used() -> None:
+def test_invalid_readings_are_counted_and_ignored() -> None:
     counters = HeatCounters()
     estimate = ThermalEstimate(SETTINGS, counters)
     for now in range(0, 20_000, 500):
@@ -106,7 +106,7 @@ def test_nonsense_readings_are_counted_and_not_used() -> None:
     assert math.isfinite(estimate.t_hat_c)
 
 
-def test_a_stuck_sensor_is_found_when_the_power_says_otherwise() -> None:
+def test_stuck_sensor_is_detected_after_power_change() -> None:
     estimate = ThermalEstimate(SETTINGS, HeatCounters())
     for now in range(0, 120_000, 500):
         estimate.update(now, 64.0 + (now // 500) % 2, 260.0, 24.0)
@@ -125,7 +125,7 @@ def test_clock_jumps_restart_the_filters() -> None:
     assert estimate.slope_k_per_s == 0
 
 
-def test_a_step_of_load_is_no_failed_fan_and_a_failed_fan_is() -> None:
+def test_fan_failure_is_distinguished_from_load_step() -> None:
     for dead in (False, True):
         plant = Plant(1, PlantModel(), np.random.Generator(np.random.PCG64(4)))
         plant.load_w[:] = 120
@@ -148,7 +148,7 @@ def test_a_step_of_load_is_no_failed_fan_and_a_failed_fan_is() -> None:
 
 
 @pytest.mark.parametrize("die_c", [5.0, 15.0, 60.0])
-def test_the_guard_holds_silicon_faster_than_gossip(die_c: float) -> None:
+def test_guard_limits_rapid_heating(die_c: float) -> None:
     # Apply full load suddenly, with poor cooling and time constants as short as a second.
     model = PlantModel(die_c_j_per_k=die_c, sink_c_j_per_k=40.0, sink_r_k_per_w=0.4)
     plant = Plant(1, model, np.random.Generator(np.random.PCG64(1)))
@@ -168,7 +168,7 @@ def test_the_guard_holds_silicon_faster_than_gossip(die_c: float) -> None:
 
 
 @given(st.lists(st.floats(allow_nan=True, allow_infinity=True), max_size=50))
-def test_the_guard_takes_any_reading(readings: list[float]) -> None:
+def test_guard_cap_is_bounded_for_any_reading(readings: list[float]) -> None:
     guard = Guard(90.0, 250.0)
     for i, t_c in enumerate(readings):
         assert 0 <= guard.step(i * 100, t_c, 200.0) <= 250
@@ -178,7 +178,7 @@ def test_the_guard_takes_any_reading(readings: list[float]) -> None:
     st.lists(st.tuples(st.integers(1, 120), st.floats(-1, 3)), min_size=1, max_size=20),
     st.lists(st.tuples(st.integers(5, 70), st.floats(0, 3)), max_size=40),
 )
-def test_never_more_is_accepted_than_was_offered(
+def test_offer_capacity_is_never_exceeded(
     offers: list[tuple[int, float]], processes: list[tuple[int, float]]
 ) -> None:
     book = OfferBook()
@@ -198,8 +198,8 @@ def test_never_more_is_accepted_than_was_offered(
 @given(
     st.lists(st.tuples(st.sampled_from("raqt"), st.integers(1, 8), st.integers(1, 90)), max_size=60)
 )
-def test_promises_are_never_exceeded(steps: list[tuple[str, int, int]]) -> None:
-    gate = Admission(SETTINGS)
+def test_reservations_never_exceed_headroom(steps: list[tuple[str, int, int]]) -> None:
+    gate = AdmissionControl(SETTINGS)
     now, headroom = 0, 150.0
     promised: list[tuple[int, int, float]] = []
     for what, other, watts in steps:
@@ -209,9 +209,9 @@ def test_promises_are_never_exceeded(steps: list[tuple[str, int, int]]) -> None:
                 promised.append((other, number, float(watts)))
         elif what == "a" and promised:
             holder, number, size = promised.pop(0)
-            assert not gate.arrive(holder + 100, number, size), "only its holder can redeem it"
-            if gate.arrive(holder, number, size):
-                assert not gate.arrive(holder, number, size), "once"
+            assert not gate.redeem(holder + 100, number, size), "only its holder can redeem it"
+            if gate.redeem(holder, number, size):
+                assert not gate.redeem(holder, number, size), "once"
         elif what == "q" and promised:
             holder, number, size = promised.pop()
             gate.release(holder, number, size)
@@ -221,7 +221,7 @@ def test_promises_are_never_exceeded(steps: list[tuple[str, int, int]]) -> None:
         assert gate.reserved_w() <= headroom
 
 
-def test_freezing_is_slow_with_offers_and_at_once_near_trip() -> None:
+def test_freeze_rate_increases_near_trip() -> None:
     def count(t_c: float, ttt: float, since: float, offers: bool) -> int:
         return freeze_count(
             SETTINGS, in_distress_s=since, time_to_trip_s=ttt, t_c=t_c, usable_offers=offers,
@@ -235,7 +235,7 @@ def test_freezing_is_slow_with_offers_and_at_once_near_trip() -> None:
     assert count(75, 60, 11, False) == 10
 
 
-def test_a_dying_node_closes_says_so_and_sleeps_when_it_is_empty() -> None:
+def test_overheating_node_freezes_processes_and_suspends() -> None:
     node = stand_in_node(1, seeds=(2, 3))
     for number in range(4):
         node.add(0, Hosted(number + 1, 40.0, 1.0, -60_000))
@@ -255,7 +255,7 @@ def test_a_dying_node_closes_says_so_and_sleeps_when_it_is_empty() -> None:
     assert node.posted_ln_price(60_000) == inf
 
 
-def test_a_feed_that_loses_capacity_drains_only_the_excess() -> None:
+def test_derated_feed_drains_only_excess_load() -> None:
     node = stand_in_node(1)
     for number in range(6):
         node.add(0, Hosted(number + 1, 30.0, 1.0 + number, -60_000))
@@ -267,7 +267,7 @@ def test_a_feed_that_loses_capacity_drains_only_the_excess() -> None:
     assert wanted == 60.0
 
 
-def test_three_accusers_make_doubt_and_only_own_evidence_a_quarantine() -> None:
+def test_quarantine_requires_local_evidence() -> None:
     q = Quarantine()
     assert not q.accuse(0, 1, 9)
     assert not q.accuse(1, 1, 9), "one witness is one witness"
@@ -275,19 +275,19 @@ def test_three_accusers_make_doubt_and_only_own_evidence_a_quarantine() -> None:
     assert not q.accuse(190_000, 3, 9), "accusations age"
     assert not q.accuse(190_001, 4, 9)
     assert q.accuse(190_002, 5, 9)
-    assert q.doubts(190_003, 9)
-    assert not q.doubts(800_003, 9)
+    assert q.is_distrusted(190_003, 9)
+    assert not q.is_distrusted(800_003, 9)
     assert not q.accuse(0, 8, 8), "nobody accuses itself"
     for accuser in range(100, 400):
         q.accuse(900_000, accuser, 9)
-    assert not q.holds(900_001, 9), "hearsay removes nobody"
-    assert q.convict(900_000, 7)
-    assert not q.convict(900_001, 7)
-    assert q.holds(900_001, 7)
-    assert not q.holds(1_600_000, 7)
+    assert not q.is_quarantined(900_001, 9), "hearsay removes nobody"
+    assert q.add(900_000, 7)
+    assert not q.add(900_001, 7)
+    assert q.is_quarantined(900_001, 7)
+    assert not q.is_quarantined(1_600_000, 7)
 
 
-def test_a_doubted_node_looks_no_cheaper_than_the_average_and_stays_in_the_market() -> None:
+def test_distrusted_peer_price_is_floored_at_average() -> None:
     node = stand_in_node(1)
     entries = [signed(n, ln_price=-0.6 if n == 5 else 0.0, headroom_w=100) for n in (5, 6)]
     data = bytes(HEADER_BYTES) + b"".join(e + bytes(2) for e in entries)
@@ -307,23 +307,23 @@ def test_a_doubted_node_looks_no_cheaper_than_the_average_and_stays_in_the_marke
     assert node._choose(2, process) is not None  # pyright: ignore[reportPrivateUsage]
 
 
-def test_slander_costs_a_bounded_traffic_however_many_slander() -> None:
+def test_accusation_traffic_is_rate_limited() -> None:
     node = stand_in_node(1)
     entries = [signed(n) for n in range(30, 36)]
     node.plane.receive(0, bytes(HEADER_BYTES) + b"".join(e + bytes(2) for e in entries), 6)
     before, turns = node.counters.packets_out, 600
-    told: list[int] = []
+    sent_counts: list[int] = []
     for turn in range(turns):
-        node._tell_accusation(WITNESS.pack(40 + turn, 100))  # pyright: ignore[reportPrivateUsage]
+        node._queue_accusation(WITNESS.pack(40 + turn, 100))  # pyright: ignore[reportPrivateUsage]
         node._spread_accusation()  # pyright: ignore[reportPrivateUsage]
-        told.append(node.counters.packets_out - before)
-    assert told[19] == 40, "a few are told to two nodes each"
-    assert told[-1] <= 32 + turns
-    assert told[-1] - told[299] == 300, "a flood leaves none unheard"
+        sent_counts.append(node.counters.packets_out - before)
+    assert sent_counts[19] == 40, "a few are told to two nodes each"
+    assert sent_counts[-1] <= 32 + turns
+    assert sent_counts[-1] - sent_counts[299] == 300, "a flood leaves none unheard"
 
 
-def test_the_outlet_tells_on_hidden_power() -> None:
-    w = OutletWitness()
+def test_outlet_check_detects_underreported_power() -> None:
+    w = PowerReportChecker()
     assert not any(w.check(1, seq, 250.0, 262.0) for seq in range(50))
     assert any(w.check(2, seq, 120.0, 300.0) for seq in range(10))
     # A report that lags a ten-second evacuation by three seconds is still honest.
@@ -333,7 +333,7 @@ def test_the_outlet_tells_on_hidden_power() -> None:
     assert not any(w.check(3, 5, 120.0, 300.0) for _ in range(50)), "one entry counts once"
 
 
-def test_push_sum_finds_the_mean_and_a_liar_moves_it() -> None:
+def test_push_sum_converges_but_is_manipulable() -> None:
     rng = np.random.Generator(np.random.PCG64(1))
     nodes = [PushSum() for _ in range(50)]
     for i, node in enumerate(nodes):
@@ -383,7 +383,7 @@ def test_cooling_gets_better_with_warmer_supply() -> None:
     assert exp(0) == 1
 
 
-def test_the_fit_finds_the_constants_of_a_plant() -> None:
+def test_fit_recovers_rc_constants() -> None:
     from maxwell.heat.calibrate import fit_rc
 
     # Generate data from a one-node RC model with known constants and a stepped load.

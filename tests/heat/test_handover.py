@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from heat.helpers import stand_in_node
 from maxwell.heat import Hosted
-from maxwell.heat.handover import TRIES, HandOvers
+from maxwell.heat.handover import RETRIES_MAX, HandoverProtocol
 from maxwell.heat.records import Move
-from maxwell.heat.wire import Deal, header_of
+from maxwell.heat.wire import ReservationMessage, parse_header
 
 
-class Side:
+class Peer:
     """A test node that accepts processes with a valid reservation."""
 
     def __init__(self, number: int) -> None:
         self.node = stand_in_node(number)
-        self.hands = HandOvers(self.node, take=self.take, done=self.done)
+        self.handovers = HandoverProtocol(self.node, take=self.take, done=self.done)
         self.taken: list[int] = []
         self.ended: list[bool] = []
 
-    def take(self, sender: int, deal: Deal) -> bool:
+    def take(self, sender: int, deal: ReservationMessage) -> bool:
         if not self.node.arrive(sender, deal.deal, deal.watts):
             return False
         self.taken.append(deal.process)
@@ -30,27 +30,27 @@ class Side:
         if taken:
             self.node.remove(move.process)
 
-    def send(self, other: Side) -> None:
+    def send(self, other: Peer) -> None:
         packets = list(self.node.out.packets)
         self.node.out.clear()
         for to, data in packets:
-            header = header_of(data)
+            header = parse_header(data)
             assert header is not None
             assert to == other.node.node
-            other.hands.receive(header.kind, self.node.node, data)
+            other.handovers.receive(header.kind, self.node.node, data)
 
 
-def promised(target: Side, source: Side) -> Move:
-    deal = target.node.admission.promise(source.node.node, 30.0, 10_000)
+def reserved_move(target: Peer, source: Peer) -> Move:
+    deal = target.node.admission.reserve(source.node.node, 30.0, 10_000)
     assert deal is not None
     return Move(5, target.node.node, deal, forced=False)
 
 
-def test_a_process_that_comes_back_is_taken_again() -> None:
-    a, b = Side(1), Side(2)
+def test_returning_process_is_accepted_again() -> None:
+    a, b = Peer(1), Peer(2)
     a.node.add(0, Hosted(5, 30.0, 1.0, 0))
     for source, target in ((a, b), (b, a), (a, b)):
-        source.hands.start(promised(target, source))
+        source.handovers.start(reserved_move(target, source))
         source.send(target)
         target.send(source)
         assert 5 in target.node.hosted
@@ -58,19 +58,19 @@ def test_a_process_that_comes_back_is_taken_again() -> None:
     assert (a.taken, b.taken) == ([5], [5, 5])
 
 
-def test_a_lost_answer_takes_nothing_twice_and_silence_ends_the_move() -> None:
-    a, b = Side(1), Side(2)
+def test_retries_are_idempotent_and_time_out() -> None:
+    a, b = Peer(1), Peer(2)
     a.node.add(0, Hosted(5, 30.0, 1.0, 0))
-    a.hands.start(promised(b, a))
+    a.handovers.start(reserved_move(b, a))
     a.send(b)
     b.node.out.clear()  # Drop the response.
     for _ in range(2):
-        a.hands.retry()
+        a.handovers.retry()
     a.send(b)
     b.send(a)
     assert (a.ended, b.taken) == ([True], [5])
     a.node.add(0, Hosted(5, 30.0, 1.0, 0))
-    a.hands.start(promised(b, a))
-    for _ in range(TRIES + 1):
-        a.hands.retry()
+    a.handovers.start(reserved_move(b, a))
+    for _ in range(RETRIES_MAX + 1):
+        a.handovers.retry()
     assert a.ended == [True, False]

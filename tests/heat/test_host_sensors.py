@@ -88,7 +88,7 @@ def write(classes: Path, chips: dict[str, Chip]) -> Path:
 
 
 @pytest.mark.parametrize("machine", TREES)
-def test_the_processor_is_found(tmp_path: Path, machine: str) -> None:
+def test_cpu_sensor_is_selected(tmp_path: Path, machine: str) -> None:
     chips, name, t_c = TREES[machine]
     thermometer = processor_thermometer(write(tmp_path, chips))
     assert (thermometer.name, thermometer()) == (name, t_c)
@@ -101,7 +101,7 @@ def zone(classes: Path, number: int, kind: str, t_c: float) -> None:
     (folder / "temp").write_text(f"{round(t_c * 1_000)}\n")
 
 
-def test_zones_stand_in_for_drivers(tmp_path: Path) -> None:
+def test_thermal_zones_are_used_as_fallback(tmp_path: Path) -> None:
     for number, (kind, t_c) in enumerate(
         [("acpitz", 28), ("drivetemp", 60), ("iwlwifi_1", 70), ("x86_pkg_temp", 45)]
     ):
@@ -111,18 +111,18 @@ def test_zones_stand_in_for_drivers(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("chips", [COMMON, {"drivetemp": DISK}], ids=["with a board", "alone"])
-def test_disks_are_never_asked(
+def test_disk_sensors_are_never_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chips: dict[str, Chip]
 ) -> None:
     """Reading the temperature resets the spin-down timer of some disks."""
     write(tmp_path, chips)
     zone(tmp_path, 0, "drivetemp", 60)
     opened: list[str] = []
-    really = os.open
+    real_open = os.open
 
     def noted(path: str, *rest: int) -> int:
         opened.append(str(path))
-        return really(path, *rest)
+        return real_open(path, *rest)
 
     monkeypatch.setattr(os, "open", noted)
     thermometer = processor_thermometer(tmp_path)
@@ -132,7 +132,7 @@ def test_disks_are_never_asked(
     assert f"{tmp_path}/thermal/thermal_zone0/temp" not in opened
 
 
-def test_a_channel_that_fails_later_blinds(tmp_path: Path) -> None:
+def test_faulty_channel_reads_nan(tmp_path: Path) -> None:
     """The fault flag also applies to explicitly configured sensors."""
     write(tmp_path, {"k10temp": {"Tdie": 41}})
     file = tmp_path / "hwmon/hwmon0/temp1_input"
@@ -143,7 +143,7 @@ def test_a_channel_that_fails_later_blinds(tmp_path: Path) -> None:
         file.with_name("temp1_fault").write_text("0\n")
 
 
-def test_doctor_names_what_a_run_would_follow(tmp_path: Path) -> None:
+def test_doctor_reports_selected_sensor(tmp_path: Path) -> None:
     host = HostPaths(sysfs=tmp_path, procfs=tmp_path)
     assert "none" in check_temperature(host).detail
     write(tmp_path / "class", TREES["Threadripper 1950X"][0])

@@ -26,9 +26,7 @@ FUNDS = "60 J"
 
 @pytest.mark.slow
 @pytest.mark.parametrize("jobs", [12, 300])
-def test_a_hot_node_hands_its_jobs_over_and_keeps_those_that_cannot_go(
-    tmp_path: Path, jobs: int
-) -> None:
+def test_hot_node_migrates_all_but_pinned_jobs(tmp_path: Path, jobs: int) -> None:
     # One of three JetStream-connected nodes loses its simulated fan. Each restartable job must end
     # up on exactly one other node, and the non-restartable job must stay.
     file = tmp_path / "node.toml"
@@ -47,7 +45,7 @@ def test_a_hot_node_hands_its_jobs_over_and_keeps_those_that_cannot_go(
         await_true("all run", lambda: {*free, pinned} <= places().keys())
         before = places()
         hot = next(m for m in (a, b, c) if m.name == before[pinned])
-        fleeing = [name for name in free if before[name] == hot.name]
+        migrating = [name for name in free if before[name] == hot.name]
         hottest = dict.fromkeys("abc", 0.0)
 
         def has_left() -> bool:
@@ -60,7 +58,7 @@ def test_a_hot_node_hands_its_jobs_over_and_keeps_those_that_cannot_go(
         client.ask(lose_fan(hot.name))
         await_true("they have left", has_left)
         sys.stdout.write(
-            f"{len(fleeing)} jobs have left after {time.monotonic() - began:.0f} s: {hottest}\n"
+            f"{len(migrating)} jobs have left after {time.monotonic() - began:.0f} s: {hottest}\n"
         )
         after = places()
         assert after[pinned] == hot.name

@@ -42,7 +42,7 @@ def node_heat() -> tuple[NodeHeat, Sensor, Iterator[int]]:
     return heat, sensor, iter(range(0, 10_000_000, 100))
 
 
-def test_a_hot_node_sells_dearer_and_mints_less_and_recovers() -> None:
+def test_heat_raises_reserve_and_lowers_cap_until_cool() -> None:
     heat, sensor, clock = node_heat()
     after: list[tuple[int, int]] = []
     for t_c, epochs in ((50.0, 50), (92.0, 50), (50.0, 600)):
@@ -56,7 +56,7 @@ def test_a_hot_node_sells_dearer_and_mints_less_and_recovers() -> None:
 
 
 @pytest.mark.parametrize("reading", [math.nan, math.inf, -300.0, 900.0])
-def test_a_blind_node_goes_to_the_safe_side_and_says_so(reading: float) -> None:
+def test_invalid_readings_trigger_fail_safe_and_warning(reading: float) -> None:
     heat, sensor, clock = node_heat()
     warnings: list[str] = []
     caps: list[int] = []
@@ -82,7 +82,7 @@ def test_a_blind_node_goes_to_the_safe_side_and_says_so(reading: float) -> None:
     assert (caps[-1], heat.reserve_ppm) == (PPM, PPM)
 
 
-def test_a_stuck_sensor_is_found_by_the_power_that_changes() -> None:
+def test_stuck_sensor_is_detected_under_varying_power() -> None:
     heat, _, clock = node_heat()
     steady = [heat.epoch(next(clock), 8_000).warning for _ in range(1_000)]
     assert not any(steady), "an even load may well hold a temperature"
@@ -92,7 +92,7 @@ def test_a_stuck_sensor_is_found_by_the_power_that_changes() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(), st.integers(0, 10**7)), max_size=60))
-def test_no_reading_breaks_the_node(readings: list[tuple[float, int]]) -> None:
+def test_cap_and_reserve_are_bounded_for_any_reading(readings: list[tuple[float, int]]) -> None:
     heat, sensor, clock = node_heat()
     for t_c, power_mw in readings:
         sensor.t_c = t_c
@@ -126,7 +126,7 @@ def tree(folder: Path, t_c: float) -> Path:
     return folder
 
 
-def test_sensors_are_found_and_a_host_without_any_is_an_error(tmp_path: Path) -> None:
+def test_missing_sensor_is_an_error(tmp_path: Path) -> None:
     read = sensor_reader(str(tree(tmp_path, 61.5)))
     assert read() == 61.5
     shutil.rmtree(tmp_path / "hwmon")
@@ -150,7 +150,7 @@ def put_zeros(path: Path) -> None:
 
 @pytest.mark.parametrize("put", [put_digits, put_words, put_zeros, os.mkfifo, Path.mkdir])
 @pytest.mark.parametrize("alone", [True, False])
-def test_what_is_no_sensor_blinds_and_neither_hangs_nor_fails(
+def test_invalid_sensor_file_reads_nan_without_blocking(
     tmp_path: Path, put: Callable[[Path], object], *, alone: bool
 ) -> None:
     """Replaces the sensor file with garbage, a device, a FIFO or a directory."""
@@ -169,7 +169,7 @@ def test_what_is_no_sensor_blinds_and_neither_hangs_nor_fails(
 
 @pytest.mark.native
 @pytest.mark.slow
-def test_a_fleet_in_a_hot_tree_pays_more_and_low_bidders_wait(tmp_path: Path) -> None:
+def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
     # Real cells run while a fake sensor reads cool, hot, broken and cool again. Heat must raise the
     # price, pause the low bidder and reduce minting, and all must then recover. Each phase is
     # checked near its end.
@@ -225,7 +225,7 @@ def test_a_fleet_in_a_hot_tree_pays_more_and_low_bidders_wait(tmp_path: Path) ->
     assert energy("poor", 30, 32) > energy("poor", 1, 3) / 10
 
 
-def test_a_temperature_in_a_deterministic_run_is_refused(tmp_path: Path) -> None:
+def test_deterministic_run_rejects_real_sensor(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="deterministic"):
         run([process("a", "samples:hello.wasm")], heat={"sensor": str(tmp_path)})
     fleet = tmp_path / "fleet.toml"

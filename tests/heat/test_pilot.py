@@ -18,40 +18,40 @@ from heat.pilots import (
     TURN_MS,
     Cluster,
     lose_fan,
-    make_pilot,
+    make_controller,
     temperature,
 )
 from maxwell.config import HeatConfig
 from maxwell.errors import HeatError
-from maxwell.heat.pilot import Decision, Freeze, Move, Pilot, Thaw
-from maxwell.heat.signing import node_number
+from maxwell.heat.pilot import Decision, Freeze, Move, Thaw, ThermalController
+from maxwell.heat.signing import derive_node_id
 
 
-def test_a_node_without_others_freezes_what_it_cannot_cool() -> None:
+def test_standalone_node_freezes_jobs_when_overheating() -> None:
     # The jobs' power heats a simulated CPU in virtual time.
-    node = make_pilot()
+    node = make_controller()
     key = Ed25519PrivateKey.from_private_bytes(bytes([1]) * 32)
-    assert node.node == node_number(key.public_key().public_bytes_raw())
+    assert node.node == derive_node_id(key.public_key().public_bytes_raw())
     for job in range(8):
         node.host(job, power_mw=1_000, value_ppm=PPM)
-    said: list[Decision] = []
+    decisions: list[Decision] = []
     for now in range(0, 60_000, TURN_MS):
-        said += node.turn(now)
-    assert said == []
+        decisions += node.turn(now)
+    assert decisions == []
     assert node.state in {"ok", "warm"}
     assert 0 < node.headroom_mw <= FULL_MW - IDLE_MW - 8_000
     lose_fan(node)
     hottest = 0.0
     for now in range(60_000, 240_000, TURN_MS):
-        said += node.turn(now)
+        decisions += node.turn(now)
         hottest = max(hottest, temperature(node))
-    assert {type(decision) for decision in said} <= {Freeze, Thaw}
-    assert {decision.job for decision in said} == set(range(8))
+    assert {type(decision) for decision in decisions} <= {Freeze, Thaw}
+    assert {decision.job for decision in decisions} == set(range(8))
     assert hottest < HEAT.trip_c
 
 
-def test_a_node_that_is_too_hot_has_no_room_and_no_price() -> None:
-    node = make_pilot()
+def test_overheating_node_has_no_headroom_and_maximum_price() -> None:
+    node = make_controller()
     node.host(1, power_mw=9_000, value_ppm=PPM)
     for now in range(0, 60_000, TURN_MS):
         node.turn(now)
@@ -68,11 +68,11 @@ def test_a_node_that_is_too_hot_has_no_room_and_no_price() -> None:
 
 
 @pytest.mark.parametrize(("jobs", "load_mw"), [(5, 5_000), (60, 4_200)])
-def test_the_load_of_a_heated_node_goes_to_the_others(jobs: int, load_mw: int) -> None:
+def test_fan_failure_migrates_load_to_peers(jobs: int, load_mw: int) -> None:
     # Three controllers gossip over loopback in virtual time, and a migration takes two seconds. The
     # node whose fan fails must be evacuated before it overheats.
     async def scene() -> None:
-        async with Cluster([make_pilot(n, nodes=3) for n in (1, 2, 3)]) as cluster:
+        async with Cluster([make_controller(n, nodes=3) for n in (1, 2, 3)]) as cluster:
             for pilot in cluster.pilots:
                 for _ in range(jobs):
                     cluster.start(pilot, load_mw // jobs)
@@ -86,18 +86,18 @@ def test_the_load_of_a_heated_node_goes_to_the_others(jobs: int, load_mw: int) -
             await cluster.run(60)
             assert max(cluster.hottest) < HEAT.trip_c
             assert not cluster.frozen, "there was room for all"
-            assert Counter(cluster.where.values())[heated] == 0
+            assert Counter(cluster.locations.values())[heated] == 0
             assert len(cluster.moves) == jobs, "each once"
             assert sum(cluster.load_mw(p) for p in cluster.pilots) == 3 * jobs * (load_mw // jobs)
 
     asyncio.run(scene())
 
 
-def test_full_nodes_share_their_power_with_those_who_flee() -> None:
+def test_oversubscribed_nodes_accept_evacuated_jobs() -> None:
     # Each node is oversubscribed twofold and settles at 75 °C at full power.
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=75)
-        async with Cluster([make_pilot(n, nodes=3, heat=heat) for n in (1, 2, 3)]) as cluster:
+        async with Cluster([make_controller(n, nodes=3, heat=heat) for n in (1, 2, 3)]) as cluster:
             for pilot in cluster.pilots:
                 for _ in range(4):
                     cluster.start(pilot, 5_000)
@@ -115,11 +115,11 @@ def test_full_nodes_share_their_power_with_those_who_flee() -> None:
     asyncio.run(scene())
 
 
-def test_a_part_that_is_warm_at_rest_has_room_all_the_same(tmp_path: Path) -> None:
+def test_warm_idle_cpu_keeps_headroom(tmp_path: Path) -> None:
     # The sensor reads 50 °C at idle, like a CPU heated by nearby components.
     file = tmp_path / "temp1_input"
     file.write_text("50000\n")
-    node = make_pilot(heat=HeatConfig(sensor=str(file)))
+    node = make_controller(heat=HeatConfig(sensor=str(file)))
     node.turn(0)
     before = node.headroom_mw
     assert before > (FULL_MW - IDLE_MW) // 2
@@ -128,9 +128,9 @@ def test_a_part_that_is_warm_at_rest_has_room_all_the_same(tmp_path: Path) -> No
     assert node.headroom_mw == before
 
 
-def test_a_drained_node_is_emptied_and_taken_back() -> None:
+def test_drain_evacuates_and_resume_reopens_node() -> None:
     async def scene() -> None:
-        async with Cluster([make_pilot(n, nodes=3) for n in (1, 2, 3)]) as cluster:
+        async with Cluster([make_controller(n, nodes=3) for n in (1, 2, 3)]) as cluster:
             drained = cluster.pilots[0]
             idle, pinned = cluster.start(drained, 0), cluster.start(drained, 500, pinned=True)
             cluster.start(drained, 2_000)
@@ -140,7 +140,7 @@ def test_a_drained_node_is_emptied_and_taken_back() -> None:
             assert drained.headroom_mw == 0
             await cluster.run(60)
             assert drained.state == "draining"
-            assert [job for job, at in cluster.where.items() if at is drained] == [pinned]
+            assert [job for job, at in cluster.locations.items() if at is drained] == [pinned]
             assert idle in dict(cluster.moves)
             assert not cluster.frozen
             drained.resume()
@@ -151,9 +151,9 @@ def test_a_drained_node_is_emptied_and_taken_back() -> None:
     asyncio.run(scene())
 
 
-def test_a_job_that_does_not_leave_stays_and_one_that_does_not_come_is_forgotten() -> None:
+def test_stalled_migration_times_out_and_is_retried() -> None:
     async def scene() -> None:
-        pilots = [make_pilot(n, nodes=2) for n in (1, 2)]
+        pilots = [make_controller(n, nodes=2) for n in (1, 2)]
         async with Cluster(pilots):
             pilots[0].host(7, power_mw=1_000, value_ppm=PPM)
             decided: list[Decision] = []
@@ -172,11 +172,11 @@ def test_a_job_that_does_not_leave_stays_and_one_that_does_not_come_is_forgotten
     asyncio.run(scene())
 
 
-def test_jobs_that_are_told_to_go_and_stay_do_not_burn_the_node() -> None:
+def test_stalled_migrations_freeze_before_overheating() -> None:
     # Ignore all Move decisions, like a caller that can only freeze and thaw jobs.
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=100)
-        pilots = [make_pilot(n, nodes=2, heat=heat) for n in (1, 2)]
+        pilots = [make_controller(n, nodes=2, heat=heat) for n in (1, 2)]
         async with Cluster(pilots):
             for job in range(6):
                 pilots[0].host(job, power_mw=1_000, value_ppm=PPM)
@@ -194,8 +194,8 @@ def test_jobs_that_are_told_to_go_and_stay_do_not_burn_the_node() -> None:
     asyncio.run(scene())
 
 
-def test_a_job_that_is_started_on_a_sleeping_node_is_frozen_at_once() -> None:
-    node = make_pilot()
+def test_job_on_suspended_node_starts_frozen() -> None:
+    node = make_controller()
     node.host(1, power_mw=9_000, value_ppm=PPM)
     node.turn(0)
     lose_fan(node)
@@ -211,7 +211,7 @@ def test_a_job_that_is_started_on_a_sleeping_node_is_frozen_at_once() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_pilots_know_what_runs_whatever_happens(seed: int) -> None:
+def test_job_state_stays_consistent_under_random_events(seed: int) -> None:
     # Randomly start and stop jobs, drain and resume nodes, and fail fans, with up to 40 % packet
     # loss and frequent overload. No job may be lost, duplicated or wrongly frozen, and no node may
     # overheat.
@@ -219,17 +219,17 @@ def test_pilots_know_what_runs_whatever_happens(seed: int) -> None:
         rng = Random(seed)
         count = rng.randint(2, 5)
         async with Cluster(
-            [make_pilot(10 * seed + n, nodes=count) for n in range(count)],
+            [make_controller(10 * seed + n, nodes=count) for n in range(count)],
             restart_ms=rng.choice([0, 500, 2_000, 15_000]),
         ) as cluster:
             loss = rng.choice([0.0, 0.1, 0.4])
             for pilot in cluster.pilots:
                 lose_packets(pilot, loss, rng)
             for _ in range(60):
-                happens(cluster, rng.choice(cluster.pilots), rng)
+                apply_random_event(cluster, rng.choice(cluster.pilots), rng)
                 await cluster.run(rng.choice([0.1, 1, 5, 10]))
                 for pilot in cluster.pilots:
-                    here = {job for job, at in cluster.where.items() if at is pilot}
+                    here = {job for job, at in cluster.locations.items() if at is pilot}
                     assert here <= set(pilot.core.hosted)
                     for job in here:
                         hosted = pilot.core.hosted[job]
@@ -239,7 +239,7 @@ def test_pilots_know_what_runs_whatever_happens(seed: int) -> None:
     asyncio.run(scene())
 
 
-def lose_packets(pilot: Pilot, loss: float, rng: Random) -> None:
+def lose_packets(pilot: ThermalController, loss: float, rng: Random) -> None:
     send = pilot.link.send
     assert send is not None
 
@@ -250,10 +250,10 @@ def lose_packets(pilot: Pilot, loss: float, rng: Random) -> None:
     pilot.link.send = lossy
 
 
-def happens(cluster: Cluster, pilot: Pilot, rng: Random) -> None:
+def apply_random_event(cluster: Cluster, pilot: ThermalController, rng: Random) -> None:
     """Applies one random job, operator or hardware event."""
     what = rng.random()
-    running = [job for job, at in cluster.where.items() if at is not None]
+    running = [job for job, at in cluster.locations.items() if at is not None]
     if what < 0.5:
         for _ in range(rng.randint(1, 5)):
             cluster.start(pilot, rng.randint(0, 1_500), pinned=rng.random() < 0.1)
@@ -267,9 +267,9 @@ def happens(cluster: Cluster, pilot: Pilot, rng: Random) -> None:
         lose_fan(pilot)
 
 
-def test_an_address_that_is_not_ours_is_an_error() -> None:
+def test_address_in_use_is_an_error() -> None:
     async def scene() -> None:
-        first, second = make_pilot(1), make_pilot(2)
+        first, second = make_controller(1), make_controller(2)
         place = await first.serve(("127.0.0.1", 0))
         with pytest.raises(HeatError) as caught:
             await second.serve(place)

@@ -28,23 +28,23 @@ class Process:
         self.last: dict[str, Any] = {"jobs": [], "view": 0}
         self.hottest_c = 0.0
 
-    def ask(self, **what: Any) -> None:
+    def send(self, **what: Any) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(what).encode() + b"\n")
 
     async def listen(self, by_node: dict[int, Process]) -> None:
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
-            said = json.loads(line)
-            if "port" in said:
-                self.node, self.port = said["node"], said["port"]
+            message = json.loads(line)
+            if "port" in message:
+                self.node, self.port = message["node"], message["port"]
                 by_node[self.node] = self
-            elif "move" in said:
-                job, target = said["move"]
-                by_node[target].ask(host=[job, JOB_MW])
+            elif "move" in message:
+                job, target = message["move"]
+                by_node[target].send(host=[job, JOB_MW])
             else:
-                self.last = said
-                self.hottest_c = max(self.hottest_c, said["t_c"])
+                self.last = message
+                self.hottest_c = max(self.hottest_c, message["t_c"])
 
     async def end(self) -> None:
         assert self._process.stdin is not None
@@ -60,7 +60,7 @@ async def until(what: Callable[[], bool]) -> None:
 
 
 @pytest.mark.slow
-def test_real_jobs_leave_the_node_whose_fan_dies() -> None:
+def test_real_jobs_migrate_after_fan_failure() -> None:
     # Confirms the virtual-time results in real time. Each node runs ten job processes at 45 % load;
     # a migration kills the process and restarts it on the target.
     async def scene() -> None:
@@ -79,13 +79,13 @@ def test_real_jobs_leave_the_node_whose_fan_dies() -> None:
             for number, node in enumerate(nodes):
                 for other in nodes:
                     if other is not node:
-                        node.ask(meet=other.port)
+                        node.send(meet=other.port)
                 for job in range(JOBS):
-                    node.ask(host=[number * JOBS + job, JOB_MW])
+                    node.send(host=[number * JOBS + job, JOB_MW])
             await until(lambda: all(n.last["view"] == NODES - 1 for n in nodes))
             await until(lambda: all(len(n.last["jobs"]) == JOBS for n in nodes))
             heated, began = nodes[0], time.monotonic()
-            heated.ask(lose_fan=True)
+            heated.send(lose_fan=True)
             await until(lambda: len(heated.last["jobs"]) <= JOBS // 10)
             sys.stdout.write(f"nine tenths have left after {time.monotonic() - began:.1f} s\n")
             await until(lambda: heated.last["state"] == "asleep")

@@ -10,10 +10,16 @@ from hypothesis import strategies as st
 
 from heat.helpers import KEYS, real_nodes, signed, stand_in_node
 from maxwell.heat import HeatCounters, State, Swim
-from maxwell.heat.distress import QUEUE_MAX, RUMOUR_BYTES, DistressPlane
+from maxwell.heat.distress import QUEUE_MAX, RUMOUR_BYTES, DistressGossip
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.membership import ALIVE, PERIOD_MS, SUSPECT, UPDATE
-from maxwell.heat.settings import CALLS, ENTRIES_PER_MESSAGE, FAN_OUT, HOP_LIMIT, VIEW_MAX
+from maxwell.heat.settings import (
+    ENTRIES_PER_MESSAGE,
+    FAN_OUT,
+    HEARTBEATS_PER_ROUND,
+    HOP_LIMIT,
+    VIEW_MAX,
+)
 from maxwell.heat.sim.spread import spread_alarm
 from maxwell.heat.sim.targets import rounds_limit
 from maxwell.heat.transport.memory import MemoryNetwork
@@ -38,12 +44,12 @@ def test_views_are_bounded_and_messages_are_of_constant_size() -> None:
         node.plane.receive(1, data, 8)
     assert len(node.plane.table) <= VIEW_MAX
     messages = node.plane.messages(10, signed(1))
-    assert [m[2] for m in messages] == [ENTRIES_PER_MESSAGE] * FAN_OUT + [1] * CALLS
+    assert [m[2] for m in messages] == [ENTRIES_PER_MESSAGE] * FAN_OUT + [1] * HEARTBEATS_PER_ROUND
     assert [HEADER_BYTES + len(m[1]) for m in messages] == [744] * 3 + [144] * 3
-    assert len({m[0] for m in messages}) == FAN_OUT + CALLS, "nobody is told twice"
+    assert len({m[0] for m in messages}) == FAN_OUT + HEARTBEATS_PER_ROUND, "nobody is told twice"
 
 
-def test_a_dead_thermal_neighbour_is_hardly_spoken_to() -> None:
+def test_silent_neighbour_receives_few_messages() -> None:
     # Three of six neighbours are silent. Over 400 seconds they should receive few messages.
     node = stand_in_node(1, near=tuple(range(2, 8)))
     to_the_dead = to_the_living = 0
@@ -59,7 +65,7 @@ def test_a_dead_thermal_neighbour_is_hardly_spoken_to() -> None:
     assert 5 < to_the_dead < 60 < 200 < to_the_living
 
 
-def test_a_distress_that_everybody_spreads_is_spread_less_by_each() -> None:
+def test_duplicate_distress_reduces_retransmissions() -> None:
     wire = signed(1, state=State.DISTRESS, wanted_w=200)
     data = bytes(HEADER_BYTES) + wire + bytes(RUMOUR_BYTES - len(wire))
     alarm = signed(2, state=State.ALARM)
@@ -77,9 +83,7 @@ def test_a_distress_that_everybody_spreads_is_spread_less_by_each() -> None:
 
 
 @given(st.lists(st.floats(0, 2), min_size=8, max_size=48), st.floats(-1e9, 1e9))
-def test_one_liar_cannot_move_the_trimmed_mean_beyond_the_honest(
-    values: list[float], lie: float
-) -> None:
+def test_trimmed_mean_resists_one_outlier(values: list[float], lie: float) -> None:
     honest = trimmed_mean(values, 0.25)
     lied = trimmed_mean([*values, lie], 0.25)
     assert honest is not None
@@ -89,9 +93,7 @@ def test_one_liar_cannot_move_the_trimmed_mean_beyond_the_honest(
 
 @pytest.mark.parametrize(("nodes", "seeds"), [(10, 20), (100, 4)])
 @pytest.mark.parametrize("lossy", [False, True])
-def test_an_alarm_reaches_99_per_cent_in_the_promised_rounds(
-    nodes: int, seeds: int, lossy: bool
-) -> None:
+def test_alarm_reaches_99_percent_within_round_limit(nodes: int, seeds: int, lossy: bool) -> None:
     limit = rounds_limit(nodes, lossy=lossy)
     for seed in range(seeds):
         spread = spread_alarm(nodes, seed, loss=0.3 * lossy, dead=0.1 * lossy)
@@ -110,13 +112,13 @@ def test_an_alarm_spreads_in_large_clusters(nodes: int, seeds: int, lossy: bool)
         assert spread.rounds99 <= limit, (seed, spread)
 
 
-def test_the_limits_of_rounds_are_those_of_the_issue() -> None:
+def test_round_limits_match_targets() -> None:
     assert [rounds_limit(n, lossy=False) for n in (10, 1_000, 10_000)] == [4, 8, 10]
     assert [rounds_limit(n, lossy=True) for n in (10, 1_000, 10_000)] == [6, 11, 13]
 
 
-def plane(node: int, nodes: int = 1_000) -> DistressPlane:
-    p = DistressPlane(node, KEYS, Random(node), HeatCounters())
+def plane(node: int, nodes: int = 1_000) -> DistressGossip:
+    p = DistressGossip(node, KEYS, Random(node), HeatCounters())
     p.nodes = nodes
     return p
 
@@ -138,7 +140,7 @@ def test_a_distress_stops_after_four_hops() -> None:
     assert hops == HOP_LIMIT
 
 
-def test_one_distress_per_node_and_minute() -> None:
+def test_distress_is_rate_limited_per_node() -> None:
     p = plane(7)
     for seq, at, heard in ((1, 0, 1), (2, 30_000, 0), (3, 61_000, 1)):
         wire = signed(1, seq, state=State.DISTRESS)
@@ -157,7 +159,7 @@ def test_the_queue_keeps_the_sixteen_most_urgent() -> None:
     assert {r.entry.node for r in queue} == set(range(24, 40))
 
 
-def test_swim_finds_the_dead_and_spares_the_living() -> None:
+def test_swim_detects_failure_without_false_positives() -> None:
     # One of ten failure detectors stops responding.
     numbers = list(range(1, 11))
     swims = {n: Swim(n, Random(n)) for n in numbers}
@@ -207,22 +209,22 @@ def test_a_suspected_node_refutes() -> None:
     assert a.suspected() == []
 
 
-def accused(*hearsay: tuple[int, int]) -> int:
+def time_declared_dead(*reports: tuple[int, int]) -> int:
     """Returns the time at which node 1 declares node 9 dead after a failed probe.
 
     Args:
-        hearsay: suspicion reports about node 9, as (sender, node whose probe failed).
+        reports: suspicion reports about node 9, as (sender, node whose probe failed).
     """
     swim = Swim(1, Random(1))
     swim.watch([9])
     swim.tick(0)
     swim.tick(PERIOD_MS)
     assert swim.suspected() == [9]
-    for sender, witness in hearsay:
-        told = UPDATE.pack(9, 0, SUSPECT)
+    for sender, witness in reports:
+        update = UPDATE.pack(9, 0, SUSPECT)
         if witness != sender:
-            told += UPDATE.pack(witness, 0, ALIVE)
-        swim.receive(PERIOD_MS, Kind.PING, sender, bytes(HEADER_BYTES) + PROBE.pack(1, 0) + told)
+            update += UPDATE.pack(witness, 0, ALIVE)
+        swim.receive(PERIOD_MS, Kind.PING, sender, bytes(HEADER_BYTES) + PROBE.pack(1, 0) + update)
     now = PERIOD_MS
     while not swim.dead(9):
         now += 10
@@ -230,21 +232,23 @@ def accused(*hearsay: tuple[int, int]) -> int:
     return now
 
 
-def test_only_witnesses_of_their_own_shorten_a_suspicion() -> None:
+def test_only_independent_confirmations_shorten_suspicion() -> None:
     """Neither the original report nor a relayed copy counts as a confirmation."""
-    alone = accused()
-    assert accused((2, 1)) == alone, "its own word, come back"
-    assert accused((2, 1), (3, 1), (4, 1)) == alone
-    one = accused((2, 2))
+    alone = time_declared_dead()
+    assert time_declared_dead((2, 1)) == alone, "its own word, come back"
+    assert time_declared_dead((2, 1), (3, 1), (4, 1)) == alone
+    one = time_declared_dead((2, 2))
     assert one < alone
-    assert accused((2, 2), (2, 2)) == accused((2, 2), (3, 2), (4, 2)) == one, "one witness, relayed"
-    two = accused((2, 2), (3, 3))
+    assert (
+        time_declared_dead((2, 2), (2, 2)) == time_declared_dead((2, 2), (3, 2), (4, 2)) == one
+    ), "one witness, relayed"
+    two = time_declared_dead((2, 2), (3, 3))
     assert two < one
-    assert accused((4, 2), (4, 3)) == two, "two witnesses, told by a third node"
-    assert accused((2, 2), (3, 3), (4, 4)) == two, "two are enough"
+    assert time_declared_dead((4, 2), (4, 3)) == two, "two witnesses, told by a third node"
+    assert time_declared_dead((2, 2), (3, 3), (4, 4)) == two, "two are enough"
 
 
-def test_who_repeats_a_suspicion_names_its_witness() -> None:
+def test_relayed_suspicion_identifies_witness() -> None:
     swim = Swim(2, Random(2))
     swim.watch([1, 9])
     heard = PROBE.pack(2, 0) + UPDATE.pack(9, 0, SUSPECT)
@@ -252,12 +256,12 @@ def test_who_repeats_a_suspicion_names_its_witness() -> None:
     assert updates(answer) == [(9, 0, SUSPECT), (1, 0, ALIVE)]
 
 
-def test_a_refutation_is_passed_on() -> None:
+def test_refutation_is_relayed() -> None:
     """A node may never hear from a suspect directly, so refutations must be relayed."""
     swim = Swim(2, Random(2))
     swim.watch([1, 9])
-    for told in (UPDATE.pack(9, 0, SUSPECT), UPDATE.pack(9, 1, ALIVE)):
-        data = bytes(HEADER_BYTES) + PROBE.pack(2, 0) + told
+    for update in (UPDATE.pack(9, 0, SUSPECT), UPDATE.pack(9, 1, ALIVE)):
+        data = bytes(HEADER_BYTES) + PROBE.pack(2, 0) + update
         (_, _, answer), *_ = swim.receive(0, Kind.PING, 1, data) or []
     assert swim.suspected() == []
     assert updates(answer) == [(9, 1, ALIVE)]
@@ -269,7 +273,7 @@ def updates(payload: bytes) -> list[tuple[int, int, int]]:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=120), st.integers(7, 9))
-def test_swim_takes_any_bytes(data: bytes, kind: int) -> None:
+def test_swim_tolerates_arbitrary_bytes(data: bytes, kind: int) -> None:
     swim = Swim(1, Random(1))
     swim.watch([2, 3])
     swim.receive(0, kind, 2, bytes(HEADER_BYTES) + data)

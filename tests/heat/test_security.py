@@ -8,22 +8,22 @@ import pytest
 
 from heat.helpers import KEYS, entry_body, real_nodes, signed
 from maxwell.heat import Ed25519Signer, HeatCounters, KeyRing, Verdict
-from maxwell.heat.directory import Directory, pack_address, unpack_address
+from maxwell.heat.directory import PeerDirectory, pack_address, unpack_address
 from maxwell.heat.entry import AGE, ENTRY_BYTES
-from maxwell.heat.gossip import HeatPlane
-from maxwell.heat.seal import SEAL_BYTES, Seal
-from maxwell.heat.signing import KEYS_MAX, node_number
+from maxwell.heat.gossip import GossipView
+from maxwell.heat.seal import SEAL_BYTES, PacketCipher
+from maxwell.heat.signing import KEYS_MAX, derive_node_id
 from maxwell.heat.transport.memory import MemoryNetwork
 from maxwell.heat.wire import HEADER_BYTES
 
 KEY = bytes(range(32))
 
 
-def plane(node: int = 99) -> HeatPlane:
-    return HeatPlane(node, 0, (), KEYS, Random(1), HeatCounters())
+def plane(node: int = 99) -> GossipView:
+    return GossipView(node, 0, (), KEYS, Random(1), HeatCounters())
 
 
-def counters(p: HeatPlane) -> HeatCounters:
+def counters(p: GossipView) -> HeatCounters:
     return p._counters  # pyright: ignore[reportPrivateUsage]
 
 
@@ -31,19 +31,19 @@ def message(*entries: bytes, age: int = 0) -> bytes:
     return bytes(HEADER_BYTES) + b"".join(e + AGE.pack(age) for e in entries)
 
 
-def test_ed25519_accepts_its_own_and_nothing_else() -> None:
+def test_ed25519_rejects_wrong_key_or_message() -> None:
     signer, other = Ed25519Signer(KEY), Ed25519Signer(bytes(32))
     keys = KeyRing()
     assert keys.verify(signer.node, b"x", signer.sign(b"x")) == Verdict.UNKNOWN
-    assert keys.add(signer.public_key) == signer.node == node_number(signer.public_key)
+    assert keys.add(signer.public_key) == signer.node == derive_node_id(signer.public_key)
     assert keys.verify(signer.node, b"x", signer.sign(b"x")) == Verdict.GOOD
     assert keys.verify(signer.node, b"y", signer.sign(b"x")) == Verdict.BAD
     assert keys.verify(signer.node, b"x", other.sign(b"x")) == Verdict.BAD
     assert KEYS_MAX * 40 < 200_000
 
 
-def test_a_sealed_packet_opens_once() -> None:
-    a, b = Seal(KEY, 1, 1), Seal(KEY, 2, 1)
+def test_replayed_packet_is_rejected() -> None:
+    a, b = PacketCipher(KEY, 1, 1), PacketCipher(KEY, 2, 1)
     sealed = a.seal(b"hello")
     assert len(sealed) == 5 + SEAL_BYTES
     opened = b.open(sealed)
@@ -53,8 +53,8 @@ def test_a_sealed_packet_opens_once() -> None:
     assert b.refused_replay == 1
 
 
-def test_the_window_takes_reordered_packets_and_refuses_old_ones() -> None:
-    a, b = Seal(KEY, 1, 1), Seal(KEY, 2, 1)
+def test_replay_window_allows_reordering() -> None:
+    a, b = PacketCipher(KEY, 1, 1), PacketCipher(KEY, 2, 1)
     sealed = [a.seal(bytes([i])) for i in range(100)]
     assert b.open(sealed[70]) is not None
     assert b.open(sealed[69]) is not None
@@ -64,15 +64,15 @@ def test_the_window_takes_reordered_packets_and_refuses_old_ones() -> None:
     assert b.open(sealed[30]) is None
 
 
-def test_an_old_boot_stays_old() -> None:
-    old, new, b = Seal(KEY, 1, 1), Seal(KEY, 1, 2), Seal(KEY, 2, 1)
+def test_packet_from_earlier_boot_is_rejected() -> None:
+    old, new, b = PacketCipher(KEY, 1, 1), PacketCipher(KEY, 1, 2), PacketCipher(KEY, 2, 1)
     before = old.seal(b"before")
     assert b.open(new.seal(b"now")) is not None
     assert b.open(before) is None
 
 
-def test_forged_truncated_and_foreign_packets_do_not_open() -> None:
-    a, b, stranger = Seal(KEY, 1, 1), Seal(KEY, 2, 1), Seal(bytes(32), 1, 1)
+def test_forged_truncated_and_wrong_key_packets_are_rejected() -> None:
+    a, b, stranger = PacketCipher(KEY, 1, 1), PacketCipher(KEY, 2, 1), PacketCipher(bytes(32), 1, 1)
     sealed = bytearray(a.seal(b"hello"))
     for at in range(len(sealed)):
         changed = bytearray(sealed)
@@ -93,7 +93,7 @@ def test_a_forged_entry_is_counted_and_ignored() -> None:
     assert p.receive(0, message(signed(5)), 1) == 1
 
 
-def test_replays_are_refused_also_after_an_entry_left_the_view() -> None:
+def test_replay_is_rejected_after_eviction() -> None:
     p = plane()
     p.receive(0, message(signed(5, 10)), 1)
     assert p.receive(1, message(signed(5, 9)), 1) == 0
@@ -119,7 +119,7 @@ def test_entries_age_by_the_receivers_clock() -> None:
     assert ages == {0, 501, 211}
 
 
-def test_equivocation_is_proven_banned_and_told() -> None:
+def test_equivocation_causes_ban_and_shareable_proof() -> None:
     p = plane()
     p.receive(0, message(signed(5, 3)), 1)
     p.receive(1, message(signed(5, 3, t_c=20.0)), 1)
@@ -131,7 +131,7 @@ def test_equivocation_is_proven_banned_and_told() -> None:
     assert other.banned(5)
 
 
-def test_a_false_proof_bans_nobody() -> None:
+def test_invalid_proof_causes_no_ban() -> None:
     p = plane()
     first, second = signed(5, 3), bytearray(signed(5, 3, t_c=20.0))
     second[-1] ^= 1
@@ -143,7 +143,7 @@ def test_a_false_proof_bans_nobody() -> None:
     assert not p.banned(6)
 
 
-def test_nobody_can_speak_of_a_node_in_its_stead() -> None:
+def test_relay_cannot_modify_entry() -> None:
     # With real keys, a relay tampers with the temperature in another node's entry.
     nodes = real_nodes(3)
     network = MemoryNetwork(nodes)
@@ -163,20 +163,20 @@ def test_addresses_survive_packing(address: tuple[str, int]) -> None:
     assert unpack_address(*pack_address(address)) == address
 
 
-def test_a_record_gives_nobody_anothers_key() -> None:
+def test_peer_record_binds_node_id_to_key() -> None:
     keys = KeyRing()
-    directory = Directory(keys)
+    directory = PeerDirectory(keys)
     signer = Ed25519Signer(KEY)
     keys.add(signer.public_key)
-    directory.seen_at(signer.node, ("127.0.0.1", 5))
+    directory.set_address(signer.node, ("127.0.0.1", 5))
     record = directory.record(signer.node)
     assert record is not None
-    other = Directory(KeyRing())
-    assert other.learn(record) == [signer.node]
+    other = PeerDirectory(KeyRing())
+    assert other.add_records(record) == [signer.node]
     assert other.address(signer.node) == ("127.0.0.1", 5)
-    assert other.learn(record[:-1]) is None
-    assert other.learn(b"") is None
+    assert other.add_records(record[:-1]) is None
+    assert other.add_records(b"") is None
 
 
-def test_entry_bodies_differ_by_what_they_say() -> None:
+def test_entry_body_includes_sequence_number() -> None:
     assert entry_body() != entry_body(seq=2)

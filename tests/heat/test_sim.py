@@ -15,7 +15,7 @@ from maxwell.heat.sim.scenarios import SCENARIOS
 from maxwell.heat.sim.targets import TIGHT, rounds_limit
 from maxwell.heat.sim.vector import run_vector
 
-KEYS_OF_THE_ISSUE = (
+REQUIRED_REPORT_KEYS = (
     "peak_failing_c", "peak_absorber_c", "trip_c", "node_seconds_above_trip",
     "shed90_after_fault_s", "shed90_after_distress_s", "informed99_rounds",
     "moves_per_process_min", "load_sd_w", "bytes_per_node_s", "entry_age_p99_s", "in_degree_min",
@@ -77,17 +77,17 @@ def test_every_scenario_at_ten_nodes(scenario: str) -> None:
     report = run(scenario, seed=2)
     check(report)
     data = msgspec.to_builtins(report)
-    assert set(KEYS_OF_THE_ISSUE) <= set(data)
+    assert set(REQUIRED_REPORT_KEYS) <= set(data)
 
 
-def test_without_market_and_guard_the_node_burns() -> None:
+def test_node_overheats_without_market_or_guard() -> None:
     report = run("fan-death", policy="no-market", seed=2)
     assert report.node_seconds_above_trip > 10
     assert report.shed90_after_fault_s is None
 
 
 @pytest.mark.parametrize("nodes", [20, pytest.param(100, marks=pytest.mark.slow)])
-def test_the_vectorised_model_agrees_with_the_cores(nodes: int) -> None:
+def test_vectorised_model_matches_full_simulation(nodes: int) -> None:
     config = sim_config(nodes=nodes, scenario="fan-death", policy="ours", seed=1, duration_s=110)
     vector = run_vector(config)
     cores, _ = run_config(config)
@@ -100,7 +100,7 @@ def test_the_vectorised_model_agrees_with_the_cores(nodes: int) -> None:
 
 
 @pytest.mark.slow
-def test_the_vectorised_model_agrees_closely_in_the_mean_of_seeds() -> None:
+def test_vectorised_model_matches_mean_over_seeds() -> None:
     # The two models place processes differently for the same seed, so compare means.
     names = ("peak_failing_c", "peak_absorber_c", "shed90_after_fault_s", "spatial_sd_k")
     means: list[list[float]] = []
@@ -145,7 +145,7 @@ def test_a_thousand_nodes(scenario: str, seed: int) -> None:
     assert report.informed16_s <= 0.6
 
 
-def test_a_tenth_of_liars_cannot_remove_the_node_that_they_slander() -> None:
+def test_false_accusations_cannot_quarantine_honest_node() -> None:
     report = run("liars", nodes=30, seed=7)
     assert report.doubted_honest == 1
     assert report.quarantined_honest == 0
@@ -154,7 +154,7 @@ def test_a_tenth_of_liars_cannot_remove_the_node_that_they_slander() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "seeds"), [(10, 20), (60, 5), (100, 3)])
-def test_liars_move_no_honest_price(nodes: int, seeds: int) -> None:
+def test_false_reports_barely_shift_honest_prices(nodes: int, seeds: int) -> None:
     for seed in range(1, seeds + 1):
         report = run("liars", nodes=nodes, seed=seed)
         assert report.honest_price_shift_max is not None
@@ -164,7 +164,7 @@ def test_liars_move_no_honest_price(nodes: int, seeds: int) -> None:
 
 
 @pytest.mark.slow
-def test_the_steady_state_is_quiet_and_a_higher_gain_is_not() -> None:
+def test_steady_state_is_stable_until_gain_is_raised() -> None:
     def steady(gain: float, seed: int = 1) -> HeatReport:
         config = sim_config(nodes=60, scenario="steady", policy="ours", seed=seed, gain=gain)
         return run_config(config)[0]

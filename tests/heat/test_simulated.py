@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from maxwell.cli import main
 from maxwell.config import FleetConfig, HeatConfig, fleet_warnings, parse_fleet
 from maxwell.errors import ConfigError
-from maxwell.heat.simulated import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedPart
+from maxwell.heat.simulated import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedCpu
 from maxwell.node.heat import PPM, NodeHeat
 from maxwell.observe.prometheus import prometheus_lines
 from maxwell.observe.table import heat_text
@@ -21,8 +21,8 @@ from support.fleets import Run, process, run
 CONFIG = HeatConfig(sensor="simulated")
 
 
-def part(start_w: float = 2.0) -> SimulatedPart:
-    return SimulatedPart(inlet_c=25.0, peak_c=100.0, full_w=12.0, start_w=start_w)
+def part(start_w: float = 2.0) -> SimulatedCpu:
+    return SimulatedCpu(inlet_c=25.0, peak_c=100.0, full_w=12.0, start_w=start_w)
 
 
 def exact(power_w: float, seconds: float) -> float:
@@ -41,31 +41,31 @@ def exact(power_w: float, seconds: float) -> float:
 
 
 @pytest.mark.parametrize("seconds", [1, 5, 20, 60, 300])
-def test_the_part_follows_the_equations_of_two_nodes(seconds: int) -> None:
+def test_model_matches_analytical_solution(seconds: int) -> None:
     heated = part(start_w=0.0)
-    heated.follow(0, 0.0)
+    heated.advance(0, 0.0)
     for now in range(100, seconds * 1_000 + 1, 100):
-        heated.follow(now, 9.0)
+        heated.advance(now, 9.0)
     assert heated.t_c == pytest.approx(exact(9.0, seconds), abs=0.3)
 
 
-def test_it_settles_where_it_was_told() -> None:
+def test_model_settles_at_configured_temperatures() -> None:
     heated = part()
     assert heated.t_c == pytest.approx(25 + 75 * 2 / 12)
-    heated.follow(0, 2.0)
-    assert heated.follow(600_000, 12.0) == pytest.approx(100, abs=0.01)
-    assert heated.follow(599_000, 2.0) == pytest.approx(100, abs=0.01), "no time has passed"
-    assert heated.follow(1_599_000, 0.0) == pytest.approx(25, abs=0.01)
+    heated.advance(0, 2.0)
+    assert heated.advance(600_000, 12.0) == pytest.approx(100, abs=0.01)
+    assert heated.advance(599_000, 2.0) == pytest.approx(100, abs=0.01), "no time has passed"
+    assert heated.advance(1_599_000, 0.0) == pytest.approx(25, abs=0.01)
 
 
 @given(st.lists(st.tuples(st.integers(0, 10**7), st.floats(0, 12)), max_size=40))
-def test_it_stays_between_air_and_peak(steps: list[tuple[int, float]]) -> None:
+def test_temperature_stays_between_inlet_and_peak(steps: list[tuple[int, float]]) -> None:
     heated = part(start_w=0.0)
     for now, power_w in steps:
-        assert 25 - 1e-6 <= heated.follow(now, power_w) <= 100 + 1e-6
+        assert 25 - 1e-6 <= heated.advance(now, power_w) <= 100 + 1e-6
 
 
-def test_a_busy_node_gets_dearer_and_mints_less_and_an_idle_one_recovers() -> None:
+def test_load_raises_reserve_and_lowers_cap_until_idle() -> None:
     heat = NodeHeat(CONFIG, base_ppm=PPM, cap_mw=10_000, full_mw=12_000, idle_mw=2_000)
     clock = iter(range(0, 10_000_000, 100))
     after: list[tuple[int, int]] = []
@@ -83,7 +83,7 @@ def test_a_busy_node_gets_dearer_and_mints_less_and_an_idle_one_recovers() -> No
 
 
 @given(st.lists(st.tuples(st.integers(0, 10**6), st.integers(-(10**9), 10**12)), max_size=40))
-def test_no_power_breaks_a_simulated_node(epochs: list[tuple[int, int]]) -> None:
+def test_cap_and_reserve_are_bounded_for_any_power(epochs: list[tuple[int, int]]) -> None:
     heat = NodeHeat(CONFIG, base_ppm=PPM, cap_mw=None, full_mw=0)
     for now, power_mw in epochs:
         change = heat.epoch(now, power_mw)
@@ -110,7 +110,7 @@ def fleet(tmp_path: Path) -> Run:
 
 
 @pytest.mark.native
-def test_a_deterministic_fleet_heats_itself_the_same_twice(tmp_path: Path) -> None:
+def test_simulated_heating_is_deterministic(tmp_path: Path) -> None:
     # The fleet's energy use must raise the temperature and price and reduce minting. Two 1.5 s runs
     # in virtual time must produce identical events.
     first, second = fleet(tmp_path / "one"), fleet(tmp_path / "two")
@@ -136,7 +136,7 @@ def parsed(folder: Path, **heat: object) -> FleetConfig:
     return parse_fleet(data, folder)
 
 
-def test_the_fleet_file_names_it_and_its_peak(tmp_path: Path) -> None:
+def test_fleet_file_validates_simulated_sensor(tmp_path: Path) -> None:
     config = parsed(tmp_path, sensor="simulated", trip=80)
     assert config.heat is not None
     assert (config.heat.simulated, config.heat.peak_c) == (True, 90)
@@ -151,7 +151,7 @@ def test_the_fleet_file_names_it_and_its_peak(tmp_path: Path) -> None:
 
 
 @pytest.mark.native
-def test_the_command_line_takes_it(
+def test_cli_accepts_simulated_sensor(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from heat.netns import free_ports, places
+from heat.netns import endpoints, free_ports
 from maxwell.errors import HeatError
 from maxwell.heat.live import LiveConfig, LiveNode, read_secret
-from maxwell.heat.seal import Seal
+from maxwell.heat.seal import PacketCipher
 
 KEY = bytes(range(32))
 
@@ -31,11 +31,11 @@ def live(number: int, ports: list[int], **more: Any) -> LiveNode:
     return LiveNode(config)
 
 
-def test_nodes_on_sockets_find_each_other_and_ignore_strangers() -> None:
+def test_nodes_discover_peers_and_reject_wrong_key() -> None:
     async def scene() -> list[LiveNode]:
         ports = free_ports(4)
         nodes = [live(i, ports) for i in range(4)]
-        stranger = Seal(bytes(32), 7, 1)
+        stranger = PacketCipher(bytes(32), 7, 1)
         tasks = [asyncio.create_task(node.run(60.0)) for node in nodes]
         for _ in range(300):
             await asyncio.sleep(0.1)
@@ -59,12 +59,12 @@ def test_nodes_on_sockets_find_each_other_and_ignore_strangers() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
-def test_a_secret_is_read_as_editors_and_windows_save_it(tmp_path: Path, encoding: str) -> None:
+def test_key_file_accepts_bom_utf16_and_crlf(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "key").write_bytes(("0a" * 32 + "\r\n").encode(encoding))
     assert read_secret(tmp_path / "key", "identity") == b"\n" * 32
 
 
-def test_a_taken_port_and_a_bad_secret_are_errors(tmp_path: Path) -> None:
+def test_port_in_use_and_invalid_key_are_errors(tmp_path: Path) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as s:
         s.bind(("127.0.0.1", 0))
         node = live(0, [int(s.getsockname()[1])] * 2)
@@ -87,7 +87,7 @@ def read(path: Path) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_twenty_processes_evacuate_a_dying_node(tmp_path: Path) -> None:
+def test_twenty_node_cluster_evacuates_failing_node(tmp_path: Path) -> None:
     # Twenty real CLI processes run in real time with 10 % packet loss, in separate network
     # namespaces if permitted. The node whose fan fails must announce distress, receive offers and
     # migrate its load.
@@ -95,7 +95,7 @@ def test_twenty_processes_evacuate_a_dying_node(tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.write_text(secrets.token_hex(32))
     processes: list[subprocess.Popen[bytes]] = []
-    with places(count) as where:
+    with endpoints(count) as where:
         try:
             for i, place in enumerate(where):
                 (tmp_path / f"id{i}").write_text(secrets.token_hex(32))

@@ -22,7 +22,7 @@ IMAGES: Final = REPOSITORY / "examples/models/digits_test.npz"
 MACS: Final = 4_928
 PAYS: Final = 20_000_000
 """Reward in credits per million multiplications."""
-CELLS: Final = 64
+INPUT_ELEMENTS: Final = 64
 
 IMPORTS: Final = """
   (import "maxwell" "request" (func $ask (param i32 i32 i32 i32) (result i32)))
@@ -42,7 +42,7 @@ IMPORTS: Final = """
 """
 """WAT preamble for test guests. `$check` exits with the errno of a failed call."""
 
-TAKE: Final = "(call $check (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"
+TAKE_ORDER: Final = "(call $check (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"
 """WAT that reads an order into address 4096: its number first, its input at offset 96."""
 RUN: Final = (
     "(call $infer (i32.const 0) (i32.const 6) (i32.load (i32.const 4100))"
@@ -73,7 +73,7 @@ def inputs(count: int, *, at: int = 0) -> NDArray[np.int16]:
     return network().to_ints(images[at : at + count])
 
 
-def think(
+def run_inference_fleet(
     processes: Sequence[Table],
     *,
     tier: str = "T0",
@@ -120,7 +120,9 @@ def think(
     )
 
 
-def thinker(name: str, module: str = "samples:thinker.wasm", **keys: object) -> dict[str, object]:
+def inference_process(
+    name: str, module: str = "samples:thinker.wasm", **keys: object
+) -> dict[str, object]:
     """Returns the fleet-file table for a process that serves the `digits` reward."""
     given = {"args": ["digits"], "rewards": ["digits"], "funds": "4 J", "memory_max": "2 MiB"}
     return process(name, module, **{**given, **keys})

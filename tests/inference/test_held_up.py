@@ -14,9 +14,19 @@ from typing import Any
 import numpy as np
 import pytest
 
-from inference.fleet import IMAGES, MLP, PAYS, TAKE, guest, inputs, network, think, thinker
+from inference.fleet import (
+    IMAGES,
+    MLP,
+    PAYS,
+    TAKE_ORDER,
+    guest,
+    inference_process,
+    inputs,
+    network,
+    run_inference_fleet,
+)
 from inference.test_run import ENOENT, price, provers, spent
-from maxwell.inference.costs import Shapes
+from maxwell.inference.costs import ModelDimensions
 from maxwell.inference.jobs import Job
 from maxwell.inference.prover import Prover
 from maxwell.observe.unfinished import unfinished_process
@@ -37,7 +47,7 @@ from support.program import (
 pytestmark = pytest.mark.native
 
 
-def worker_of(pid: int) -> int | None:
+def prover_pid(pid: int) -> int | None:
     """Returns the PID of a node's prover, or None if it has not started."""
     try:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
@@ -50,7 +60,7 @@ def worker_of(pid: int) -> int | None:
     return None
 
 
-class Quiet:
+class IdleDetector:
     """A predicate that is true once a process has used no CPU for a third of a second."""
 
     def __init__(self, pid: int) -> None:
@@ -97,19 +107,19 @@ memory_max = "2 MiB"
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_a_deterministic_run_whose_prover_does_not_answer(
+def test_signal_interrupts_deterministic_run_with_stalled_prover(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     """The job is cancelled, its process pays the estimated cost, and receipts are signed."""
     (tmp_path / "fleet.toml").write_text(FLEET)
     with started("run", "fleet.toml", "--out", "out", cwd=tmp_path) as child:
-        await_true("its prover", lambda: worker_of(child.pid), while_runs=child)
-        worker = worker_of(child.pid)
+        await_true("its prover", lambda: prover_pid(child.pid), while_runs=child)
+        worker = prover_pid(child.pid)
         assert worker is not None
         os.kill(worker, signal.SIGSTOP)
         out = tmp_path / "out"
         await_true("its start", lambda: events_so_far(out), while_runs=child)
-        await_true("its wait for the prover", Quiet(child.pid), while_runs=child)
+        await_true("its wait for the prover", IdleDetector(child.pid), while_runs=child)
         child.send_signal(number)
         # Guard against hangs. An unresponsive prover times out only after two minutes.
         assert child.wait(timeout=HANG_S) == 130
@@ -119,15 +129,15 @@ def test_a_signal_ends_a_deterministic_run_whose_prover_does_not_answer(
     assert maxwell("audit", "out", cwd=tmp_path).code == 0
 
 
-class Holder:
+class ProverPauser:
     """Pauses the prover before the first job of a given kind and resumes it after a delay."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, kind: str, hold_ns: int) -> None:
         self.kind, self.hold_ns = kind, hold_ns
         self.stopped: int | None = None
         self.until_ns: int | None = None
-        self.is_over = False
-        ask = Prover.ask
+        self.has_resumed = False
+        ask = Prover.submit
 
         def held(prover: Prover, key: Any, job: Job, **named: Any) -> None:
             if job.kind == kind and self.stopped is None:
@@ -135,30 +145,30 @@ class Holder:
                 os.kill(self.stopped, signal.SIGSTOP)
             ask(prover, key, job, **named)
 
-        monkeypatch.setattr(Prover, "ask", held)
+        monkeypatch.setattr(Prover, "submit", held)
 
     def __call__(self, view: NodeView) -> None:
-        if self.stopped is None or self.is_over:
+        if self.stopped is None or self.has_resumed:
             return
         if self.until_ns is None:
             self.until_ns = view.elapsed_ns + self.hold_ns
         if view.elapsed_ns > self.until_ns:
-            self.is_over = True
+            self.has_resumed = True
             os.kill(self.stopped, signal.SIGCONT)
 
 
 @pytest.mark.alone
 @pytest.mark.parametrize("tier", ["T0", "T1"])
-def test_what_was_delivered_in_time_is_paid_however_long_it_is_checked(
+def test_timely_delivery_is_paid_despite_slow_verification(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tier: str
 ) -> None:
     kind = "audit" if tier == "T1" else "check"
-    holder = Holder(monkeypatch, kind, 4_000_000_000)
+    holder = ProverPauser(monkeypatch, kind, 4_000_000_000)
     module = "samples:thinker.wasm"
     if tier == "T1":
-        module = write(tmp_path, "t", sums_guest(right_sums()))
-    result = think(
-        [thinker("t", module)],
+        module = write(tmp_path, "t", sums_guest(correct_sums()))
+    result = run_inference_fleet(
+        [inference_process("t", module)],
         tier=tier,
         rows=4,
         reward={"expires": "3 s"},
@@ -168,14 +178,14 @@ def test_what_was_delivered_in_time_is_paid_however_long_it_is_checked(
         cells=1,
         on_view=holder,
     )
-    assert holder.is_over
+    assert holder.has_resumed
     record = result["t"]
     assert (record.claims_paid, record.claims_refused) == (1, 0)
     assert record.earned_credits == price(4)
     assert len(result.events("order")) == 1, "it was handed to nobody else meanwhile"
 
 
-def right_sums() -> bytes:
+def correct_sums() -> bytes:
     """Returns the correct accumulators for the first four inputs."""
     parts = sums_of(network().proof_model, inputs(4))
     return b"".join(part.astype("<i8").tobytes() for part in parts)
@@ -185,7 +195,7 @@ def sums_guest(sums: bytes) -> bytes:
     """Builds a guest that delivers precomputed accumulators at tier T1."""
     text = "".join(f"\\{byte:02x}" for byte in sums)
     return guest(
-        f"{TAKE} (drop (call $deliver (i32.load (i32.const 4096)) (i32.const 131072)"
+        f"{TAKE_ORDER} (drop (call $deliver (i32.load (i32.const 4096)) (i32.const 131072)"
         f" (i32.const {len(sums)}) (i32.const 65536) (i32.const 4096)))",
         f'(data (i32.const 131072) "{text}")',
     )
@@ -194,14 +204,14 @@ def sums_guest(sums: bytes) -> bytes:
 def audit_ns(tmp_path: Path, sums: bytes, name: str) -> list[int]:
     folder = tmp_path / name
     folder.mkdir()
-    fleet = [thinker("t", write(folder, "t", sums_guest(sums)))]
-    result = think(fleet, tier="T1", rows=4, folder=folder)
+    fleet = [inference_process("t", write(folder, "t", sums_guest(sums)))]
+    result = run_inference_fleet(fleet, tier="T1", rows=4, folder=folder)
     return [event.integer("cpu_ns") for event in result.events("inference")]
 
 
-def test_right_sums_pay_for_no_new_secret_and_wrong_ones_do(tmp_path: Path) -> None:
+def test_only_failed_audit_pays_for_new_secret(tmp_path: Path) -> None:
     """Deterministic mode bills estimates. Malformed sums incur a fee but no prover time."""
-    sums, shapes = right_sums(), Shapes.of(network().proof_model)
+    sums, shapes = correct_sums(), ModelDimensions.of(network().proof_model)
     right = shapes.check_ns(Tier.SECRET_VECTOR, 4, is_refused=False)
     wrong = shapes.check_ns(Tier.SECRET_VECTOR, 4)
     assert wrong - right >= 2_000_000 + 20 * shapes.weights
@@ -211,7 +221,7 @@ def test_right_sums_pay_for_no_new_secret_and_wrong_ones_do(tmp_path: Path) -> N
     assert audit_ns(tmp_path, sums[:-8], "short") == [0]
 
 
-def test_deliveries_of_orders_that_one_does_not_have_cost_and_are_told_in_few_words(
+def test_unassigned_deliveries_are_billed_and_log_is_throttled(
     tmp_path: Path,
 ) -> None:
     flood = guest(
@@ -223,7 +233,9 @@ def test_deliveries_of_orders_that_one_does_not_have_cost_and_are_told_in_few_wo
         " (call $check (call $deliver (i32.const 77) (i32.const 4096) (i32.const 64)"
         " (i32.const 65536) (i32.const 8)))"
     )
-    result = think([thinker("t", write(tmp_path, "t", flood))], folder=tmp_path, duration="60 s")
+    result = run_inference_fleet(
+        [inference_process("t", write(tmp_path, "t", flood))], folder=tmp_path, duration="60 s"
+    )
     record = result["t"]
     assert (record.outcome, record.exit_code) == ("finished", ENOENT)
     assert (record.claims_refused, record.inference_uj, record.proof_uj) == (101, 0, 0)
@@ -238,12 +250,15 @@ def test_deliveries_of_orders_that_one_does_not_have_cost_and_are_told_in_few_wo
     assert unfinished_process(tmp_path / "run/events.jsonl", "t").claims_refused == 101
 
 
-def test_a_delivery_of_no_form_costs_its_fee(tmp_path: Path) -> None:
+def test_malformed_delivery_incurs_fee(tmp_path: Path) -> None:
     code = guest(
-        f"{TAKE} (drop (call $deliver (i32.load (i32.const 4096)) (i32.const 4096) (i32.const 64)"
+        f"{TAKE_ORDER} (drop (call $deliver (i32.load (i32.const 4096)) (i32.const 4096) "
+        f"(i32.const 64)"
         " (i32.const 65536) (i32.const 8)))"
     )
-    result = think([thinker("t", write(tmp_path, "t", code))], folder=tmp_path)
+    result = run_inference_fleet(
+        [inference_process("t", write(tmp_path, "t", code))], folder=tmp_path
+    )
     (event,) = result.events("inference")
     model = result.report.record.model
     assert event.integer("charged_credits") >= model.cpu_energy_uj(100_000) > 0

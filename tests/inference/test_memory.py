@@ -17,11 +17,11 @@ import msgspec
 import numpy as np
 import pytest
 
-from inference.fleet import MLP, inputs, network, think, thinker
+from inference.fleet import MLP, inference_process, inputs, network, run_inference_fleet
 from maxwell.config import ModelConfig
 from maxwell.errors import ConfigError
-from maxwell.inference.costs import Shapes
-from maxwell.inference.jobs import Done, Job
+from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.jobs import Job, JobResult
 from maxwell.inference.memory import BASE_BYTES, job_bytes, registered_bytes
 from maxwell.inference.models import RunModel, load_models
 from maxwell.inference.prover import Prover
@@ -81,7 +81,7 @@ def dense(k: int, n: int, *, shift: int = 16) -> ProofModel:
         (1024, 512, 16, 1, 0, 100), (512, 512, 16, 1, 64, 128), (64, 64, 24, 2048, 0, 128),
     ],
 )  # fmt: skip
-def test_the_estimate_is_above_what_proving_takes(
+def test_estimate_bounds_measured_peak(
     tmp_path: Path, k: int, n: int, shift: int, batch: int, openings: int, security: int
 ) -> None:
     model = dense(k, n, shift=shift)
@@ -96,7 +96,7 @@ def test_the_estimate_is_above_what_proving_takes(
     assert proved <= job_bytes(model, batch, openings=openings, security=security)
 
 
-def test_estimates_grow_with_all_that_takes_memory() -> None:
+def test_estimates_grow_with_model_batch_and_openings() -> None:
     small, wide = dense(64, 64), dense(64, 65)
     assert registered_bytes(dense(65, 64), openings=0) > registered_bytes(small, openings=0)
     for grows in (
@@ -108,7 +108,7 @@ def test_estimates_grow_with_all_that_takes_memory() -> None:
         assert grows == sorted(set(grows))
 
 
-def test_a_model_that_does_not_fit_is_refused_before_it_is_registered(
+def test_oversized_model_is_rejected_before_registration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def registers(*_: object, **__: object) -> None:
@@ -121,42 +121,42 @@ def test_a_model_that_does_not_fit_is_refused_before_it_is_registered(
     assert loaded["digits"].job_bytes_max < needed
     assert batch_max(loaded["digits"]) >= 1
     monkeypatch.setattr("maxwell.inference.models.Model", registers)
-    for count, most in ((1, needed - 1), (2, needed), (1, 0)):
+    for count, limit in ((1, needed - 1), (2, needed), (1, 0)):
         models = [msgspec.structs.replace(config, name=f"m{i}") for i in range(count)]
         with monkeypatch.context() as first:
             if count == 2:
                 first.setattr("maxwell.inference.models.Model", Model)
             with pytest.raises(ConfigError) as caught:
-                load_models(models, MLP.parent, tmp_path / "b", bytes_max=BASE_BYTES + most)
+                load_models(models, MLP.parent, tmp_path / "b", bytes_max=BASE_BYTES + limit)
         assert caught.value.code == "MX1732"
         assert f"m{count - 1}" in caught.value.message
 
 
-def test_a_batch_is_no_larger_than_memory_lets_it_be() -> None:
+def test_batch_size_is_limited_by_memory() -> None:
     model = RunModel(
         name="m",
         digest="0" * 64,
         hiding=False,
         batch_max=512,
-        shapes=Shapes.of(network().proof_model),
+        shapes=ModelDimensions.of(network().proof_model),
         network=network(),
     )
     assert batch_max(model) == 512
-    for most in (400, 64, 40, 1):
-        bound = msgspec.structs.replace(model, job_bytes_max=most * MIB)
+    for limit in (400, 64, 40, 1):
+        bound = msgspec.structs.replace(model, job_bytes_max=limit * MIB)
         batch = batch_max(bound)
-        assert batch == 0 or job_bytes(network().proof_model, batch, openings=0) <= most * MIB
-        assert job_bytes(network().proof_model, 2 * max(1, batch), openings=0) > most * MIB or (
+        assert batch == 0 or job_bytes(network().proof_model, batch, openings=0) <= limit * MIB
+        assert job_bytes(network().proof_model, 2 * max(1, batch), openings=0) > limit * MIB or (
             batch == 512
         )
 
 
-def test_a_run_refuses_what_this_machine_cannot_hold(
+def test_run_rejects_model_exceeding_host_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("maxwell.node.inference.memory_bytes_max", lambda: BASE_BYTES)
     with pytest.raises(ConfigError) as caught:
-        think([thinker("t")], folder=tmp_path)
+        run_inference_fleet([inference_process("t")], folder=tmp_path)
     assert caught.value.code == "MX1732"
 
 
@@ -169,7 +169,7 @@ def prover(folder: Path, digest: str, bytes_max: int) -> Generator[Prover]:
         made.close()
 
 
-def test_a_job_beyond_the_limit_fails_and_the_next_one_does_not(tmp_path: Path) -> None:
+def test_prover_recovers_after_out_of_memory_job(tmp_path: Path) -> None:
     """The process memory limit catches underestimates, and the caller receives an error."""
     store = ModelStore(tmp_path)
     model = Model(network())
@@ -181,11 +181,11 @@ def test_a_job_beyond_the_limit_fails_and_the_next_one_does_not(tmp_path: Path) 
             kind="prove", digest=model.digest, input=to_bytes(x), batch=rows, buyer_nonce=bytes(32)
         )
 
-    def finished(served: Prover, number: int, rows: int) -> Done:
-        served.ask((number, 0), job(rows), lane="a")
+    def finished(served: Prover, number: int, rows: int) -> JobResult:
+        served.submit((number, 0), job(rows), lane="a")
         # Guard against hangs.
         end = time.monotonic() + HANG_S
-        done = served.finish((number, 0), give_up=lambda: time.monotonic() > end)
+        done = served.wait((number, 0), give_up=lambda: time.monotonic() > end)
         assert done is not None
         return done
 

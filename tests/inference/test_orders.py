@@ -22,17 +22,17 @@ from inference.fleet import MACS, MLP, inputs, network
 from maxwell.config import ModelConfig, RewardConfig
 from maxwell.config.proof_options import parse_proof
 from maxwell.errors import ConfigError, LedgerError, ProofError
-from maxwell.inference.costs import Shapes
-from maxwell.inference.desk import Desk
+from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.desk import ClaimSigner
 from maxwell.inference.jobs import Job
-from maxwell.inference.layout import pack_answer, parse_delivery
+from maxwell.inference.layout import pack_response, parse_delivery
 from maxwell.inference.models import RunModel, load_models
 from maxwell.inference.orders import (
+    ATTEMPTS_MAX,
     INPUT_BYTES_MAX,
     SCAN_MAX,
-    TRIES_MAX,
     UNDELIVERED_MAX,
-    Issued,
+    IssuedOrder,
     NoOrder,
     OrderBook,
     payee_id,
@@ -67,7 +67,7 @@ def model() -> RunModel:
         digest=DIGEST.hex(),
         hiding=False,
         batch_max=64,
-        shapes=Shapes.of(network().proof_model),
+        shapes=ModelDimensions.of(network().proof_model),
         network=network(),
     )
 
@@ -85,7 +85,9 @@ class Market:
         self.ledger.fund_sponsor("school", escrow)
         self.ledger.open_account("lab")
         self.ledger.fund_account("lab", 1_000)
-        self.desk = Desk(Ed25519PrivateKey.generate(), entropy=entropy, interval_ppm=400_000)
+        self.signer = ClaimSigner(
+            Ed25519PrivateKey.generate(), entropy=entropy, interval_ppm=400_000
+        )
         self.book = OrderBook(
             [
                 RewardConfig(
@@ -99,20 +101,25 @@ class Market:
             self.ledger,
             {"digits": model()},
             base_dir=folder,
-            cluster_id=self.desk.cluster_id,
-            node_key=self.desk.node_key,
+            cluster_id=self.signer.cluster_id,
+            node_key=self.signer.node_key,
             entropy=entropy,
         )
 
     def join(self, pid: int) -> None:
         self.ledger.lease(pid, "lab", 1)
 
-    def take(self, pid: int, epoch: int = 0) -> Issued:
+    def take(self, pid: int, epoch: int = 0) -> IssuedOrder:
         return self.book.issue(
-            pid, self.desk.process_id(pid), "digits", payee=payee_id("lab"), epoch=epoch, epochs=10
+            pid,
+            self.signer.process_id(pid),
+            "digits",
+            payee=payee_id("lab"),
+            epoch=epoch,
+            epochs=10,
         )
 
-    def claim(self, pid: int, issued: Issued, **changes: object) -> SignedClaim:
+    def claim(self, pid: int, issued: IssuedOrder, **changes: object) -> SignedClaim:
         order = issued.order
         ints = np.frombuffer(issued.input, "<i2").reshape(issued.batch, -1)
         values: dict[str, object] = {
@@ -130,7 +137,7 @@ class Market:
             "price_ppm": order.price_ppm,
             "payee": order.payee,
         }
-        return self.desk.claim(pid, **{**values, **changes})[1]  # pyright: ignore[reportArgumentType]
+        return self.signer.claim(pid, **{**values, **changes})[1]  # pyright: ignore[reportArgumentType]
 
     def pay(self, pid: int, signed: SignedClaim, epoch: int = 0) -> int:
         verified = signed.check().digest()
@@ -145,7 +152,7 @@ def market(tmp_path: Path) -> Market:
     return market
 
 
-def test_an_order_pays_its_shapes_once(market: Market) -> None:
+def test_order_is_paid_once_at_shape_derived_price(market: Market) -> None:
     issued = market.take(1)
     assert issued.input == to_bytes(inputs(2))
     assert issued.price_credits == PRICE
@@ -171,7 +178,7 @@ def test_an_order_pays_its_shapes_once(market: Market) -> None:
         ({"expires_epoch": 0}, "MX1713"),
     ],
 )
-def test_a_claim_about_something_else_earns_nothing(
+def test_mismatched_claim_is_not_paid(
     market: Market, changes: dict[str, object], code: str
 ) -> None:
     issued = market.take(1)
@@ -182,7 +189,7 @@ def test_a_claim_about_something_else_earns_nothing(
     assert market.pay(1, market.claim(1, issued), epoch=5) == PRICE, "the honest one still counts"
 
 
-def test_another_processs_claim_earns_nothing(market: Market) -> None:
+def test_claim_from_other_process_is_not_paid(market: Market) -> None:
     mine, other = market.take(1), market.take(2)
     with pytest.raises(ProofError) as caught:
         market.pay(2, market.claim(1, mine))
@@ -194,10 +201,10 @@ def test_another_processs_claim_earns_nothing(market: Market) -> None:
     assert market.pay(2, market.claim(2, other)) == PRICE
 
 
-def test_an_expired_order_goes_to_somebody_else_under_another_nonce(market: Market) -> None:
+def test_expired_order_is_reissued_with_new_nonce(market: Market) -> None:
     first = market.take(1)
     market.book.expire(11)
-    assert market.book.held(1) is None
+    assert market.book.assigned_order(1) is None
     second = market.take(2, epoch=11)
     assert second.place == first.place
     assert second.order.buyer_nonce == first.order.buyer_nonce, "the buyer's order is the same"
@@ -205,28 +212,28 @@ def test_an_expired_order_goes_to_somebody_else_under_another_nonce(market: Mark
     assert market.pay(2, market.claim(2, second), epoch=12) == PRICE
 
 
-def test_what_is_being_checked_does_not_expire(market: Market) -> None:
+def test_order_does_not_expire_during_verification(market: Market) -> None:
     issued = market.take(1)
     issued.is_checked = True
     market.book.expire(11)
-    assert market.book.held(1) is issued
-    assert no_order_for_its_place(market, 2, issued)
+    assert market.book.assigned_order(1) is issued
+    assert is_not_reissued(market, 2, issued)
     # A claim submitted in the last valid epoch is paid once verification finishes.
     assert market.pay(1, market.claim(1, issued), epoch=10) == PRICE
     late = market.take(1, epoch=11)
     late.is_checked = True
     late.is_checked = False
     market.book.expire(22)
-    assert market.book.held(1) is None, "what was found wrong expires as before"
+    assert market.book.assigned_order(1) is None, "what was found wrong expires as before"
 
 
-def no_order_for_its_place(market: Market, pid: int, issued: Issued) -> bool:
+def is_not_reissued(market: Market, pid: int, issued: IssuedOrder) -> bool:
     taken = [market.take(pid).place for _ in range(3)]
-    market.book.give_back(pid)
+    market.book.release(pid)
     return issued.place not in taken
 
 
-def test_no_other_reward_is_paid_out_of_what_orders_promise(tmp_path: Path) -> None:
+def test_reserved_escrow_is_unavailable_to_other_rewards(tmp_path: Path) -> None:
     """The sponsor's escrow funds both inference orders and other rewards."""
     market = Market(tmp_path, escrow=2 * PRICE + 7)
     market.join(1)
@@ -239,14 +246,14 @@ def test_no_other_reward_is_paid_out_of_what_orders_promise(tmp_path: Path) -> N
     assert market.pay(1, market.claim(1, first)) == PRICE
     assert market.ledger.reward(2, "school", 1) == 0
     # Returning an undelivered order releases its reserved funds.
-    assert market.book.held(2) is second
-    market.book.give_back(2)
+    assert market.book.assigned_order(2) is second
+    market.book.release(2)
     assert market.ledger.reward(2, "school", 10**9) == PRICE
     assert market.ledger.sponsor_balance("school") == 0
     market.ledger.check({})
 
 
-def test_promises_are_covered_and_taken_back_once(market: Market) -> None:
+def test_reservations_require_funds_and_release_once(market: Market) -> None:
     ledger = market.ledger
     for credits in (10**9 + 1, -1):
         with pytest.raises(LedgerError):
@@ -262,9 +269,9 @@ def test_promises_are_covered_and_taken_back_once(market: Market) -> None:
     assert ledger.free_balance("school") == 10**9
 
 
-def test_nobody_keeps_an_order_from_others_by_failing_at_it(market: Market) -> None:
-    taken = Counter(market.take(1).place for _ in range(4 * TRIES_MAX))
-    assert set(taken.values()) == {TRIES_MAX}
+def test_failing_process_cannot_starve_others(market: Market) -> None:
+    taken = Counter(market.take(1).place for _ in range(4 * ATTEMPTS_MAX))
+    assert set(taken.values()) == {ATTEMPTS_MAX}
     with pytest.raises(NoOrder) as caught:
         market.take(1)
     assert caught.value.is_final, "there is nothing for this process any more"
@@ -277,10 +284,10 @@ def no_order(market: Market, pid: int, epoch: int = 0) -> tuple[bool, bool]:
     return caught.value.is_final, caught.value.is_unpaid
 
 
-def test_nobody_waits_for_orders_that_it_had_too_often(market: Market) -> None:
-    for _ in range(4 * TRIES_MAX):
+def test_exhausted_attempts_are_reported_as_final(market: Market) -> None:
+    for _ in range(4 * ATTEMPTS_MAX):
         market.take(1)
-    market.book.give_back(1)
+    market.book.release(1)
     held = market.take(2)
     assert no_order(market, 1) == (True, False), "what comes back is not for this process"
     assert market.pay(2, market.claim(2, held)) == PRICE
@@ -291,7 +298,7 @@ def test_nobody_waits_for_orders_that_it_had_too_often(market: Market) -> None:
     assert no_order(market, 2) == no_order(market, 3) == (True, False)
 
 
-def test_who_asks_in_a_loop_and_never_delivers_is_refused(tmp_path: Path) -> None:
+def test_process_that_never_delivers_is_excluded(tmp_path: Path) -> None:
     market = Market(tmp_path, rounds=50)
     market.join(1)
     market.join(2)
@@ -303,14 +310,14 @@ def test_who_asks_in_a_loop_and_never_delivers_is_refused(tmp_path: Path) -> Non
     assert no_order(market, 2) == (True, False)
 
 
-def test_a_search_is_bounded_and_goes_on_where_it_ended(tmp_path: Path) -> None:
+def test_requeue_scan_is_bounded_and_resumes(tmp_path: Path) -> None:
     market = Market(tmp_path, rounds=50)
     for pid in (1, 2):
         market.join(pid)
     # Occasional deliveries let the process exhaust more orders than one scan covers.
     taken: Counter[int] = Counter()
     paid: set[int] = set()
-    waits = most = 0
+    waits = max_waits = 0
     while True:
         try:
             issued = market.take(1)
@@ -318,7 +325,7 @@ def test_a_search_is_bounded_and_goes_on_where_it_ended(tmp_path: Path) -> None:
             if no.is_final:
                 break
             waits += 1
-            most = max(most, waits)
+            max_waits = max(max_waits, waits)
             continue
         waits = 0
         taken[issued.place] += 1
@@ -326,13 +333,13 @@ def test_a_search_is_bounded_and_goes_on_where_it_ended(tmp_path: Path) -> None:
             assert market.pay(1, market.claim(1, issued)) == PRICE
             paid.add(issued.place)
     assert len(taken) == 200
-    assert all(taken[place] == TRIES_MAX for place in set(taken) - paid), "none was passed over"
-    assert 0 < most <= 200 // SCAN_MAX, "one call looks at so many, and the next at others"
+    assert all(taken[place] == ATTEMPTS_MAX for place in set(taken) - paid), "none was passed over"
+    assert 0 < max_waits <= 200 // SCAN_MAX, "one call looks at so many, and the next at others"
     for _ in range(200 - len(paid)):
         assert market.pay(2, market.claim(2, market.take(2))) == PRICE
 
 
-def test_the_price_of_an_order_in_hand_is_set_apart(tmp_path: Path) -> None:
+def test_assigned_order_reserves_its_price(tmp_path: Path) -> None:
     market = Market(tmp_path, escrow=2 * PRICE - 1)
     market.join(1)
     market.join(2)
@@ -341,14 +348,14 @@ def test_the_price_of_an_order_in_hand_is_set_apart(tmp_path: Path) -> None:
     market.book.expire(11)
     second = market.take(2, epoch=11)
     assert no_order(market, 1, epoch=11) == (False, False)
-    market.book.give_back(2)
+    market.book.release(2)
     second = market.take(2, epoch=11)
     assert market.pay(2, market.claim(2, second), epoch=12) == PRICE, "whole, for its output"
     assert no_order(market, 1) == no_order(market, 2) == (True, True)
     assert market.ledger.sponsor_balance("school") == PRICE - 1
 
 
-def test_a_proof_that_was_not_verified_pays_nothing(tmp_path: Path) -> None:
+def test_unverified_proof_is_not_paid(tmp_path: Path) -> None:
     market = Market(tmp_path)
     market.join(1)
     issued = market.take(1)
@@ -359,7 +366,7 @@ def test_a_proof_that_was_not_verified_pays_nothing(tmp_path: Path) -> None:
     assert caught.value.code == "MX1706"
 
 
-class Orders(RuleBasedStateMachine):
+class OrderBookMachine(RuleBasedStateMachine):
     """Interleaves orders, valid and invalid deliveries, expiry and exits for three processes."""
 
     def __init__(self) -> None:
@@ -390,7 +397,7 @@ class Orders(RuleBasedStateMachine):
     @rule(pid=st.integers(1, 3), which=st.integers(0, 100))
     @precondition(lambda self: self.old)
     def deliver(self, pid: int, which: int) -> None:
-        issued = self.market.book.held(pid)
+        issued = self.market.book.assigned_order(pid)
         if issued is None:
             return
         maker, signed = self.old[which % len(self.old)]
@@ -413,7 +420,7 @@ class Orders(RuleBasedStateMachine):
 
     @rule(pid=st.integers(1, 3))
     def die(self, pid: int) -> None:
-        self.market.book.give_back(pid)
+        self.market.book.release(pid)
 
     @invariant()
     def nothing_is_paid_twice_and_nothing_is_lost(self) -> None:
@@ -423,25 +430,25 @@ class Orders(RuleBasedStateMachine):
         ledger.check({})
 
 
-TestOrders = Orders.TestCase
+TestOrders = OrderBookMachine.TestCase
 TestOrders.settings = settings(
     settings.get_profile("runs"), max_examples=12, stateful_step_count=25
 )
 
 
 @pytest.mark.parametrize("cut", [0, 1, 15, 16, 17, 30, 40])
-def test_a_delivery_comes_apart_as_it_was_packed_and_not_otherwise(cut: int) -> None:
-    whole = pack_answer(output=b"o" * 10, claim=b"c" * 8, proof=b"p" * 7)
-    given = parse_delivery(whole)
+def test_delivery_round_trips_and_rejects_wrong_length(cut: int) -> None:
+    payload = pack_response(output=b"o" * 10, claim=b"c" * 8, proof=b"p" * 7)
+    given = parse_delivery(payload)
     assert given is not None
     assert (given.output, given.claim, given.proof) == (b"o" * 10, b"c" * 8, b"p" * 7)
-    assert parse_delivery(whole[:cut]) is None
-    assert parse_delivery(whole + b"x") is None
+    assert parse_delivery(payload[:cut]) is None
+    assert parse_delivery(payload + b"x") is None
     assert parse_delivery(b"\xff" * 64) is None
 
 
 def test_costs_grow_with_the_batch_and_with_the_tier() -> None:
-    shapes = Shapes.of(network().proof_model)
+    shapes = ModelDimensions.of(network().proof_model)
     assert (shapes.macs, shapes.input_cells, shapes.output_cells) == (MACS, 64, 10)
     for tier in Tier:
         costs = [shapes.infer_ns(tier, batch) for batch in (1, 2, 64)]
@@ -452,8 +459,8 @@ def test_costs_grow_with_the_batch_and_with_the_tier() -> None:
         assert fixed + batch * (one - fixed + 1) >= shapes.infer_ns(Tier.SUCCINCT, batch)
 
 
-def test_costs_count_every_cell_and_every_weight() -> None:
-    shapes = Shapes.of(network().proof_model)
+def test_costs_scale_with_elements_and_weights() -> None:
+    shapes = ModelDimensions.of(network().proof_model)
     assert shapes.weights == MACS, "dense layers alone"
     wide = msgspec.structs.replace(shapes, input_cells=shapes.input_cells + 1_000)
     deep = msgspec.structs.replace(shapes, weights=shapes.weights + 1_000)
@@ -468,7 +475,7 @@ def test_costs_count_every_cell_and_every_weight() -> None:
     assert more[0] == more[1] > 0
 
 
-def test_a_refusal_makes_the_next_secret_in_its_own_job(
+def test_failed_audit_regenerates_secret_in_same_job(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made: list[SecretVectors] = []
@@ -482,7 +489,7 @@ def test_a_refusal_makes_the_next_secret_in_its_own_job(
         "digits"
     ].digest
     worker = Worker(ModelStore(tmp_path), [digest])
-    worker.warm()
+    worker.warm_up()
     assert len(made) == 1, "no guest pays for the first"
     x = inputs(2)
     parts = sums_of(network().proof_model, x)
@@ -493,14 +500,14 @@ def test_a_refusal_makes_the_next_secret_in_its_own_job(
     codes: list[str] = []
     counts: list[int] = []
     for sums in (right, wrong, right, wrong, right):
-        codes.append(worker.do(msgspec.structs.replace(job, sums=sums)).code)
+        codes.append(worker.execute(msgspec.structs.replace(job, sums=sums)).code)
         counts.append(len(made))
     assert codes == ["", "MX1706", "", "MX1706", ""]
     assert counts == [1, 2, 2, 3, 3]
 
 
 @pytest.mark.parametrize("tier", ["T0", "T1", "T3", "T4"])
-def test_sums_which_depend_on_no_nonce_are_ordered_once(tier: str) -> None:
+def test_tier_t1_rejects_multiple_rounds(tier: str) -> None:
     options = {"model": "digits", "inputs": "x.npy", "tier": tier}
     assert parse_proof({**options, "rounds": 1}, what="r").rounds == 1
     if tier != "T1":
@@ -511,7 +518,7 @@ def test_sums_which_depend_on_no_nonce_are_ordered_once(tier: str) -> None:
     assert caught.value.code == "MX1012"
 
 
-def test_a_model_of_another_digest_is_refused(tmp_path: Path) -> None:
+def test_model_digest_mismatch_is_rejected(tmp_path: Path) -> None:
     config = ModelConfig(name="digits", onnx=MLP.name, digest="0" * 64)
     with pytest.raises(ConfigError) as caught:
         load_models([config], MLP.parent, tmp_path)
@@ -543,7 +550,7 @@ def test_a_digest_without_a_file_pins_the_model(
 
 
 @pytest.mark.parametrize("what", ["bomb", "no zip", "npy"])
-def test_packed_inputs_are_bounded_before_they_are_unpacked(tmp_path: Path, what: str) -> None:
+def test_npz_inputs_are_validated_before_decompression(tmp_path: Path, what: str) -> None:
     path = tmp_path / "x.npz"
     if what == "bomb":
         np.savez_compressed(path, x=np.zeros((INPUT_BYTES_MAX // 64 + 1, 64), np.int8))

@@ -10,7 +10,7 @@ import pytest
 
 from inference.fleet import inputs, network
 from maxwell.errors import ProofError
-from maxwell.inference.worker import HEADERS_KEPT, _Served  # pyright: ignore[reportPrivateUsage]
+from maxwell.inference.worker import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
 from maxwell.proofs import Model, ModelStore, Proof
 
 pytestmark = pytest.mark.native
@@ -23,47 +23,47 @@ def digest(tmp_path: Path) -> str:
     return model.digest
 
 
-def prove(served: _Served) -> Proof:
-    return served.prove(inputs(1), b"c")
+def prove(loaded: _LoadedModel) -> Proof:
+    return loaded.prove(inputs(1), b"c")
 
 
-def verify(served: _Served, made: Proof) -> None:
-    served.verify(x=made.input, y=made.output, batch=1, context=b"c", proof=made.proof)
+def verify(loaded: _LoadedModel, proof: Proof) -> None:
+    loaded.verify(x=proof.input, y=proof.output, batch=1, context=b"c", proof=proof.proof)
 
 
-def test_a_refresh_beside_a_run_is_followed(tmp_path: Path, digest: str) -> None:
+def test_worker_picks_up_external_refresh(tmp_path: Path, digest: str) -> None:
     store = ModelStore(tmp_path)
-    served = _Served(store, digest)
-    proofs = [prove(served), prove(served)]
+    loaded = _LoadedModel(store, digest)
+    proofs = [prove(loaded), prove(loaded)]
     Model.stored(digest, store).refresh()
-    proofs.append(prove(served))
-    assert len({made.header for made in proofs}) == 2
-    assert served.model.header == Model.stored(digest, store).header
+    proofs.append(prove(loaded))
+    assert len({proof.header for proof in proofs}) == 2
+    assert loaded.model.header == Model.stored(digest, store).header
     # A worker started after the refresh must accept the same proofs.
-    for prover in (served, _Served(store, digest)):
-        for made in proofs:
-            verify(prover, made)
+    for prover in (loaded, _LoadedModel(store, digest)):
+        for proof in proofs:
+            verify(prover, proof)
 
 
-def test_proofs_are_taken_for_some_refreshes(tmp_path: Path, digest: str) -> None:
+def test_only_recent_commitments_are_accepted(tmp_path: Path, digest: str) -> None:
     store = ModelStore(tmp_path)
-    made = prove(_Served(store, digest))
-    for _ in range(HEADERS_KEPT - 1):
+    proof = prove(_LoadedModel(store, digest))
+    for _ in range(RECENT_HEADERS_MAX - 1):
         Model.stored(digest, store).refresh()
-    verify(_Served(store, digest), made)
+    verify(_LoadedModel(store, digest), proof)
     Model.stored(digest, store).refresh()
     with pytest.raises(ProofError) as caught:
-        verify(_Served(store, digest), made)
+        verify(_LoadedModel(store, digest), proof)
     assert caught.value.code == "MX1706"
 
 
-def test_a_full_disk_does_not_cost_the_model(
+def test_model_survives_refresh_on_full_disk(
     tmp_path: Path, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = ModelStore(tmp_path)
-    served = _Served(store, digest)
+    loaded = _LoadedModel(store, digest)
     for _ in range(2):
-        prove(served)
+        prove(loaded)
 
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -72,7 +72,7 @@ def test_a_full_disk_does_not_cost_the_model(
         disk.setattr("maxwell.proofs.hidden._write_private", full)
         for code in ("MX1715", "MX1716", "MX1716"):
             with pytest.raises(ProofError) as caught:
-                prove(served)
+                prove(loaded)
             assert caught.value.code == code
     Model.stored(digest, store).refresh()
-    verify(served, prove(served))
+    verify(loaded, prove(loaded))

@@ -15,16 +15,16 @@ import numpy as np
 import pytest
 
 from inference.fleet import (
-    CELLS,
+    INPUT_ELEMENTS,
     MACS,
     PAYS,
     RUN,
-    TAKE,
+    TAKE_ORDER,
     guest,
+    inference_process,
     inputs,
     network,
-    think,
-    thinker,
+    run_inference_fleet,
 )
 from maxwell.observe.unfinished import unfinished_process
 from maxwell.proofs import Model, semantics
@@ -54,8 +54,8 @@ def spent(record: ProcessRecord) -> int:
 
 
 @pytest.mark.parametrize("tier", ["T0", "T3"])
-def test_an_honest_thinker_is_paid_from_the_models_shapes(tmp_path: Path, tier: str) -> None:
-    result = think([thinker("t")], tier=tier, folder=tmp_path)
+def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> None:
+    result = run_inference_fleet([inference_process("t")], tier=tier, folder=tmp_path)
     record = result["t"]
     assert (record.outcome, record.exit_code) == ("finished", 0)
     assert (record.claims_paid, record.results, record.claims_refused) == (2, 2, 0)
@@ -80,7 +80,7 @@ def test_an_honest_thinker_is_paid_from_the_models_shapes(tmp_path: Path, tier: 
     assert charged >= metered, "no joule below cost price"
 
 
-def test_hidden_weights_are_counted_in_the_users_store_and_refreshed(
+def test_hiding_model_uses_shared_counter_and_auto_refreshes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Running out of openings triggers a refresh. The digest is kept and all claims are paid."""
@@ -89,8 +89,8 @@ def test_hidden_weights_are_counted_in_the_users_store_and_refreshed(
     model.save()
     assert model.proofs_left == 3
     table = {"name": "digits", "digest": model.digest}
-    result = think(
-        [thinker("t", funds="9 J")],
+    result = run_inference_fleet(
+        [inference_process("t", funds="9 J")],
         tier="T4",
         batch=2,
         model=table,
@@ -105,13 +105,17 @@ def test_hidden_weights_are_counted_in_the_users_store_and_refreshed(
     assert Model.stored(model.digest).proofs_left == 1
 
 
-def test_who_replays_or_substitutes_earns_nothing_and_it_is_on_record(tmp_path: Path) -> None:
+def test_replay_and_model_substitution_are_rejected_and_logged(tmp_path: Path) -> None:
     fleet = [
-        thinker("honest"),
-        thinker("replayer", "samples:replayer.wasm"),
-        thinker("substituter", "samples:substituter.wasm", args=["other"], models=["other"]),
+        inference_process("honest"),
+        inference_process("replayer", "samples:replayer.wasm"),
+        inference_process(
+            "substituter", "samples:substituter.wasm", args=["other"], models=["other"]
+        ),
     ]
-    result = think(fleet, tier="T3", rows=16, folder=tmp_path, reward={"rounds": 2}, other=True)
+    result = run_inference_fleet(
+        fleet, tier="T3", rows=16, folder=tmp_path, reward={"rounds": 2}, other=True
+    )
     honest, replayer, cheat = (result[name] for name in ("honest", "replayer", "substituter"))
     assert honest.claims_refused == 0
     assert replayer.claims_paid == 1, "its own first answer"
@@ -119,24 +123,24 @@ def test_who_replays_or_substitutes_earns_nothing_and_it_is_on_record(tmp_path: 
     assert (cheat.claims_paid, cheat.earned_credits) == (0, 0)
     assert cheat.claims_refused > 0
     assert honest.claims_paid + 1 == len(paid(result)) == len(set(paid(result))) == 8
-    whys = {
+    rejections = {
         (event.text("process"), event.text("code"), event.text("why"))
         for event in result.events("refused_claim")
     }
-    assert ("substituter", "MX1712", "claim for another model than ordered") in whys
-    assert ("replayer", "MX1712", "claim for another nonce than ordered") in whys
-    assert {code for _, code, _ in whys} == {"MX1712"}
+    assert ("substituter", "MX1712", "claim for another model than ordered") in rejections
+    assert ("replayer", "MX1712", "claim for another nonce than ordered") in rejections
+    assert {code for _, code, _ in rejections} == {"MX1712"}
 
 
 def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
     folders = [tmp_path / "a", tmp_path / "b"]
     for folder in folders:
         folder.mkdir()
-        think(
+        run_inference_fleet(
             [
-                thinker("t", count=2),
-                thinker("r", "samples:replayer.wasm", deadline="450 ms"),
-                thinker("poor", funds="60 mJ"),
+                inference_process("t", count=2),
+                inference_process("r", "samples:replayer.wasm", deadline="450 ms"),
+                inference_process("poor", funds="60 mJ"),
             ],
             tier="T3",
             rows=32,
@@ -168,16 +172,16 @@ def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> Non
         " (i32.const 65536) (i32.const 1000))"
     )
     tell = (
-        f"{TAKE} (local.set $n {give}) (call $check (local.get $n))"
+        f"{TAKE_ORDER} (local.set $n {give}) (call $check (local.get $n))"
         " (i32.store (i32.const 100) (i32.const 65536)) (i32.store (i32.const 104) (local.get $n))"
         " (drop (call $write (i32.const 1) (i32.const 100) (i32.const 1) (i32.const 108)))"
         f" (call $check {give})"
     )
     # A failed audit replaces the secret, so the next honest delivery is still paid.
-    result = think(
+    result = run_inference_fleet(
         [
-            thinker("liar", write(tmp_path, "liar", guest(tell, sums_data(wrong=1)))),
-            thinker(
+            inference_process("liar", write(tmp_path, "liar", guest(tell, sums_data(wrong=1)))),
+            inference_process(
                 "honest",
                 write(tmp_path, "honest", guest(tell, sums_data())),
                 start_after="400 ms",
@@ -195,17 +199,17 @@ def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> Non
     assert honest.exit_code == EALREADY, "the same sums are not paid twice"
     assert (honest.inferences, honest.inference_uj) == (0, 0), "it ran on its own fuel"
     assert honest.proof_uj > 0
-    said = result.output["honest", "stdout"]
-    assert int.from_bytes(said[:8], "little") == price(2)
+    stdout = result.output["honest", "stdout"]
+    assert int.from_bytes(stdout[:8], "little") == price(2)
     y = semantics.run(network().proof_model, inputs(2))
-    assert said[8:] == y.astype("<i2").tobytes()
+    assert stdout[8:] == y.astype("<i2").tobytes()
 
 
 def call(name: str, *arguments: int) -> str:
     return f"(call ${name} {' '.join(f'(i32.const {argument})' for argument in arguments)})"
 
 
-ONE = 2 * CELLS
+ONE = 2 * INPUT_ELEMENTS
 HOSTILE = {
     "unknown-model": (call("infer", 1, 5, 0, -1, 4096, ONE, 8192, 64), ENOENT),
     "model-not-granted": (call("infer", 16, 5, 0, -1, 4096, ONE, 8192, 64), ENOENT),
@@ -237,25 +241,31 @@ HOSTILE = {
 """Invalid host calls and the errno expected for each."""
 
 
-def test_what_guests_get_wrong_is_an_errno_and_never_a_trap(tmp_path: Path) -> None:
+def test_invalid_calls_return_errno_without_trapping(tmp_path: Path) -> None:
     # The value at address 32 is outside the model's input range.
     data = f'(data (i32.const 32) "{chr(92)}ff{chr(92)}7f")'
     fleet = [
-        thinker(name, write(tmp_path, name, guest(f"(call $check {code})", data)))
+        inference_process(name, write(tmp_path, name, guest(f"(call $check {code})", data)))
         for name, (code, _) in HOSTILE.items()
     ]
     claim = guest(
-        f"{TAKE} (call $check (call $deliver (i32.load (i32.const 4096)) (i32.const 4096)"
+        f"{TAKE_ORDER} (call $check (call $deliver (i32.load (i32.const 4096)) (i32.const 4096)"
         " (i32.const 64) (i32.const 65536) (i32.const 8)))"
     )
     fleet += [
-        thinker("no-claim", write(tmp_path, "no-claim", claim)),
-        thinker("stranger", write(tmp_path, "stranger", guest(f"(call $check {TAKE[13:-1]})")),
-                rewards=[]),
-        thinker("poor", write(tmp_path, "poor", guest(f"{TAKE} (call $check {RUN})")),
-                funds="30 mJ"),
-    ]  # fmt: skip
-    result = think(fleet, tier="T3", rows=32, folder=tmp_path, other=True)
+        inference_process("no-claim", write(tmp_path, "no-claim", claim)),
+        inference_process(
+            "stranger",
+            write(tmp_path, "stranger", guest(f"(call $check {TAKE_ORDER[13:-1]})")),
+            rewards=[],
+        ),
+        inference_process(
+            "poor",
+            write(tmp_path, "poor", guest(f"{TAKE_ORDER} (call $check {RUN})")),
+            funds="30 mJ",
+        ),
+    ]
+    result = run_inference_fleet(fleet, tier="T3", rows=32, folder=tmp_path, other=True)
     expected = {name: errno for name, (_, errno) in HOSTILE.items()}
     expected |= {"no-claim": EINVAL, "stranger": EACCES, "poor": EDQUOT}
     codes = {name: record.exit_code for name, record in result.report.processes.items()}
@@ -265,13 +275,15 @@ def test_what_guests_get_wrong_is_an_errno_and_never_a_trap(tmp_path: Path) -> N
     assert result["input-out-of-range"].inference_uj > 0, "looking at it had its cost"
 
 
-def test_a_flood_of_inferences_spends_its_purse_and_dies(tmp_path: Path) -> None:
+def test_inference_flood_ends_in_bankruptcy(tmp_path: Path) -> None:
     free = (
         "(loop $on (drop (call $infer (i32.const 0) (i32.const 6) (i32.const 0) (i32.const -1)"
         " (i32.const 4096) (i32.const 128) (i32.const 65536) (i32.const 4096))) (br $on))"
     )
     flood = write(tmp_path, "flood", guest(free))
-    result = think([thinker("flood", flood, funds="30 mJ")], folder=tmp_path, duration="60 s")
+    result = run_inference_fleet(
+        [inference_process("flood", flood, funds="30 mJ")], folder=tmp_path, duration="60 s"
+    )
     record = result["flood"]
     assert record.outcome == "bankrupt"
     assert record.inferences > 0
@@ -280,9 +292,12 @@ def test_a_flood_of_inferences_spends_its_purse_and_dies(tmp_path: Path) -> None
     assert spent(record) == 30_000
 
 
-def test_who_dies_while_the_host_works_pays_for_that_work(tmp_path: Path) -> None:
-    result = think(
-        [thinker("t", deadline="150 ms"), thinker("other", rewards=[], models=["digits"])],
+def test_process_exiting_mid_job_is_billed(tmp_path: Path) -> None:
+    result = run_inference_fleet(
+        [
+            inference_process("t", deadline="150 ms"),
+            inference_process("other", rewards=[], models=["digits"]),
+        ],
         tier="T3",
         folder=tmp_path,
         duration="1 s",
@@ -324,8 +339,8 @@ def provers() -> list[int]:
 @pytest.mark.alone
 def test_nothing_is_paid_twice_after_a_cell_was_killed(tmp_path: Path) -> None:
     killer = Killer("cell")
-    result = think(
-        [thinker("first"), thinker("second", start_after="2 s")],
+    result = run_inference_fleet(
+        [inference_process("first"), inference_process("second", start_after="2 s")],
         tier="T3",
         rows=16,
         folder=tmp_path,
@@ -342,7 +357,7 @@ def test_nothing_is_paid_twice_after_a_cell_was_killed(tmp_path: Path) -> None:
     assert len(nullifiers) == len(set(nullifiers)) == 4, "each order once, whoever delivered it"
 
 
-def test_a_killed_prover_is_replaced_and_its_guest_hears_of_it(tmp_path: Path) -> None:
+def test_killed_prover_is_restarted(tmp_path: Path) -> None:
     stubborn = guest(
         "(loop $on (local.set $n (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"
         " (if (i32.eq (local.get $n) (i32.const -64)) (then (return)))"
@@ -352,8 +367,8 @@ def test_a_killed_prover_is_replaced_and_its_guest_hears_of_it(tmp_path: Path) -
         " (i32.const 8))))) (br $on))"
     )
     killer = Killer("prover")
-    result = think(
-        [thinker("t", write(tmp_path, "t", stubborn), count=2)],
+    result = run_inference_fleet(
+        [inference_process("t", write(tmp_path, "t", stubborn), count=2)],
         tier="T3",
         rows=16,
         folder=tmp_path,
@@ -370,8 +385,10 @@ def test_a_killed_prover_is_replaced_and_its_guest_hears_of_it(tmp_path: Path) -
     assert len(failed) <= 1
 
 
-def test_an_escrow_orders_what_it_can_pay_and_no_more(tmp_path: Path) -> None:
-    result = think([thinker("t")], rows=16, escrow=f"{price(4) + 5} uJ", folder=tmp_path)
+def test_orders_are_limited_by_escrow(tmp_path: Path) -> None:
+    result = run_inference_fleet(
+        [inference_process("t")], rows=16, escrow=f"{price(4) + 5} uJ", folder=tmp_path
+    )
     assert result["t"].earned_credits == price(4)
     credits = [event.integer("paid_credits") for event in result.events("inference_paid")]
     assert credits == [price(4)]
@@ -397,19 +414,19 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     assert paid_to == {"thinker": 21, "replayer": 1}, "of 22 orders"
     assert "21 claims of them were paid" in " ".join(done.out.decode().split())
     lines = (tmp_path / "x.prom").read_text().splitlines()
-    figures = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
-    ratio = float(figures["maxwell_proof_inference_ratio"])
+    metrics = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
+    ratio = float(metrics["maxwell_proof_inference_ratio"])
     joules = {
-        kind: sum(float(v) for k, v in figures.items() if k.startswith(f"maxwell_process_{kind}"))
+        kind: sum(float(v) for k, v in metrics.items() if k.startswith(f"maxwell_process_{kind}"))
         for kind in ("inference_joules", "proof_joules")
     }
     expected = joules["proof_joules"] / joules["inference_joules"]
     assert ratio == pytest.approx(expected, rel=1e-3)
-    assert figures['maxwell_process_results_total{process="thinker"}'] == "21"
+    assert metrics['maxwell_process_results_total{process="thinker"}'] == "21"
 
 
 @pytest.mark.alone
-def test_whoever_leaves_a_job_behind_pays_what_its_shapes_say(tmp_path: Path) -> None:
+def test_abandoned_job_is_billed_at_estimate(tmp_path: Path) -> None:
     """The node enforces the deadline without waiting for the paused prover."""
     stopped: list[int] = []
 
@@ -419,8 +436,8 @@ def test_whoever_leaves_a_job_behind_pays_what_its_shapes_say(tmp_path: Path) ->
             stopped.extend(provers())
             os.kill(stopped[0], signal.SIGSTOP)
 
-    result = think(
-        [thinker("t", deadline="2 s")],
+    result = run_inference_fleet(
+        [inference_process("t", deadline="2 s")],
         tier="T3",
         folder=tmp_path,
         deterministic=False,

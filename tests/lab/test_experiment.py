@@ -55,7 +55,7 @@ def found() -> Experiment:
 
 
 @pytest.mark.parametrize("kind", ["imitator", "miner"])
-def test_the_market_ends_the_leech(model: EnergyModel, pays_credits: int, kind: plans.Kind) -> None:
+def test_market_bankrupts_leech(model: EnergyModel, pays_credits: int, kind: plans.Kind) -> None:
     """Unpaid rent bankrupts a leech within a second of running out; 14 J last 3 s."""
     plan = Plan(leeches=1, seed=4, kind=kind, cores=1, joules_per_core=14.0)
     side = run_side("market", plan, model, pays_credits=pays_credits)
@@ -63,7 +63,7 @@ def test_the_market_ends_the_leech(model: EnergyModel, pays_credits: int, kind: 
     assert side.parasites_uj < 600_000
 
 
-def test_the_fair_scheduler_does_not(found: Experiment) -> None:
+def test_leech_survives_fair_scheduler(found: Experiment) -> None:
     market, metered = found.sides["market"], found.sides["metered"]
     assert metered.outcomes == {"scientist": {"survived": 1}, "imitator": {"survived": 1}}
     assert market.outcomes["scientist"] == {"survived": 1}
@@ -80,7 +80,7 @@ def test_the_ratio_is_between_one_and_its_ceiling(found: Experiment) -> None:
     assert found.pays_credits == 2 * found.solo_uj_per_result
 
 
-def test_a_copy_earns_nothing_and_a_guesser_is_turned_away(found: Experiment) -> None:
+def test_imitator_is_blocked_after_wrong_answers(found: Experiment) -> None:
     for side in found.sides.values():
         (imitator,) = [guest for guest in side.guests if guest.kind == "imitator"]
         (scientist,) = [guest for guest in side.guests if guest.kind == "scientist"]
@@ -89,21 +89,21 @@ def test_a_copy_earns_nothing_and_a_guesser_is_turned_away(found: Experiment) ->
         assert imitator.results + scientist.results == side.results
 
 
-def test_an_equal_budget_ends_the_scientist_too(found: Experiment) -> None:
+def test_equal_budget_also_stops_scientist(found: Experiment) -> None:
     allowance = found.sides["allowance"]
     assert allowance.outcomes == {"scientist": {"stopped": 1}, "imitator": {"stopped": 1}}
     assert allowance.energy_uj < found.target_uj
     assert 0 < allowance.results < found.sides["metered"].results
 
 
-def test_the_figures_are_of_their_schema(found: Experiment) -> None:
+def test_results_match_schema(found: Experiment) -> None:
     schema = json.loads(SCHEMA_FILE.read_text(encoding="utf-8"))
     data = json.loads(json.dumps(found.to_json()))
     cast(Any, jsonschema).Draft202012Validator(schema).validate(data)
     assert set(data["baselines"]) == {"metered", "allowance"}
 
 
-def test_all_sides_find_the_same_primes(model: EnergyModel, pays_credits: int) -> None:
+def test_all_schedulers_find_same_primes(model: EnergyModel, pays_credits: int) -> None:
     """Compares both engines, metered and unmetered, against a Python oracle."""
     plan = Plan(leeches=1, seed=5, kind="spin", cores=1, joules_per_core=1.2)
     primes: dict[str, list[int]] = {}
@@ -120,7 +120,7 @@ def test_all_sides_find_the_same_primes(model: EnergyModel, pays_credits: int) -
         assert found == longest[: len(found)], side
 
 
-def test_a_guest_that_ends_by_itself_is_an_error(
+def test_unexpected_guest_exit_is_an_error(
     model: EnergyModel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(plans.MODULES, "scientist", "samples:hello.wasm")
@@ -147,7 +147,7 @@ def test_a_guest_that_ends_by_itself_is_an_error(
         (("--side", "lottery"), "side"),
     ],
 )
-def test_nonsense_on_the_command_line(
+def test_invalid_arguments_are_rejected(
     maxwell: Maxwell, arguments: tuple[str, ...], word: str
 ) -> None:
     done = maxwell("lab", "scientist-vs-leech", *arguments)
@@ -159,13 +159,15 @@ def test_nonsense_on_the_command_line(
 
 
 @pytest.mark.parametrize("option", ["--leeches", "--seeds"])
-def test_nonsense_in_a_sweep(maxwell: Maxwell, tmp_path: Path, option: str) -> None:
+def test_invalid_sweep_arguments_are_rejected(
+    maxwell: Maxwell, tmp_path: Path, option: str
+) -> None:
     done = maxwell("lab", "leech-sweep", option, "1,-2", "--out", str(tmp_path / "out"))
     assert done.code == 2
     assert "MX1006" in done.err
 
 
-def test_without_the_stock_engine_there_is_a_hint(
+def test_missing_wasmtime_gives_install_hint(
     maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def find_spec(name: str, package: str | None = None) -> None:
@@ -179,7 +181,7 @@ def test_without_the_stock_engine_there_is_a_hint(
     assert "wasmtime>=" in done.err
 
 
-def test_the_table_and_the_files_of_a_sweep(maxwell: Maxwell, tmp_path: Path) -> None:
+def test_sweep_writes_table_json_and_plot(maxwell: Maxwell, tmp_path: Path) -> None:
     done = maxwell(
         "lab", "leech-sweep", "--leeches", "0", "--seeds", "4", "--cores", "1", "--no-each-kind",
         "--joules-per-core", "0.6", "--side", "market", "--side", "metered",

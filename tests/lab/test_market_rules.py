@@ -15,7 +15,7 @@ from maxwell.lab import research
 from maxwell.lab.economy import ACCOUNTS, PARTS, SILENT, STRATEGIES, economy, market, stride
 from maxwell.lab.finding import Finding
 from maxwell.lab.finding_figure import figure_svg
-from maxwell.lab.jevons import ELASTICITIES, jevons, plant
+from maxwell.lab.jevons import ELASTICITIES, jevons, simulate_demand
 from support.program import assert_refused, maxwell
 
 
@@ -24,10 +24,10 @@ def figures(found: Finding) -> dict[str, tuple[float | None, ...]]:
 
 
 @pytest.mark.parametrize("elasticity", ELASTICITIES)
-def test_a_cap_holds_and_free_demand_follows_its_elasticity(elasticity: float) -> None:
+def test_energy_follows_elasticity_unless_capped(elasticity: float) -> None:
     for is_capped, expected, near in ((True, 1.0, 0.01), (False, 2 ** (elasticity - 1), 0.1)):
         before, after = (
-            plant(1, elasticity, efficiency, epochs=60, is_capped=is_capped)
+            simulate_demand(1, elasticity, efficiency, epochs=60, is_capped=is_capped)
             for efficiency in (1, 2)
         )
         assert after.joules / before.joules == pytest.approx(expected, rel=near)
@@ -47,27 +47,27 @@ def test_overstating_and_splitting_gain_under_stride_and_not_in_the_market() -> 
     always = STRATEGIES["always urgent"]
     honest = market(1, equal, turns=turns)
     assert min(honest.served) > 0.8 * turns / ACCOUNTS
-    for out, most in (
+    for out, limit in (
         (market(1, equal, turns=turns, declares=always), 0.7),
         (market(1, equal, turns=turns, parts=PARTS), 1.05),
         # A calm account gains little by not bidding.
         (market(1, equal, turns=turns, declares=STRATEGIES[SILENT]), 1.1),
     ):
-        assert out.value[0] < most * honest.value[0]
+        assert out.value[0] < limit * honest.value[0]
     fair = stride(1, turns=turns).value[0]
     assert stride(1, turns=turns, declares=always).value[0] > 1.2 * fair
     assert stride(1, turns=turns, parts=PARTS).value[0] > 1.2 * fair
 
 
 @pytest.mark.native
-def test_equal_shares_are_equal_and_weights_find_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quality_weighting_increases_bits_per_joule(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(research, "SIDES", ("equal shares", "market", "market, weighed"))
     found = figures(research.information([1]))
     assert (found["equal shares"][3] or 0) > 0.9
     assert (found["market, weighed"][0] or 0) > (found["market"][0] or 0) > 0
 
 
-def test_the_command_prints_draws_and_names_limits(tmp_path: Path) -> None:
+def test_economy_command_writes_results_and_limitations(tmp_path: Path) -> None:
     out = tmp_path / "found"
     line = ("lab", "economy", "--turns", "1000", "--out", str(out))
     for _ in range(2):  # The second run overwrites the first run's output.
@@ -81,6 +81,6 @@ def test_the_command_prints_draws_and_names_limits(tmp_path: Path) -> None:
     assert_refused(maxwell("lab", "jevons", "--seeds", "1,x", cwd=tmp_path), 2, "--seeds")
 
 
-def test_a_figure_is_the_same_each_time() -> None:
+def test_plot_is_reproducible() -> None:
     found = economy([1], turns=1_000)
     assert figure_svg(found) == figure_svg(found)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from maxwell.errors import ConfigError
 from maxwell.lab import Plan
 from maxwell.lab.plan import CORES_MAX, FIRST, KINDS, LEECHES_MAX, OFFSETS, SPAN
-from maxwell.lab.sponsor import LIST_NAME, PATIENCE, Sponsor
+from maxwell.lab.sponsor import LIST_NAME, WRONG_ANSWERS_MAX, Sponsor
 from maxwell.market.primes import is_prime
 
 PLAN = Plan(leeches=1, seed=1, cores=1)
@@ -49,7 +49,7 @@ def test_ranges_do_not_overlap_and_cost_about_the_same(seed: int) -> None:
     assert math.isqrt(plan.last) < 1.2 * math.isqrt(FIRST)
 
 
-def test_equal_seeds_give_equal_plans_and_others_do_not() -> None:
+def test_plan_is_determined_by_seed() -> None:
     one, same, other = (Plan(leeches=3, seed=seed).guests() for seed in (7, 7, 8))
     assert one == same != other
 
@@ -71,7 +71,7 @@ def test_equal_seeds_give_equal_plans_and_others_do_not() -> None:
         ("scientists_bid", "all", "MX1001"),
     ],
 )
-def test_nonsense_is_refused_with_a_hint(field: str, value: object, code: str) -> None:
+def test_invalid_plan_is_rejected_with_hint(field: str, value: object, code: str) -> None:
     changes = cast("dict[str, Any]", {field: value})
     with pytest.raises(ConfigError) as caught:
         msgspec.structs.replace(PLAN, **changes).check()
@@ -103,7 +103,7 @@ def test_a_result_is_paid_once_and_published(tmp_path: Path) -> None:
     assert [int(line) for line in published] == primes
 
 
-def test_who_guesses_is_soon_not_heard(tmp_path: Path) -> None:
+def test_guessing_guest_is_blocked(tmp_path: Path) -> None:
     """Guessing odd numbers would be profitable without the wrong-answer limit."""
     guesses = range(PLAN.first | 1, PLAN.first + 2_000, 2)
     lucky = [n for n in guesses if is_prime(n)]
@@ -112,7 +112,7 @@ def test_who_guesses_is_soon_not_heard(tmp_path: Path) -> None:
             patient.judge("guesser", str(guess))
             endless.judge("guesser", str(guess))
         assert endless.results == len(lucky)
-        assert patient.wrong["guesser"] == PATIENCE + 1 + patient.results
+        assert patient.wrong["guesser"] == WRONG_ANSWERS_MAX + 1 + patient.results
         assert patient.results < len(lucky) / 5
         # Once a guest is blocked, even its correct answers are ignored.
         last = primes_from(PLAN.first + 2_001, 1)[0]

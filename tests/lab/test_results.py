@@ -74,7 +74,7 @@ def test_ratios() -> None:
     assert found.sides["market"].outcomes == {"spin": {"bankrupt": 1}}
 
 
-def test_a_side_that_is_missing_or_found_nothing_has_no_ratio() -> None:
+def test_ratio_is_none_for_missing_or_empty_run() -> None:
     barren = experiment(sides={"market": side("market", 1, 1), "metered": side("metered", 0, 1)})
     assert barren.results_per_joule_ratio is None
     assert experiment(sides={"metered": side("metered", 1, 1)}).ratios == {"metered": None}
@@ -84,7 +84,7 @@ def test_a_side_that_is_missing_or_found_nothing_has_no_ratio() -> None:
 @pytest.mark.parametrize(
     "found", [experiment(), experiment(seed=2**64 - 1), experiment(sides={}, interrupted=True)]
 )
-def test_json_is_of_its_schema(found: Experiment) -> None:
+def test_json_matches_schema(found: Experiment) -> None:
     schema = json.loads(SCHEMA_FILE.read_text(encoding="utf-8"))
     data = json.loads(json.dumps(found.to_json()))
     cast(Any, jsonschema).Draft202012Validator(schema).validate(data)
@@ -93,7 +93,7 @@ def test_json_is_of_its_schema(found: Experiment) -> None:
 
 
 @given(st.lists(st.floats(0.1, 100), min_size=2, max_size=10))
-def test_intervals_are_students(values: list[float]) -> None:
+def test_intervals_use_students_t(values: list[float]) -> None:
     got = interval(values)
     assert got.mean == pytest.approx(statistics.fmean(values))
     assert got.least == min(values)
@@ -109,7 +109,7 @@ def test_an_interval_of_three_values() -> None:
     assert interval([5.0]).half_width is None
 
 
-def test_a_sweep_sums_up_by_leeches_kind_and_baseline() -> None:
+def test_sweep_groups_by_leeches_kind_and_baseline() -> None:
     runs = (
         experiment(seed=1, results=180),
         experiment(seed=2, results=190),
@@ -128,7 +128,7 @@ def test_a_sweep_sums_up_by_leeches_kind_and_baseline() -> None:
     assert len(cast("list[object]", sweep.to_json()["runs"])) == 4
 
 
-def test_the_figure_shows_every_baseline_and_is_the_same_every_time() -> None:
+def test_plot_includes_all_baselines_and_is_reproducible() -> None:
     sweep = Sweep(runs=(experiment(), experiment(leeches=3, results=350)))
     drawn = figure_svg(sweep)
     assert drawn == figure_svg(sweep)

@@ -14,7 +14,7 @@ from maxwell.lab.schedulers import PERIOD_NS, TICK_NS, Allowance, Quota, Stride
 from maxwell.lab.worker import Worker
 
 
-class Fake:
+class FakeWorker:
     """A fake worker whose CPU time is set by the test."""
 
     def __init__(self, pid: int) -> None:
@@ -26,17 +26,17 @@ class Fake:
     def cpu_ns(self) -> int:
         return self.used_ns
 
-    def go(self) -> None:
+    def resume(self) -> None:
         self.running = True
 
-    def halt(self) -> None:
+    def pause(self) -> None:
         self.running = False
 
     def flush(self) -> None:
         self.running = False
 
 
-def lane(fakes: list[Fake]) -> list[Worker]:
+def lane(fakes: list[FakeWorker]) -> list[Worker]:
     return cast("list[Worker]", fakes)
 
 
@@ -47,7 +47,7 @@ def lane(fakes: list[Fake]) -> list[Worker]:
 )
 def test_stride_gives_equal_shares_whatever_the_quanta(count: int, quanta: list[int]) -> None:
     """CPU times never differ by more than one quantum (Waldspurger 1995)."""
-    fakes = [Fake(n) for n in range(count)]
+    fakes = [FakeWorker(n) for n in range(count)]
     stride = Stride()
     stride.start([lane(fakes)])
     for quantum in quanta:
@@ -58,8 +58,8 @@ def test_stride_gives_equal_shares_whatever_the_quanta(count: int, quanta: list[
         assert max(used) - min(used) <= max(quanta)
 
 
-def test_a_quota_by_signals_ends_everyones_turn_in_each_period() -> None:
-    fakes = [Fake(n) for n in range(4)]
+def test_signal_quota_limits_cpu_per_period() -> None:
+    fakes = [FakeWorker(n) for n in range(4)]
     quota = Quota(None)
     quota.start([lane(fakes)])
     for tick in range(200):
@@ -74,8 +74,8 @@ def test_a_quota_by_signals_ends_everyones_turn_in_each_period() -> None:
     assert all(fake.used_ns == periods * 10 * TICK_NS // 10 for fake in fakes[1:])
 
 
-def test_an_allowance_ends_all_alike() -> None:
-    fakes = [Fake(n) for n in range(3)]
+def test_allowance_stops_all_at_same_budget() -> None:
+    fakes = [FakeWorker(n) for n in range(3)]
     allowance = Allowance(10 * TICK_NS)
     allowance.start([lane(fakes)])
     ticks = 0
@@ -94,7 +94,7 @@ def test_an_allowance_ends_all_alike() -> None:
 def test_quotas_are_written_to_control_groups(tmp_path: Path, version: int) -> None:
     groups = CpuGroups(tmp_path / "maxwell-lab-1", version=version)
     (tmp_path / "maxwell-lab-1").mkdir()
-    groups.confine(77, 25_000, 100_000)
+    groups.set_quota(77, 25_000, 100_000)
     own = tmp_path / "maxwell-lab-1" / "77"
     assert (own / "cgroup.procs").read_text() == "77"
     if version == 2:
@@ -104,7 +104,7 @@ def test_quotas_are_written_to_control_groups(tmp_path: Path, version: int) -> N
         assert (own / "cpu.cfs_period_us").read_text() == "100000"
 
 
-def test_without_permission_there_are_no_groups(tmp_path: Path) -> None:
+def test_probe_returns_none_without_cgroups(tmp_path: Path) -> None:
     assert CpuGroups.probe("maxwell-lab-1", root=tmp_path / "none") is None
     (tmp_path / "cpu").mkdir()
     (tmp_path / "cpu" / "tasks").write_text("")
@@ -113,7 +113,7 @@ def test_without_permission_there_are_no_groups(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "cpu").iterdir()] == ["tasks"]
 
 
-def test_groups_of_killed_experiments_are_removed(tmp_path: Path) -> None:
+def test_stale_cgroups_are_removed(tmp_path: Path) -> None:
     dead = 2**22 + 1  # beyond the largest process id
     (tmp_path / f"maxwell-lab-{dead}" / "5").mkdir(parents=True)
     (tmp_path / "maxwell-lab-1" / "5").mkdir(parents=True)

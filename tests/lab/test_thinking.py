@@ -24,7 +24,7 @@ def found() -> ThinkerVsMiner:
     return thinker_vs_miner(seeds=[1], seconds=8, deterministic=True)
 
 
-def test_only_who_thinks_is_paid_and_who_burns_for_nothing_dies(found: ThinkerVsMiner) -> None:
+def test_only_honest_inference_is_profitable(found: ThinkerVsMiner) -> None:
     for run in found.runs:
         assert run.conservation_ok
         guests = {guest.kind: guest for guest in run.guests}
@@ -45,12 +45,12 @@ def test_only_who_thinks_is_paid_and_who_burns_for_nothing_dies(found: ThinkerVs
             assert (guests[burner].earned_credits, guests[burner].proof_uj) == (0, 0)
 
 
-def test_the_same_seed_finds_the_same(found: ThinkerVsMiner) -> None:
+def test_same_seed_gives_same_results(found: ThinkerVsMiner) -> None:
     again = thinker_vs_miner(seeds=[1], seconds=8, deterministic=True)
     assert again.runs[0] == found.runs[0]
 
 
-def test_what_is_found_is_written_down(found: ThinkerVsMiner) -> None:
+def test_results_render_as_json_markdown_and_svg(found: ThinkerVsMiner) -> None:
     plain = json.loads(json.dumps(found.to_json()))
     reference = REPOSITORY / "docs/reference/thinker-vs-miner.schema.json"
     figures = REPOSITORY / "docs/experiments/thinker-vs-miner/figures.json"
@@ -64,14 +64,14 @@ def test_what_is_found_is_written_down(found: ThinkerVsMiner) -> None:
     assert figure_svg(found) == figure_svg(found)
 
 
-def test_the_packages_models_are_the_examples() -> None:
+def test_packaged_models_match_examples() -> None:
     for path in (REPOSITORY / "python/maxwell/lab/digits").iterdir():
         example: Path = REPOSITORY / "examples/models" / path.name
         assert path.read_bytes() == example.read_bytes()
 
 
 @pytest.mark.parametrize("keys", [{"tier": "T1"}, {"seeds": []}, {"seconds": 0}])
-def test_an_impossible_experiment_is_refused(keys: dict[str, object]) -> None:
+def test_invalid_parameters_are_rejected(keys: dict[str, object]) -> None:
     with pytest.raises(ConfigError) as caught:
         thinker_vs_miner(**{"seeds": [1], **keys})  # pyright: ignore[reportArgumentType]
     assert caught.value.code == "MX1006"

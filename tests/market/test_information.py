@@ -14,9 +14,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from maxwell.market.information import (
-    FLOOR,
     ONE,
-    PublicBelief,
+    PROBABILITY_MIN,
+    BaselineModel,
     bits_q32,
     clip,
     gain_credits,
@@ -27,7 +27,7 @@ from maxwell.market.information import (
 )
 from maxwell.market.primes import is_prime
 
-probabilities = st.integers(FLOOR, ONE - FLOOR)
+probabilities = st.integers(PROBABILITY_MIN, ONE - PROBABILITY_MIN)
 
 
 def exact_log2(number: int) -> Decimal:
@@ -40,7 +40,7 @@ def exact_log2(number: int) -> Decimal:
 @example(1)
 @example(3)
 @example(ONE - 1)
-def test_a_logarithm_is_never_above_and_less_than_its_bound_below(number: int) -> None:
+def test_log2_is_within_error_bound(number: int) -> None:
     with localcontext() as context:
         context.prec = 60
         error = exact_log2(number) - Decimal(log2_q32(number)) / ONE
@@ -50,7 +50,7 @@ def test_a_logarithm_is_never_above_and_less_than_its_bound_below(number: int) -
 
 
 @given(own=probabilities, public=probabilities, kappa=st.integers(1, 10**9))
-def test_no_outcome_costs_more_than_its_stake(own: int, public: int, kappa: int) -> None:
+def test_loss_never_exceeds_stake(own: int, public: int, kappa: int) -> None:
     bits = bits_q32(own, public)
     assert abs(bits) < 16 * ONE
     assert loss_credits(kappa, bits) <= stake_credits(kappa)
@@ -59,8 +59,8 @@ def test_no_outcome_costs_more_than_its_stake(own: int, public: int, kappa: int)
 
 
 @given(st.lists(st.binary(min_size=1, max_size=4), max_size=60), st.sampled_from([2, 4, 256]))
-def test_the_public_belief_is_the_mixed_estimator(parts: list[bytes], outcomes: int) -> None:
-    belief, seen = PublicBelief(outcomes), Counter[int]()
+def test_baseline_matches_mixed_kt_estimator(parts: list[bytes], outcomes: int) -> None:
+    belief, seen = BaselineModel(outcomes), Counter[int]()
     for symbol in b"".join(parts):
         outcome = symbol % outcomes
         total = sum(seen.values())
@@ -68,23 +68,23 @@ def test_the_public_belief_is_the_mixed_estimator(parts: list[bytes], outcomes: 
         floor = Fraction(1, 1 << 16)
         exact = floor + (1 - outcomes * floor) * estimate
         assert 0 <= exact * ONE - belief.probability(outcome) < 1
-        belief.see(outcome)
+        belief.observe(outcome)
         seen[outcome] += 1
     assert sum(belief.probability(outcome) for outcome in range(outcomes)) <= ONE
 
 
-def test_the_prior_of_primes_is_their_density() -> None:
+def test_prime_prior_matches_prime_density() -> None:
     """The prior predicts the number of primes among 20,000 integers to within 5%."""
     numbers = range(1_000_000, 1_020_000)
     expected = sum(prime_prior(n) for n in numbers) / ONE
     found = sum(is_prime(n) for n in numbers)
     assert abs(expected - found) < 0.05 * found
-    assert prime_prior(2) == ONE - FLOOR
+    assert prime_prior(2) == ONE - PROBABILITY_MIN
     assert prime_prior(10**24) == int(Decimal(ONE) / Decimal(10**24).ln())
 
 
 @given(st.integers(-5, ONE + 5))
-def test_clipping_keeps_both_sides(probability: int) -> None:
+def test_clip_bounds_probability_and_complement(probability: int) -> None:
     clipped = clip(probability)
-    assert FLOOR <= clipped <= ONE - FLOOR
-    assert FLOOR <= ONE - clipped <= ONE - FLOOR
+    assert PROBABILITY_MIN <= clipped <= ONE - PROBABILITY_MIN
+    assert PROBABILITY_MIN <= ONE - clipped <= ONE - PROBABILITY_MIN

@@ -26,14 +26,14 @@ def settled(rate: int, *, joules: int = 3, reference: int = REFERENCE) -> Qualit
     return quality
 
 
-def test_a_newcomer_has_half_and_keeps_it_without_joules() -> None:
+def test_new_account_has_half_quality() -> None:
     quality = Quality(REFERENCE)
     assert quality.ppm == QUALITY_NEW_PPM
     assert not quality.settle(bits_q32=0, energy_uj=0)
     assert quality.ppm == QUALITY_NEW_PPM
 
 
-def test_the_reference_is_about_one_and_the_root_squashes() -> None:
+def test_quality_scales_with_square_root_of_rate() -> None:
     assert 0.95 * QUALITY_ONE_PPM < settled(REFERENCE).ppm < QUALITY_ONE_PPM
     four = settled(4 * REFERENCE).ppm
     assert 1.8 * QUALITY_ONE_PPM < four < 2 * QUALITY_ONE_PPM
@@ -42,7 +42,7 @@ def test_the_reference_is_about_one_and_the_root_squashes() -> None:
     assert settled(-(10**6)).ppm == settled(0).ppm
 
 
-def test_joules_forget_and_time_does_not() -> None:
+def test_window_advances_with_energy_not_time() -> None:
     quality = settled(4 * REFERENCE)
     good, bits = quality.ppm, 12 * REFERENCE * ONE
     for _ in range(100):
@@ -67,5 +67,5 @@ def test_quality_is_bounded(steps: list[tuple[int, int]], reference: int) -> Non
 
 
 @given(st.integers(0, 10**6), st.integers(1, 10**6))
-def test_more_bits_are_never_worth_less(rate: int, more: int) -> None:
+def test_quality_is_monotonic_in_bits(rate: int, more: int) -> None:
     assert settled(rate, joules=1).ppm <= settled(rate + more, joules=1).ppm

@@ -186,7 +186,7 @@ def test_draws_can_be_audited(scenario: Scenario) -> None:
 # The distribution of winners.
 
 
-def test_winners_follow_the_softmax_whatever_changes() -> None:
+def test_winners_follow_softmax_under_random_changes() -> None:
     """Winners follow the current softmax while bids, sleep, quality and membership change."""
     auction = race([1_200_000 + 300_000 * i for i in range(6)], temperature=0.5, seed=3)
     sums, variances = [0.0] * 6, [0.0] * 6
@@ -278,7 +278,7 @@ BIDS = st.lists(st.integers(900_000, 300_000_000), min_size=2, max_size=6)
     slots=st.integers(1, 3),
     deviation=st.lists(st.integers(0, 400_000_000), min_size=8, max_size=8),
 )
-def test_truth_is_dominant(
+def test_truthful_bidding_is_dominant(
     bids: list[int],
     temperature: float,
     seed: int,
@@ -335,7 +335,7 @@ def test_leaving_and_sleeping_keep_the_clock() -> None:
         auction.enter(0)
 
 
-def test_nobody_racing_is_sleep() -> None:
+def test_no_winner_without_eligible_bids() -> None:
     auction = race([999_999])
     assert auction.decide() == []
     assert auction.bid(0, 1_000_000) == 1_000_000

@@ -40,10 +40,10 @@ class FakeSlot:
 
     def lock(self, kind: str, credits: int) -> None:
         """Moves up to `credits` between purse and escrow, bond or stake; negative moves back."""
-        held: int = getattr(self, kind)
-        moved = max(-held, min(credits, self.purse))
+        current: int = getattr(self, kind)
+        moved = max(-current, min(credits, self.purse))
         self.purse -= moved
-        setattr(self, kind, held + moved)
+        setattr(self, kind, current + moved)
 
     def end(self) -> None:
         """Returns all remaining credits, as a cell does when the process exits."""

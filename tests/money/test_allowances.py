@@ -16,15 +16,15 @@ from maxwell.market.accounts import Lease
 from maxwell.market.allowances import Allowance
 from maxwell.market.ledger import Ledger
 
-WHOLE = 1_000_000
+GRANT_UJ = 1_000_000
 
 
-def granted(energy_uj: int = WHOLE) -> Ledger:
+def ledger_with_grant(energy_uj: int = GRANT_UJ) -> Ledger:
     ledger = Ledger()
     ledger.track()
-    ledger.mint(5 * WHOLE, line="budget")
+    ledger.mint(5 * GRANT_UJ, line="budget")
     ledger.open_account("payer")
-    ledger.fund_account("payer", 5 * WHOLE)
+    ledger.fund_account("payer", 5 * GRANT_UJ)
     ledger.open_grant("g", "payer", Allowance(energy_uj=energy_uj))
     return ledger
 
@@ -32,53 +32,53 @@ def granted(energy_uj: int = WHOLE) -> Ledger:
 def slot(pid: int, given: int, **spent: int) -> SimpleNamespace:
     """Returns a fake slot funded with `given` credits and charged the amounts in `spent`."""
     names = "escrow bond stake uncollected_uj burned premium rent tax sent staked returned"
-    figures = dict.fromkeys(names.split(), 0) | spent
+    counters = dict.fromkeys(names.split(), 0) | spent
     purse = given - sum(spent.values())
-    energy_uj = figures["burned"]
-    return SimpleNamespace(pid=pid, funded=given, purse=purse, energy_uj=energy_uj, **figures)
+    energy_uj = counters["burned"]
+    return SimpleNamespace(pid=pid, funded=given, purse=purse, energy_uj=energy_uj, **counters)
 
 
-def test_a_grant_is_set_apart_and_its_rest_comes_back() -> None:
-    ledger = granted()
-    assert (ledger.balance("payer"), ledger.balance("g")) == (4 * WHOLE, WHOLE)
+def test_grant_reserves_funds_and_refunds_remainder() -> None:
+    ledger = ledger_with_grant()
+    assert (ledger.balance("payer"), ledger.balance("g")) == (4 * GRANT_UJ, GRANT_UJ)
     ledger.lease(1, "g", 300)
     assert ledger.close_grant("g", "payer") is None, "somebody still holds a part of it"
     ledger.close(1, slot(1, 300, burned=100))
     ledger.forget(1)
-    assert ledger.close_grant("g", "payer") == WHOLE - 100
-    assert ledger.balance("payer") == 5 * WHOLE - 100
+    assert ledger.close_grant("g", "payer") == GRANT_UJ - 100
+    assert ledger.balance("payer") == 5 * GRANT_UJ - 100
     assert "g" not in ledger.grants
     with pytest.raises(LedgerError):
         ledger.balance("g")
     ledger.check({})
 
 
-def test_who_holds_less_grants_nothing() -> None:
-    ledger = granted()
+def test_grant_exceeding_balance_is_rejected() -> None:
+    ledger = ledger_with_grant()
     with pytest.raises(InsufficientEnergy):
-        ledger.open_grant("h", "payer", Allowance(energy_uj=4 * WHOLE + 1))
+        ledger.open_grant("h", "payer", Allowance(energy_uj=4 * GRANT_UJ + 1))
     assert "h" not in ledger.grants
 
 
-def test_a_thousand_children_that_may_have_all_have_it_once() -> None:
-    ledger = granted()
+def test_oversubscribed_sub_grants_share_one_balance() -> None:
+    ledger = ledger_with_grant()
     spent = 0
     for child in range(1_000):
-        ledger.grants.open(f"g.{child}", Allowance(parent="g", energy_uj=WHOLE))
+        ledger.grants.open(f"g.{child}", Allowance(parent="g", energy_uj=GRANT_UJ))
         try:
             ledger.lease(child, f"g.{child}", 3_000)
         except InsufficientEnergy:
             continue
         ledger.close(child, slot(child, 3_000, burned=2_999))
         spent += 2_999
-    assert WHOLE - 3_000 < spent <= WHOLE
-    assert ledger.balance("g") == WHOLE - spent
+    assert GRANT_UJ - 3_000 < spent <= GRANT_UJ
+    assert ledger.balance("g") == GRANT_UJ - spent
     ledger.check({})
 
 
-def test_what_others_gave_is_not_drawn_from_the_grant() -> None:
+def test_transfers_do_not_raise_grant_limit() -> None:
     """A refund that includes transferred credits does not raise the grant's available amount."""
-    ledger = granted()
+    ledger = ledger_with_grant()
     ledger.grants.open("g.a", Allowance(parent="g", energy_uj=500))
     ledger.lease(1, "g.a", 500)
     ledger.lease(2, "payer", 10_000)
@@ -86,23 +86,23 @@ def test_what_others_gave_is_not_drawn_from_the_grant() -> None:
     ledger.transfer(2, 1, 7_000)
     ledger.close(1, slot(1, 7_500, burned=100))
     assert ledger.balance("g.a") == 500
-    assert ledger.balance("g") == WHOLE
+    assert ledger.balance("g") == GRANT_UJ
     ledger.close(2, slot(2, 10_000, sent=7_000))
     for pid in (1, 2):
         ledger.forget(pid)
-    assert ledger.close_grant("g", "payer") == WHOLE + 6_900
+    assert ledger.close_grant("g", "payer") == GRANT_UJ + 6_900
     ledger.check({})
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_no_part_spends_more_than_its_limit(seed: int) -> None:
-    chance = random.Random(seed)
-    ledger = granted()
+def test_sub_grants_never_exceed_limits(seed: int) -> None:
+    rng = random.Random(seed)
+    ledger = ledger_with_grant()
     parents = {"g": ""}
-    limits: dict[str, int] = {"g": WHOLE}
+    limits: dict[str, int] = {"g": GRANT_UJ}
     for number in range(30):
-        parent, name = chance.choice(list(parents)), f"g.{number}"
-        limit = chance.choice([None, chance.randrange(2 * WHOLE)])
+        parent, name = rng.choice(list(parents)), f"g.{number}"
+        limit = rng.choice([None, rng.randrange(2 * GRANT_UJ)])
         ledger.grants.open(name, Allowance(parent=parent, energy_uj=limit))
         parents[name] = parent
         if limit is not None:
@@ -121,9 +121,9 @@ def test_no_part_spends_more_than_its_limit(seed: int) -> None:
             drawn[one] += credits
 
     for _ in range(1_500):
-        name, credits = chance.choice(list(parents)), chance.randrange(60_000)
+        name, credits = rng.choice(list(parents)), rng.randrange(60_000)
         fits = all(drawn[one] + credits <= limits.get(one, 10**18) for one in line(name))
-        kind = chance.random()
+        kind = rng.random()
         if kind < 0.4:
             pid += 1
             if fits:
@@ -134,9 +134,9 @@ def test_no_part_spends_more_than_its_limit(seed: int) -> None:
                 with pytest.raises(InsufficientEnergy):
                     ledger.lease(pid, name, credits)
         elif kind < 0.8 and held:
-            one = chance.choice(list(held))
+            one = rng.choice(list(held))
             name, credits = held.pop(one)
-            burned = chance.randrange(credits // 8 + 1)
+            burned = rng.randrange(credits // 8 + 1)
             assert ledger.close(one, slot(one, credits, burned=burned)) == credits - burned
             ledger.forget(one)
             count(name, burned - credits)
@@ -146,19 +146,19 @@ def test_no_part_spends_more_than_its_limit(seed: int) -> None:
             count(name, credits)
         elif calls:
             name, credits = calls.pop()
-            price = chance.randrange(credits // 8 + 1)
+            price = rng.randrange(credits // 8 + 1)
             ledger.settle_call(name, credits, price)
             count(name, price - credits)
         assert all(drawn[one] <= limit for one, limit in limits.items())
-        assert ledger.balance("g") == WHOLE - drawn["g"]
+        assert ledger.balance("g") == GRANT_UJ - drawn["g"]
     assert {name: ledger.grants[name].drawn_uj for name in parents} == drawn
-    assert drawn["g"] > 0.5 * WHOLE, "the load was too light to say anything"
+    assert drawn["g"] > 0.5 * GRANT_UJ, "the load was too light to say anything"
     ledger.check({})
 
 
-def test_books_that_are_read_again_go_on() -> None:
+def test_grant_usage_survives_restore() -> None:
     """After a crash, restored leases are settled against their original sub-grant."""
-    ledger = granted()
+    ledger = ledger_with_grant()
     ledger.grants.open("g.a", Allowance(parent="g", energy_uj=900))
     ledger.lease(1, "g.a", 700)
     ledger.hold_call("g.a", 150)
@@ -167,19 +167,19 @@ def test_books_that_are_read_again_go_on() -> None:
     rows = {name: row for name, row in ledger.grants.take_changes().items() if row is not None}
     lease = ledger.open_lease(1)
     assert isinstance(lease, Lease)
-    again = Ledger()
-    again.restore(balances, {1: lease}, ledger.sums, rows)
-    again.close(1, slot(1, 700, burned=300))
-    assert again.charge_lost() == 150
-    assert again.grants["g.a"].drawn_uj == 450
-    assert again.balance("g.a") == 450
-    assert again.balance("g") == WHOLE - 450
-    assert again.grants["g"].spent_microusd == 7
-    again.check({})
+    restored = Ledger()
+    restored.restore(balances, {1: lease}, ledger.sums, rows)
+    restored.close(1, slot(1, 700, burned=300))
+    assert restored.charge_lost() == 150
+    assert restored.grants["g.a"].drawn_uj == 450
+    assert restored.balance("g.a") == 450
+    assert restored.balance("g") == GRANT_UJ - 450
+    assert restored.grants["g"].spent_microusd == 7
+    restored.check({})
 
 
-def test_parts_that_say_nothing_can_go() -> None:
-    ledger = granted()
+def test_unused_sub_grants_are_listed_children_first() -> None:
+    ledger = ledger_with_grant()
     grants = ledger.grants
     for name, parent in (("a", "g"), ("b", "a"), ("c", "a"), ("d", "g"), ("e", "d"), ("f", "g")):
         grants.open(name, Allowance(parent=parent))
@@ -189,14 +189,14 @@ def test_parts_that_say_nothing_can_go() -> None:
     assert grants.unused("g", []) == ["f", "e", "c"]
 
 
-def test_money_is_counted_in_all_that_a_part_belongs_to() -> None:
-    ledger = granted()
+def test_spend_counts_against_all_ancestors() -> None:
+    ledger = ledger_with_grant()
     grants = ledger.grants
     grants.open("g.a", Allowance(parent="g", cost_microusd=10))
     grants.open("g.a.b", Allowance(parent="g.a", cost_microusd=100))
-    assert grants.cost_room("g") is None
+    assert grants.remaining_microusd("g") is None
     grants.reserve_cost("g.a.b", 8)
     with pytest.raises(InsufficientEnergy, match="for model calls"):
         grants.reserve_cost("g.a", 3)
-    grants.free_cost("g.a.b", 5)
-    assert (grants.cost_room("g.a"), grants["g"].spent_microusd) == (7, 3)
+    grants.release_cost("g.a.b", 5)
+    assert (grants.remaining_microusd("g.a"), grants["g"].spent_microusd) == (7, 3)

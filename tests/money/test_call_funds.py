@@ -15,7 +15,7 @@ from maxwell.config import ProcessConfig
 from maxwell.gateway.purse import NOTHING, Amount, Purse
 from maxwell.market.ledger import Ledger
 from maxwell.node.call_funds import CallEnergy
-from maxwell.node.entry import Entry
+from maxwell.node.entry import ProcessEntry
 from maxwell.node.job_limits import admit_credits
 from maxwell.node.top_up import TopUps
 
@@ -31,7 +31,7 @@ class Job:
         self.ledger.fund_account("a", account)
         self.ledger.fund_sponsor("s", 10**6)
         config = ProcessConfig(name="p", account="a", command=("x",), **keys)
-        self.entry = Entry(1, config, SimpleNamespace(admission_credits=0))
+        self.entry = ProcessEntry(1, config, SimpleNamespace(admission_credits=0))
         self.slot = self.entry.slot = CommandSlot(pid=1)
         self.entry.placed = True
         self.ledger.lease(1, "a", self.entry.funds_credits)
@@ -71,31 +71,31 @@ class Job:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
-    draw = random.Random(seed)
-    funds, limit = draw.choice([50, 1_000, 9_000]), draw.choice([None, 800, 5_000])
-    is_paid = draw.random() < 0.6
+    rng = random.Random(seed)
+    funds, limit = rng.choice([50, 1_000, 9_000]), rng.choice([None, 800, 5_000])
+    is_paid = rng.random() < 0.6
     job = Job(
-        funds + draw.choice([0, 300, 20_000]),
+        funds + rng.choice([0, 300, 20_000]),
         is_paid=is_paid,
         funds_uj=funds,
         energy_max_uj=limit,
-        top_up=draw.random() < 0.5,
+        top_up=rng.random() < 0.5,
     )
     top_ups, in_flight, invoice = TopUps(job.ledger, accepts_jobs=True), [], 0
     for _ in range(300):
-        match draw.randrange(6):
+        match rng.randrange(6):
             case 0 | 1:
-                if held := job.purse.reserve(Amount(draw.randint(10, 3_000)), least=Amount(10)):
+                if held := job.purse.reserve(Amount(rng.randint(10, 3_000)), least=Amount(10)):
                     in_flight.append(held)
             case 2 if in_flight:
-                held = in_flight.pop(draw.randrange(len(in_flight)))
-                used = draw.randint(0, min(200, held.amount.energy_uj))
+                held = in_flight.pop(rng.randrange(len(in_flight)))
+                used = rng.randint(0, min(200, held.amount.energy_uj))
                 invoice += used
                 assert job.purse.pay(held, Amount(used)) == NOTHING
             case 3:
-                job.burn(draw.randint(0, 60))
+                job.burn(rng.randint(0, 60))
             case 4:
-                job.fund(job.entry, job.ledger.reward(1, "s", draw.randint(0, 30)))
+                job.fund(job.entry, job.ledger.reward(1, "s", rng.randint(0, 30)))
             case _:
                 job.settle(job.entry)
                 for credits in top_ups.refill([job.entry], {}, 0).values():
@@ -107,10 +107,13 @@ def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
     job.burn(10**9)
     assert limit is None or job.slot.burned + invoice <= limit
     job.ledger.close(1, job.slot)
-    books = job.ledger.statement(1)
+    statement = job.ledger.statement(1)
     assert invoice > 0
-    assert books.requests == job.entry.request_credits == (invoice if is_paid else 0)
-    assert books.leased + books.rewards == books.burned + books.requests + books.returned
+    assert statement.requests == job.entry.request_credits == (invoice if is_paid else 0)
+    assert (
+        statement.leased + statement.rewards
+        == statement.burned + statement.requests + statement.returned
+    )
     assert job.ledger.basic_income(["a"]) == 0
 
 
@@ -120,7 +123,7 @@ def test_node_keeps_funds_only_for_jobs_that_are_due(start_after_ns, refilled):
     job.burn(20)
     job.settle(job.entry)
     later = ProcessConfig(name="q", account="a", funds_uj=70, start_after_ns=start_after_ns)
-    entries = [job.entry, Entry(2, later, job.entry.admitted)]
+    entries = [job.entry, ProcessEntry(2, later, job.entry.admitted)]
     assert TopUps(job.ledger, accepts_jobs=True).refill(entries, {}, 0) == {1: refilled}
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
-from maxwell.market.book import COMMONS, FIRE, TREASURY, Book, Entry
+from maxwell.market.book import BURNED, COMMONS, TREASURY, BalanceBook, Entry
 from maxwell.market.ledger import Credits, Ledger
 from money.slots import FakeSlot
 
@@ -33,7 +33,7 @@ def leased(ledger: Ledger, credits: int = 60) -> FakeSlot:
     return slot
 
 
-def test_a_life(ledger: Ledger) -> None:
+def test_process_lifecycle_conserves_credits(ledger: Ledger) -> None:
     """Every credit is accounted for from admission to exit."""
     ledger.lease(1, "a", 60)
     ledger.admission(1, 4)
@@ -65,7 +65,7 @@ def test_a_life(ledger: Ledger) -> None:
     assert not ledger.is_leased(1)
 
 
-def test_settling_twice_books_nothing(ledger: Ledger) -> None:
+def test_settle_is_idempotent(ledger: Ledger) -> None:
     slot = leased(ledger)
     slot.spend("burned", 7)
     slot.spend("rent", 2)
@@ -77,7 +77,7 @@ def test_settling_twice_books_nothing(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("field", ["burned", "premium", "rent", "tax", "sent", "returned"])
-def test_a_slot_that_goes_backwards_is_a_bug(ledger: Ledger, field: str) -> None:
+def test_decreasing_slot_counter_raises(ledger: Ledger, field: str) -> None:
     slot = leased(ledger)
     slot.spend("burned" if field == "returned" else field, 5)
     if field == "returned":
@@ -97,7 +97,7 @@ def test_a_slot_that_goes_backwards_is_a_bug(ledger: Ledger, field: str) -> None
     assert ledger.totals([slot]) == before
 
 
-def test_a_slot_that_breaks_its_invariant_is_a_bug(ledger: Ledger) -> None:
+def test_inconsistent_slot_raises(ledger: Ledger) -> None:
     slot = leased(ledger)
     for bad in (
         replace(slot, purse=slot.purse + 1),
@@ -111,19 +111,19 @@ def test_a_slot_that_breaks_its_invariant_is_a_bug(ledger: Ledger) -> None:
             ledger.check([bad])
 
 
-def test_a_slot_with_credits_from_nowhere_is_a_bug(ledger: Ledger) -> None:
+def test_slot_with_ungranted_credits_raises(ledger: Ledger) -> None:
     slot = leased(ledger)
     slot.fund(1)
     with pytest.raises(InternalError, match="granted 60"):
         ledger.settle(1, slot)
-    stranger = FakeSlot(pid=9)
-    stranger.fund(1)
+    unleased = FakeSlot(pid=9)
+    unleased.fund(1)
     with pytest.raises(InternalError, match="without a lease"):
-        ledger.check([stranger])
+        ledger.check([unleased])
     ledger.check([FakeSlot(pid=9)])  # an unused slot needs no lease
 
 
-def test_uncollected_joules_are_not_money(ledger: Ledger) -> None:
+def test_uncollected_energy_burns_no_credits(ledger: Ledger) -> None:
     slot = leased(ledger, 10)
     slot.spend("burned", 25)
     assert (slot.burned, slot.uncollected_uj) == (10, 15)
@@ -132,7 +132,7 @@ def test_uncollected_joules_are_not_money(ledger: Ledger) -> None:
     assert ledger.totals([slot]).burned == 10
 
 
-def test_transfers_arrive_as_funds(ledger: Ledger) -> None:
+def test_transfer_funds_receiver(ledger: Ledger) -> None:
     one = leased(ledger)
     ledger.lease(2, "a", 5)
     two = FakeSlot(pid=2)
@@ -150,7 +150,7 @@ def test_transfers_arrive_as_funds(ledger: Ledger) -> None:
         ledger.transfer(1, 3, 1)
 
 
-def test_what_was_sent_and_never_booked_goes_back(ledger: Ledger) -> None:
+def test_unbooked_transfer_is_refunded_on_close(ledger: Ledger) -> None:
     slot = leased(ledger)
     slot.spend("sent", 20)
     slot.end()
@@ -158,7 +158,7 @@ def test_what_was_sent_and_never_booked_goes_back(ledger: Ledger) -> None:
     ledger.check([slot])
 
 
-def test_a_killed_cell_returns_what_its_slots_hold(ledger: Ledger) -> None:
+def test_killed_cell_balances_are_refunded(ledger: Ledger) -> None:
     slot = leased(ledger)
     slot.spend("burned", 10)
     slot.lock("escrow", 5)
@@ -168,7 +168,7 @@ def test_a_killed_cell_returns_what_its_slots_hold(ledger: Ledger) -> None:
     assert ledger.balance("a") == 90
 
 
-def test_a_process_without_a_slot_returns_everything(ledger: Ledger) -> None:
+def test_process_without_slot_is_fully_refunded(ledger: Ledger) -> None:
     ledger.lease(1, "a", 60)
     ledger.check(())
     assert ledger.totals(()).leased == 60
@@ -179,7 +179,7 @@ def test_a_process_without_a_slot_returns_everything(ledger: Ledger) -> None:
         ledger.lease(1, "a", 1)
 
 
-def test_rewards_stop_with_the_escrow(ledger: Ledger) -> None:
+def test_rewards_are_capped_by_escrow(ledger: Ledger) -> None:
     leased(ledger)
     assert ledger.reward(1, "s", 30) == 30
     assert ledger.reward(1, "s", 30) == 20
@@ -187,7 +187,7 @@ def test_rewards_stop_with_the_escrow(ledger: Ledger) -> None:
     assert ledger.sponsor_balance("s") == 0
 
 
-def test_refusals_book_nothing(ledger: Ledger) -> None:
+def test_rejected_operations_change_no_balance(ledger: Ledger) -> None:
     leased(ledger)
     before = ledger.totals(())
     for refused in (
@@ -214,7 +214,7 @@ def test_refusals_book_nothing(ledger: Ledger) -> None:
         ledger.lease_balance(2) if ledger.is_leased(2) else ledger.reward(2, "s", 1)
 
 
-def test_admission_comes_before_the_purse(ledger: Ledger) -> None:
+def test_admission_after_funding_is_rejected(ledger: Ledger) -> None:
     slot = leased(ledger)
     ledger.settle(1, slot)
     with pytest.raises(LedgerError, match="admitted already"):
@@ -258,7 +258,7 @@ def test_the_journal_replays_to_the_same_balances() -> None:
         TREASURY: 10,
         ("account", "a"): 72,
         ("lease", 1): 0,
-        FIRE: 11,
+        BURNED: 11,
         COMMONS: 7,
     }
     assert ledger.minted("budget") == 100
@@ -266,30 +266,30 @@ def test_the_journal_replays_to_the_same_balances() -> None:
 
 
 @pytest.mark.parametrize("amount", [-1, 1.0, "1", True, None])
-def test_amounts_are_whole_and_not_negative(amount: object) -> None:
-    book = Book()
+def test_amounts_must_be_non_negative_integers(amount: object) -> None:
+    book = BalanceBook()
     with pytest.raises(InternalError, match="not an amount"):
         book.mint(amount, kind="x")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     with pytest.raises(InternalError, match="not an amount"):
-        book.post(TREASURY, FIRE, amount, kind="x")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+        book.post(TREASURY, BURNED, amount, kind="x")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     assert book.minted == 0
 
 
-def test_insufficient_names_both_figures() -> None:
-    book = Book()
+def test_insufficient_funds_error_includes_both_amounts() -> None:
+    book = BalanceBook()
     book.mint(5, kind="x")
     with pytest.raises(InsufficientEnergy, match="holds 5 credits, 6 are needed"):
-        book.post(TREASURY, FIRE, 6, kind="burn")
+        book.post(TREASURY, BURNED, 6, kind="burn")
 
 
-def test_a_damaged_book_is_found() -> None:
+def test_check_detects_corrupt_balance() -> None:
     """`check` detects a balance that was modified without an entry."""
-    book = Book()
+    book = BalanceBook()
     book.mint(5, kind="x")
     balances: dict[object, int] = book._balances  # type: ignore[assignment]  # pyright: ignore
-    balances[FIRE] = 1
+    balances[BURNED] = 1
     with pytest.raises(InternalError, match="sums are off"):
         book.check()
-    balances[FIRE] = -1
+    balances[BURNED] = -1
     with pytest.raises(InternalError, match="negative"):
         book.check()

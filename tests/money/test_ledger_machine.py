@@ -22,7 +22,7 @@ ACCOUNTS = ("a", "b", "c")
 AMOUNTS = st.integers(0, 200) | st.integers(0, 2**64)
 
 
-class Economy(RuleBasedStateMachine):
+class LedgerStateMachine(RuleBasedStateMachine):
     """Drives the ledger alongside a reference model made of plain counters and fake slots."""
 
     @initialize(opening=st.integers(0, 10**6))
@@ -167,7 +167,7 @@ class Economy(RuleBasedStateMachine):
 
     @precondition(lambda self: self.slots)
     @rule(data=st.data(), killed=st.booleans())
-    def die(self, data: st.DataObject, killed: bool) -> None:
+    def exit_process(self, data: st.DataObject, killed: bool) -> None:
         pid = self.pick(data)
         slot = self.slots[pid]
         held = slot.purse + slot.escrow + slot.bond + self.pending[pid] + self.unbooked[pid]
@@ -181,7 +181,7 @@ class Economy(RuleBasedStateMachine):
         del self.unbooked[pid]
 
     @invariant()
-    def the_counts_agree(self) -> None:
+    def totals_match_model(self) -> None:
         if not hasattr(self, "ledger"):
             return
         self.ledger.check(self.slots)
@@ -207,7 +207,7 @@ def _spent(slot: FakeSlot) -> int:
     return slot.burned + slot.premium + slot.rent + slot.tax
 
 
-TestEconomy: Any = Economy.TestCase
+TestEconomy: Any = LedgerStateMachine.TestCase
 TestEconomy.settings = settings(
     max_examples=60, stateful_step_count=40, suppress_health_check=[HealthCheck.too_slow]
 )

@@ -15,10 +15,10 @@ from maxwell.market.mint import BudgetMint, PowerMint, open_books
 
 
 def ledger(*names: str) -> Ledger:
-    made = Ledger()
+    result = Ledger()
     for name in names:
-        made.open_account(name)
-    return made
+        result.open_account(name)
+    return result
 
 
 def fleet(node: dict[str, object], **tables: object) -> FleetConfig:
@@ -34,7 +34,7 @@ def fleet(node: dict[str, object], **tables: object) -> FleetConfig:
 NS = 1_000_000_000
 
 
-def test_a_second_of_power() -> None:
+def test_one_second_of_power_is_split_by_share() -> None:
     books = ledger("a", "b")
     mint = PowerMint(12_000, 2_000, {"a": 500_000, "b": 250_000})
     income = mint.epoch(books, elapsed_ns=10**9, system_uj=2_000_000)
@@ -50,7 +50,7 @@ def test_a_second_of_power() -> None:
     shares=st.lists(st.integers(0, 333_333), max_size=3),
     steps=st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 10**6)), max_size=20),
 )
-def test_epochs_add_up_to_the_whole(
+def test_epochs_sum_to_cumulative_total(
     power: int, idle: int, shares: list[int], steps: list[tuple[int, int]]
 ) -> None:
     """Per-epoch minting matches the cumulative formula and never exceeds the cap."""
@@ -69,7 +69,7 @@ def test_epochs_add_up_to_the_whole(
     assert sum(books.balance(name) for name in names) == books.minted("power")
 
 
-def test_a_system_that_draws_too_much_stops_the_mint_until_it_is_made_up_for() -> None:
+def test_system_energy_deficit_pauses_minting() -> None:
     books = ledger("a")
     mint = PowerMint(2_000, 1_000, {"a": 1_000_000})
     assert mint.epoch(books, elapsed_ns=10**9, system_uj=3_000_000) == {}
@@ -78,7 +78,7 @@ def test_a_system_that_draws_too_much_stops_the_mint_until_it_is_made_up_for() -
     assert mint.epoch(books, elapsed_ns=4 * 10**9, system_uj=0) == {"a": 1_000_000}
 
 
-def test_an_account_that_joins_late_is_paid_from_then_on() -> None:
+def test_new_share_is_not_retroactive() -> None:
     ledger = Ledger()
     mint = PowerMint(12_000, 2_000, {"first": 1_000_000})
     ledger.open_account("first")
@@ -92,7 +92,7 @@ def test_an_account_that_joins_late_is_paid_from_then_on() -> None:
     }
 
 
-def test_time_does_not_run_backwards() -> None:
+def test_decreasing_time_raises() -> None:
     mint = PowerMint(2_000, 1_000, {})
     mint.epoch(ledger(), elapsed_ns=10, system_uj=0)
     with pytest.raises(InternalError):
@@ -100,14 +100,14 @@ def test_time_does_not_run_backwards() -> None:
 
 
 @pytest.mark.parametrize("power", [0, 1_999, 2_000])
-def test_a_cap_below_idle_is_refused(power: int) -> None:
+def test_cap_not_above_idle_is_rejected(power: int) -> None:
     with pytest.raises(ConfigError, match=r"not above the node's idle power of 2 W") as caught:
         PowerMint(power, 2_000, {})
     assert caught.value.code == "MX1013"
 
 
 @pytest.mark.parametrize("shares", [{"a": 600_000, "b": 400_001}, {"a": -1}])
-def test_shares_beyond_the_whole_are_refused(shares: dict[str, int]) -> None:
+def test_invalid_shares_are_rejected(shares: dict[str, int]) -> None:
     with pytest.raises(ConfigError) as caught:
         PowerMint(2_000, 1_000, shares)
     assert caught.value.code == "MX1014"
@@ -136,17 +136,17 @@ def test_opening_under_a_power_cap() -> None:
         open_books(fleet({"power": "1 W"}), Ledger(), idle_power_mw=1_000)
 
 
-def test_a_budget_that_a_program_made_too_small() -> None:
+def test_budget_below_opening_funds_is_rejected() -> None:
     import msgspec
 
-    made = fleet({"budget": "10 J"})
-    node = msgspec.structs.replace(made.node, budget_uj=6_000_000)
+    result = fleet({"budget": "10 J"})
+    node = msgspec.structs.replace(result.node, budget_uj=6_000_000)
     with pytest.raises(ConfigError, match="6 J does not cover opening funds of 5 J") as caught:
-        open_books(msgspec.structs.replace(made, node=node), Ledger(), idle_power_mw=0)
+        open_books(msgspec.structs.replace(result, node=node), Ledger(), idle_power_mw=0)
     assert caught.value.code == "MX1010"
 
 
-def test_what_the_cap_allowed_is_power_times_time() -> None:
+def test_cap_total_is_power_times_time() -> None:
     ledger = Ledger()
     ledger.open_account("a")
     mint = PowerMint(1_234, 234, {"a": 1_000_000})

@@ -14,7 +14,7 @@ from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
-DAMAGE = """
+CORRUPTION_SCRIPT = """
 from maxwell.energy import attribution
 from maxwell.errors import InternalError
 from maxwell.market import ledger as ledgers, mint as mints, rewards
@@ -115,7 +115,7 @@ for check in (
 def test_every_invariant_is_checked_without_assertions() -> None:
     path = os.pathsep.join(str(REPOSITORY / folder) for folder in ("python", "tests"))
     done = subprocess.run(
-        [sys.executable, "-O", "-c", DAMAGE],
+        [sys.executable, "-O", "-c", CORRUPTION_SCRIPT],
         env={**os.environ, "PYTHONPATH": path},
         capture_output=True,
         text=True,

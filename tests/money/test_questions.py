@@ -26,15 +26,15 @@ def reward(resolver: str, **options: object) -> RewardConfig:
 
 
 def ledger(escrow: int, funds: int = 10_000) -> Ledger:
-    made = Ledger()
-    made.mint(escrow + 2 * funds, line="budget")
-    made.open_sponsor("s")
-    made.fund_sponsor("s", escrow)
-    made.open_account("a")
-    made.fund_account("a", 2 * funds)
+    result = Ledger()
+    result.mint(escrow + 2 * funds, line="budget")
+    result.open_sponsor("s")
+    result.fund_sponsor("s", escrow)
+    result.open_account("a")
+    result.fund_account("a", 2 * funds)
     for pid in (1, 2):
-        made.lease(pid, "a", funds)
-    return made
+        result.lease(pid, "a", funds)
+    return result
 
 
 def primes(escrow: int = 100_000, **options: object) -> tuple[QuestionBook, Ledger]:
@@ -57,7 +57,7 @@ def claim(book: QuestionBook, line: bytes, *, pid: int = 1, staked: int = STAKE)
     return found
 
 
-def test_a_true_claim_earns_its_surprise_and_a_false_one_loses_no_more_than_its_stake() -> None:
+def test_true_claim_earns_and_false_claim_loses_at_most_stake() -> None:
     book, books = primes()
     found = claim(book, b"1000003")
     prior = prime_prior(1_000_003)
@@ -65,12 +65,12 @@ def test_a_true_claim_earns_its_surprise_and_a_false_one_loses_no_more_than_its_
     # A probability of 1 - 2^-16 against a prior of 1 in 13.8 scores 3.79 bits.
     assert 3.7 < found.score.bits / ONE < 3.8
     assert found.score.paid_credits == gain_credits(KAPPA, found.score.bits) > 0
-    results, back = book.on_report(1, b"1000001", staked=STAKE, now_ns=0)
+    results, refund = book.on_report(1, b"1000001", staked=STAKE, now_ns=0)
     lost = only(results)
     assert isinstance(lost, Claim)
     assert not lost.holds
     assert 0 < lost.score.lost_credits <= STAKE
-    assert back == STAKE - lost.score.lost_credits
+    assert refund == STAKE - lost.score.lost_credits
     assert claim(book, b"999999 0.01").score.bits > 0
     books.check({})
 
@@ -80,10 +80,10 @@ def test_a_number_is_resolved_once() -> None:
     claim(book, b"1000003")
     before = books.sponsor_balance("s")
     for pid in (1, 2):
-        results, back = book.on_report(pid, b"1000003 0.5", staked=STAKE, now_ns=0)
+        results, refund = book.on_report(pid, b"1000003 0.5", staked=STAKE, now_ns=0)
         refused = only(results)
         assert isinstance(refused, RefusedClaim)
-        assert (refused.why, back) == ("resolved already", STAKE)
+        assert (refused.why, refund) == ("resolved already", STAKE)
     assert books.sponsor_balance("s") == before
 
 
@@ -111,30 +111,30 @@ def test_a_number_is_resolved_once() -> None:
         (b"4999", "not from 5000"),
     ],
 )
-def test_malformed_claims_are_refused_and_their_stake_goes_back(line: bytes, why: str) -> None:
+def test_malformed_claim_is_rejected_and_stake_refunded(line: bytes, why: str) -> None:
     book, books = primes(**{"from": 5000} if line == b"4999" else {})
-    results, back = book.on_report(1, line, staked=STAKE, now_ns=0)
+    results, refund = book.on_report(1, line, staked=STAKE, now_ns=0)
     refused = only(results)
     assert isinstance(refused, RefusedClaim)
     assert why in refused.why
-    assert back == STAKE
+    assert refund == STAKE
     assert books.sponsor_balance("s") == 100_000
 
 
-def test_claims_after_the_deadline_without_a_stake_or_without_an_escrow_are_refused() -> None:
+def test_late_unstaked_or_unfunded_claims_are_rejected() -> None:
     book, _ = primes(deadline="1 s")
-    results, back = book.on_report(1, b"7", staked=STAKE, now_ns=10**9)
+    results, refund = book.on_report(1, b"7", staked=STAKE, now_ns=10**9)
     assert [r.why for r in results if isinstance(r, RefusedClaim)] == ["after the deadline"]
-    assert back == STAKE
-    results, back = book.on_report(1, b"7", staked=STAKE - 1, now_ns=0)
+    assert refund == STAKE
+    results, refund = book.on_report(1, b"7", staked=STAKE - 1, now_ns=0)
     assert [r.why for r in results if isinstance(r, RefusedClaim)] == ["it came without its stake"]
     empty, _ = primes(escrow=0)
     assert not empty.hears_reports(1)
-    results, back = empty.on_report(1, b"7", staked=STAKE, now_ns=0)
+    results, refund = empty.on_report(1, b"7", staked=STAKE, now_ns=0)
     assert [r.why for r in results if isinstance(r, RefusedClaim)] == [
         "the sponsor's escrow is empty"
     ]
-    assert back == STAKE
+    assert refund == STAKE
 
 
 blocks = st.lists(
@@ -144,7 +144,7 @@ blocks = st.lists(
 
 
 @given(blocks=blocks, escrow=st.integers(0, 400_000))
-def test_a_block_is_bought_once_whoever_sells_it(
+def test_block_is_paid_once_across_processes(
     tmp_path_factory: pytest.TempPathFactory, blocks: list[tuple[int, int, int]], escrow: int
 ) -> None:
     """Total payments for a block never exceed the value of its best score, or the escrow.
@@ -178,7 +178,7 @@ def test_a_block_is_bought_once_whoever_sells_it(
     books.check({})
 
 
-def test_what_was_staked_and_never_booked_goes_back() -> None:
+def test_unposted_stake_is_refunded_on_close() -> None:
     """If a cell is killed before a stake is posted, the stake is refunded with the lease."""
     books = ledger(0)
     slot = FakeSlot(pid=1)
@@ -189,7 +189,7 @@ def test_what_was_staked_and_never_booked_goes_back() -> None:
     assert books.close(1, slot) == 10_000
 
 
-def test_a_stake_is_refused_beyond_the_lease_and_after_its_end() -> None:
+def test_stake_requires_open_lease_with_enough_credits() -> None:
     books = ledger(0)
     with pytest.raises(InsufficientEnergy):
         books.take_stake(1, 10_001)
@@ -209,7 +209,7 @@ def test_a_stake_is_refused_beyond_the_lease_and_after_its_end() -> None:
         (b"0101", {"alphabet": "01", "limit": 5}, ("has 4 symbols, limit is 5",)),
     ],
 )
-def test_texts_that_cannot_be_fed_are_refused(
+def test_invalid_stream_text_is_rejected(
     tmp_path: Path, content: bytes | None, options: dict[str, object], words: tuple[str, ...]
 ) -> None:
     if content is not None:

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from maxwell.config.records import RewardConfig
 from maxwell.errors import ConfigError, LedgerError
 from maxwell.market.ledger import Ledger
-from maxwell.market.lines import LineJoiner
+from maxwell.market.lines import LineSplitter
 from maxwell.market.primes import PRIME_BOUND, is_prime
 from maxwell.market.resolvers import LINE_BYTES_MAX, CallableResolver, build_resolver
-from maxwell.market.rewards import REFUSALS_EACH, REFUSALS_MAX, RewardBook
+from maxwell.market.rewards import REFUSALS_MAX, REFUSALS_PER_PROCESS_MAX, RewardBook
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -60,7 +60,7 @@ def book(
     return made, books
 
 
-def whys(made: RewardBook) -> list[str]:
+def rejection_reasons(made: RewardBook) -> list[str]:
     return [refusal.why for refusal in made.take_refusals()]
 
 
@@ -97,7 +97,7 @@ def test_known_large_primes() -> None:
     assert [is_prime(n) for n in (-7, 0, 1, 2)] == [False, False, False, True]
 
 
-def test_a_prime_is_paid_once_whoever_finds_it() -> None:
+def test_prime_is_paid_once_across_processes() -> None:
     made, books = book(reward("prime", {"from": 10, "to": 100}))
     (payout,) = made.on_report(1, b"11")
     assert (payout.process, payout.reward, payout.sponsor) == (1, "r", "s")
@@ -119,7 +119,7 @@ def test_a_prime_is_paid_once_whoever_finds_it() -> None:
         (b"9" * 5000, f"longer than {LINE_BYTES_MAX} bytes"),
     ):
         assert made.on_report(2, line) == []
-        assert whys(made) == [why], line
+        assert rejection_reasons(made) == [why], line
     assert made.on_report(2, b"13")[0].process == 2
     assert (made.results(1), made.results(2), made.results(3)) == (1, 1, 0)
     assert made.earned(1) == 10
@@ -134,20 +134,20 @@ def test_an_empty_escrow_closes_the_reward() -> None:
     assert paid == [10, 10, 5]
     assert not made.is_open(1)
     assert made.on_report(1, b"7") == []
-    assert whys(made) == ["the sponsor's escrow is empty"]
+    assert rejection_reasons(made) == ["the sponsor's escrow is empty"]
     assert books.lease_balance(1) == 25
     assert not made.is_open(9)  # not subscribed to any reward
 
 
-def test_a_result_that_could_not_be_paid_is_not_used_up() -> None:
+def test_unpaid_result_can_be_claimed_again() -> None:
     made, books = book(reward("prime"))
     books.close(1, None)
     assert made.on_report(1, b"2") == []
-    assert whys(made) == ["the process is dead"]
+    assert rejection_reasons(made) == ["the process is dead"]
     assert made.on_report(2, b"2")
 
 
-def test_primes_beyond_the_proof_are_a_config_error() -> None:
+def test_invalid_prime_range_is_rejected() -> None:
     for options in ({"to": PRIME_BOUND}, {"from": -1}, {"to": "1e9"}, {"to": 1.5}, {"to": True}):
         with pytest.raises(ConfigError) as caught:
             build_resolver("prime", options, what="r")
@@ -199,27 +199,27 @@ def test_baseline_direction_step_and_stream() -> None:
 def test_only_finite_numbers_count(text: bytes) -> None:
     made, _ = book(reward("regex", pattern=r"n=(.*)", direction="down"))
     assert made.on_output(1, "stdout", b"n=" + text + b"\n") == []
-    (why,) = whys(made)
+    (why,) = rejection_reasons(made)
     assert why.startswith("not a decimal number")
 
 
-def test_an_optional_group_that_took_no_part() -> None:
+def test_unmatched_optional_group_is_rejected() -> None:
     made, _ = book(reward("regex", pattern=r"n(?:=(\d+))?", direction="down"))
     assert made.on_output(1, "stdout", b"n\n") == []
-    assert whys(made) == ["not a decimal number: ''"]
+    assert rejection_reasons(made) == ["not a decimal number: ''"]
 
 
-def test_catastrophic_backtracking_is_given_up() -> None:
+def test_catastrophic_backtracking_times_out() -> None:
     made, _ = book(reward("regex", pattern=r"^((?:a|a|aa)+)+$(?<=1)", direction="down"))
     assert made.on_output(1, "stdout", b"a" * 4000 + b"b\n") == []
     # The search either fails quickly or times out; it never hangs or pays.
-    assert all("longer than" in why for why in whys(made))
+    assert all("longer than" in why for why in rejection_reasons(made))
 
 
 # Python functions.
 
 
-def test_a_callable() -> None:
+def test_callable_resolver_verdicts() -> None:
     def check(line: str) -> object:
         if line == "boom":
             raise ValueError("no\nsuch thing")
@@ -238,11 +238,11 @@ def test_a_callable() -> None:
         (b"no", "refused by the function"),
     ):
         assert made.on_report(1, line) == []
-        assert whys(made) == [why]
+        assert rejection_reasons(made) == [why]
     assert made.on_report(1, b"yes \xff")[0].line == "yes \ufffd"
 
 
-def test_a_function_beside_the_fleet_file(tmp_path: Path) -> None:
+def test_function_is_imported_from_fleet_directory(tmp_path: Path) -> None:
     (tmp_path / "neighbour.py").write_text("LIMIT = 3\n")
     (tmp_path / "checks.py").write_text(
         "import neighbour\ndef short(line):\n    return len(line) < neighbour.LIMIT\n"
@@ -271,7 +271,7 @@ def test_a_function_beside_the_fleet_file(tmp_path: Path) -> None:
         ("python:../x:f", "not a reference"),
     ],
 )
-def test_functions_that_cannot_be_had(reference: str, says: str, tmp_path: Path) -> None:
+def test_invalid_function_reference_is_rejected(reference: str, says: str, tmp_path: Path) -> None:
     (tmp_path / "broken.py").write_text("1 / 0\n")
     (tmp_path / "exits.py").write_text("raise ImportError('x')\n")
     (tmp_path / "good.py").write_text("VALUE = 1\n")
@@ -289,22 +289,22 @@ def test_functions_that_cannot_be_had(reference: str, says: str, tmp_path: Path)
 )
 def test_lines_do_not_depend_on_chunks(lines: list[bytes], cuts: random.Random) -> None:
     data = b"\n".join(lines)
-    joiner, joined = LineJoiner(), list[str]()
+    joiner, joined = LineSplitter(), list[str]()
     rest = data
     while rest:
         size = cuts.randint(1, len(rest))
         joined += joiner.feed(rest[:size])
         rest = rest[size:]
     joined += joiner.finish()
-    whole = data.split(b"\n")
-    if whole[-1] == b"":
-        whole.pop()
-    assert joined == [line.removesuffix(b"\r").decode(errors="replace") for line in whole]
+    expected = data.split(b"\n")
+    if expected[-1] == b"":
+        expected.pop()
+    assert joined == [line.removesuffix(b"\r").decode(errors="replace") for line in expected]
 
 
-def test_a_line_beyond_the_limit_cannot_pay_in_any_chunking() -> None:
+def test_overlong_line_is_dropped_for_any_chunk_size() -> None:
     for size in (1, 7, 4096, 5000):
-        joiner = LineJoiner()
+        joiner = LineSplitter()
         data = b"9" * 4097 + b"\n" + b"8" * 4096 + b"\r\n7\n" + b"6" * 9000
         lines: list[str] = []
         for start in range(0, len(data), size):
@@ -314,7 +314,7 @@ def test_a_line_beyond_the_limit_cannot_pay_in_any_chunking() -> None:
         assert joiner.too_long == 2
 
 
-def test_the_last_line_without_an_end_pays_at_the_finish() -> None:
+def test_unterminated_last_line_is_paid_on_finish() -> None:
     made, _ = book(reward("regex", WIRE))
     assert made.on_output(1, "stdout", b"wirelen = 1") == []
     assert made.on_output(1, "stdout", b"0") == []
@@ -339,7 +339,7 @@ def test_several_rewards_for_one_line() -> None:
     assert made.results(1) == 2
 
 
-def test_names_are_checked() -> None:
+def test_unknown_reward_or_sponsor_is_rejected() -> None:
     made, _ = book(reward("prime"))
     with pytest.raises(ConfigError, match="no reward 'x'"):
         made.subscribe(1, ["x"])
@@ -350,21 +350,21 @@ def test_names_are_checked() -> None:
     assert made.on_output(3, "stdout", b"2\n") == []
 
 
-def test_refusals_are_bounded_for_all_and_for_each() -> None:
+def test_rejection_buffer_has_total_and_per_process_limits() -> None:
     made = RewardBook([reward("prime")], ledger(), deterministic=True)
-    crowd = range(1, REFUSALS_MAX // REFUSALS_EACH + 2)
-    for process in crowd:
+    processes = range(1, REFUSALS_MAX // REFUSALS_PER_PROCESS_MAX + 2)
+    for process in processes:
         made.subscribe(process, ["r"])
-        for _ in range(REFUSALS_EACH + 5):
+        for _ in range(REFUSALS_PER_PROCESS_MAX + 5):
             made.on_report(process, b"4")
-    assert made.refusals_lost == 5 * len(crowd) + REFUSALS_EACH
+    assert made.refusals_lost == 5 * len(processes) + REFUSALS_PER_PROCESS_MAX
     assert len(made.take_refusals()) == REFUSALS_MAX
     assert made.on_report(1, b"4") == []
     assert len(made.take_refusals()) == 1
 
 
 @given(st.lists(st.binary(max_size=30), max_size=20), st.sampled_from(["prime", "regex"]))
-def test_any_bytes_conserve(lines: list[bytes], resolver: str) -> None:
+def test_arbitrary_output_conserves_credits(lines: list[bytes], resolver: str) -> None:
     """For arbitrary output, nothing raises and payouts equal the decrease in the escrow."""
     options: dict[str, object] = (
         {} if resolver == "prime" else {"pattern": "(.+)", "direction": "up"}

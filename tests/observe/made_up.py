@@ -94,7 +94,7 @@ def large_fleet(count: int, seed: int) -> list[Guest]:
     ]
 
 
-class MadeUpRun:
+class SyntheticRun:
     """Steps a fleet through its run and remembers what an observer sees."""
 
     def __init__(
@@ -389,7 +389,7 @@ def write_run(
     folder: Path, guests: list[Guest] | None = None, *, seconds: float = 75.0
 ) -> RunRecord:
     """Writes the events of a made-up run into a folder and returns its figures."""
-    run = MadeUpRun(guests, seconds=seconds)
+    run = SyntheticRun(guests, seconds=seconds)
     with EventLog(folder / "events.jsonl") as log:
         for _ in run.views(log):
             pass

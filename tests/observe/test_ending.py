@@ -7,7 +7,7 @@ import re
 import msgspec
 import pytest
 
-from maxwell.observe.ending import ending_lines
+from maxwell.observe.ending import exit_summary_lines
 from maxwell.observe.report import Report
 from maxwell.records.run import ProcessRecord
 from support.fleets import process, run
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.native
 
 def bill(module: str, funds: str) -> tuple[ProcessRecord, str]:
     report = run([process("guest", f"samples:{module}.wasm", funds=funds)], budget="5 J").report
-    return report.record.processes[0], ending_lines(report)[2]
+    return report.record.processes[0], exit_summary_lines(report)[2]
 
 
 @pytest.mark.parametrize(("module", "funds"), [("hello", "1 J"), ("hog", "100 mJ")])
@@ -45,7 +45,7 @@ def test_a_command_that_was_ended_early_has_something_left() -> None:
     report = run([process("guest", "samples:hog.wasm", funds="100 mJ")], budget="5 J").report
     command = msgspec.structs.replace(report.record.processes[0], metered_by="control group v2")
     record = msgspec.structs.replace(report.record, processes=(command,))
-    assert re.search(r"J\); [0-9.]+ (µ|m)J left; ", ending_lines(Report(record))[2])
+    assert re.search(r"J\); [0-9.]+ (µ|m)J left; ", exit_summary_lines(Report(record))[2])
 
 
 def test_who_was_never_placed_paid_nothing() -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
 from maxwell.observe.output import OPEN_FILES_MAX, OutputFiles
-from maxwell.records.folder import RunFolder, file_name, latest_run_folder, next_run_folder
+from maxwell.records.folder import RunDirectory, file_name, latest_run_directory, next_run_directory
 
 
 @given(name=st.text(min_size=1, max_size=40))
@@ -34,31 +34,31 @@ def test_different_names_are_different_files(first: str, second: str) -> None:
 def test_a_folder_that_cannot_be_made_is_a_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot write a run folder"):
-        RunFolder(tmp_path / "file" / "run").create()
+        RunDirectory(tmp_path / "file" / "run").create()
 
 
 def test_a_read_only_file_system_is_a_config_error() -> None:
     """Even root cannot create directories in `/proc`."""
     with pytest.raises(ConfigError, match="cannot write a run folder: /proc/maxwell-run"):
-        RunFolder(Path("/proc/maxwell-run")).create()
+        RunDirectory(Path("/proc/maxwell-run")).create()
 
 
 def test_runs_are_numbered_and_the_newest_is_found(tmp_path: Path) -> None:
     for number in (1, 2):
-        folder = next_run_folder(tmp_path, "fleet")
+        folder = next_run_directory(tmp_path, "fleet")
         assert folder.path.name == f"fleet-{number}"
         folder.create()
         folder.report.write_text("{}")
         os.utime(folder.report, (number, number))
-    assert latest_run_folder(tmp_path).path.name == "fleet-2"
+    assert latest_run_directory(tmp_path).path.name == "fleet-2"
 
 
 def test_runs_that_start_together_get_folders_of_their_own(tmp_path: Path) -> None:
     """Eight threads request ten directories each, and all are distinct."""
 
-    def ask(number: int) -> RunFolder:
+    def ask(number: int) -> RunDirectory:
         del number
-        return next_run_folder(tmp_path / "runs", "demo")
+        return next_run_directory(tmp_path / "runs", "demo")
 
     with ThreadPoolExecutor(8) as pool:
         folders = list(pool.map(ask, range(80)))
@@ -70,9 +70,9 @@ def test_runs_that_start_together_get_folders_of_their_own(tmp_path: Path) -> No
 def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
     """A second process is rejected only while the first holds the directory."""
     code = (
-        "import sys\nfrom pathlib import Path\nfrom maxwell.records.folder import RunFolder\n"
+        "import sys\nfrom pathlib import Path\nfrom maxwell.records.folder import RunDirectory\n"
         "from maxwell.errors import ConfigError\n"
-        "try:\n    RunFolder(Path(sys.argv[1])).create()\n"
+        "try:\n    RunDirectory(Path(sys.argv[1])).create()\n"
         "except ConfigError as error:\n    print(error.code, error)\n"
         "else:\n    print('free')\n"
     )
@@ -84,7 +84,7 @@ def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
             command, env=environment, capture_output=True, text=True, check=True
         ).stdout.strip()
 
-    ours = RunFolder(tmp_path / "run")
+    ours = RunDirectory(tmp_path / "run")
     ours.create()
     (ours.output / "a.stdout").write_text("ours")
     assert other() == f"MX1018 another run is writing to {tmp_path / 'run'}"
@@ -95,12 +95,12 @@ def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_name_of_any_kind_gives_a_plain_folder(tmp_path: Path) -> None:
-    assert next_run_folder(tmp_path, "my fleet").path.name == "my-fleet-1"
-    assert next_run_folder(tmp_path, "../x").path.parent == tmp_path
+    assert next_run_directory(tmp_path, "my fleet").path.name == "my-fleet-1"
+    assert next_run_directory(tmp_path, "../x").path.parent == tmp_path
 
 
 def test_an_earlier_run_is_named_before_it_is_replaced(tmp_path: Path) -> None:
-    folder = RunFolder(tmp_path / "run")
+    folder = RunDirectory(tmp_path / "run")
     assert folder.earlier_run_ns() is None
     folder.create()
     assert folder.earlier_run_ns() is None
@@ -112,12 +112,12 @@ def test_an_earlier_run_is_named_before_it_is_replaced(tmp_path: Path) -> None:
 def test_no_run_at_all_names_the_remedy(tmp_path: Path) -> None:
     for parent in (tmp_path, tmp_path / "absent"):
         with pytest.raises(ConfigError, match="no run: ") as error:
-            latest_run_folder(parent)
+            latest_run_directory(parent)
         assert "--run DIR" in (error.value.hint or "")
 
 
-def folder_at(path: Path) -> RunFolder:
-    folder = RunFolder(path)
+def folder_at(path: Path) -> RunDirectory:
+    folder = RunDirectory(path)
     folder.create()
     return folder
 

@@ -15,11 +15,11 @@ from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from maxwell.market.accounts import Credits
-from maxwell.observe.board import WIDTH, board_text
+from maxwell.observe.board import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
 from maxwell.serve.api import Node
 from maxwell.serve.days import Used
-from maxwell.serve.measured import AccountMeasure, Commits, Measured
+from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
 from serve.small_engine import process
 
 ODD = 'a"b\\c\nd}{=,é'
@@ -27,7 +27,7 @@ UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")
 COUNTS = ("cells", "processes", "warnings", "results", "calls", "windows", "info", "lost")
 
 
-def measured() -> Measured:
+def measured() -> MetricsSnapshot:
     node = Node(
         version="0.1.0",
         started_at="2026-01-01T00:00:00+00:00",
@@ -44,7 +44,7 @@ def measured() -> Measured:
         ended=3,
         state="/tmp",
     )
-    return Measured(
+    return MetricsSnapshot(
         node=node,
         parts_uj={"processes": 4_000_000, "idle": 2_000_000, "system": 500_000},
         unattributed_uj=-3,
@@ -56,8 +56,8 @@ def measured() -> Measured:
         endings={"finished": 2, "bankrupt": 0},
         cells_lost=1,
         warnings=4,
-        commits=Commits(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
-        accounts=[AccountMeasure(name=ODD, balance_credits=9, used=Used(energy_uj=1_500_000))],
+        commits=CommitMetrics(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
+        accounts=[AccountMetrics(name=ODD, balance_credits=9, used=Used(energy_uj=1_500_000))],
         processes=[process(ODD, 1, account=ODD), process("b", 2)],
     )
 
@@ -107,7 +107,7 @@ def test_transactions_are_a_histogram() -> None:
 
 
 def test_the_board_asks_for_what_there_is() -> None:
-    board = json.loads(board_text())
+    board = json.loads(dashboard_json())
     known = {sample.name for family in families().values() for sample in family.samples}
     taken: set[tuple[int, int]] = set()
     for panel in board["panels"]:

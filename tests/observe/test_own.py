@@ -12,7 +12,7 @@ import pytest
 
 from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 from maxwell.records.own import check_files
 from observe.made_up import write_run
 
@@ -72,7 +72,7 @@ def test_an_earlier_run_is_replaced_when_the_new_one_begins(
 ) -> None:
     make(tmp_path)
     before = snapshot(tmp_path)
-    folder = RunFolder(tmp_path)
+    folder = RunDirectory(tmp_path)
     folder.claim()
     folder.remove_unused()
     assert snapshot(tmp_path) == before
@@ -129,7 +129,7 @@ def test_a_file_of_the_users_is_named_and_nothing_changes(
     make(tmp_path)
     before = snapshot(tmp_path)
     with pytest.raises(ConfigError, match="run folder: ") as error:
-        RunFolder(tmp_path).create()
+        RunDirectory(tmp_path).create()
     assert error.value.code == "MX1020"
     assert repr(name) in error.value.message
     assert "move your files away" in (error.value.hint or "")
@@ -142,7 +142,7 @@ def test_a_link_in_the_place_of_output_is_not_followed(tmp_path: Path) -> None:
     folder.mkdir()
     (folder / "output").symlink_to(outside)
     with pytest.raises(ConfigError, match="'output'"):
-        RunFolder(folder).create()
+        RunDirectory(folder).create()
     assert (outside / "a.stdout").read_text() == "precious"
 
 
@@ -150,12 +150,12 @@ def test_files_of_two_runs_are_no_run(tmp_path: Path) -> None:
     finished(tmp_path)
     (tmp_path / "events.jsonl").write_bytes(FIRST)
     with pytest.raises(ConfigError, match=r"of another run than events.jsonl"):
-        RunFolder(tmp_path).create()
+        RunDirectory(tmp_path).create()
 
 
 def test_a_file_that_came_after_the_first_look_is_seen(tmp_path: Path) -> None:
     finished(tmp_path)
-    folder = RunFolder(tmp_path)
+    folder = RunDirectory(tmp_path)
     folder.claim()
     (tmp_path / "thesis.txt").write_text("precious")
     before = snapshot(tmp_path)
@@ -169,7 +169,7 @@ def test_a_folder_that_was_there_outlives_a_refused_run(tmp_path: Path) -> None:
         path = tmp_path / str(existed)
         if existed:
             path.mkdir()
-        folder = RunFolder(path)
+        folder = RunDirectory(path)
         folder.claim()
         folder.release()
         folder.remove_unused()

@@ -10,7 +10,7 @@ import pytest
 from maxwell.observe.history import History, read_history
 from maxwell.observe.prices import NAMED_MAX, prices_svg
 from maxwell.observe.report import Report
-from observe.made_up import MadeUpRun, large_fleet, write_run
+from observe.made_up import SyntheticRun, large_fleet, write_run
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,7 +49,7 @@ def test_a_hundred_processes_are_ten_names_and_a_count(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seconds", [0.1, 1.0])
 def test_a_run_without_history_is_an_empty_picture(seconds: float) -> None:
-    run = MadeUpRun(seconds=seconds)
+    run = SyntheticRun(seconds=seconds)
     for _ in run.views():
         pass
     ElementTree.fromstring(prices_svg(History(), run.record()))

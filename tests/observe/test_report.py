@@ -18,7 +18,7 @@ from maxwell.market.ledger import Credits
 from maxwell.observe.report import Report
 from maxwell.observe.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
-from observe.made_up import MadeUpRun
+from observe.made_up import SyntheticRun
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/report.schema.json"
 
@@ -28,7 +28,7 @@ names = st.text(min_size=1, max_size=20)
 
 
 def made_up_record() -> RunRecord:
-    run = MadeUpRun(seconds=20)
+    run = SyntheticRun(seconds=20)
     for _ in run.views():
         pass
     return run.record()

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from maxwell.observe.report import Report
-from maxwell.observe.sheet import as_text, sheet
+from maxwell.observe.sheet import escape_formula, sheet
 from observe.made_up import write_run
 from support.fleets import process, run
 
@@ -46,7 +46,7 @@ def test_texts_are_no_formulas_and_stay_in_their_cells(tmp_path: Path) -> None:
     rows = read(path)
     assert [row["reason"] for row in rows] == [*(f"'{text}" for text in odd[:7]), *odd[7:]]
     assert {row["bits_q32"] for row in rows} == {"-5"}, "a number stays one"
-    assert as_text("a=b") == "a=b"
+    assert escape_formula("a=b") == "a=b"
 
 
 def test_a_table_that_cannot_be_written_is_a_warning(tmp_path: Path) -> None:

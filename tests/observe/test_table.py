@@ -13,7 +13,7 @@ from maxwell.observe.report import Report
 from maxwell.observe.table import energy_line, live_table, report_table, run_line, summary
 from maxwell.observe.text import joules
 from maxwell.records.view import NodeView
-from observe.made_up import MadeUpRun, large_fleet
+from observe.made_up import SyntheticRun, large_fleet
 
 
 def rendered(renderable: RenderableType, width: int) -> list[str]:
@@ -23,8 +23,8 @@ def rendered(renderable: RenderableType, width: int) -> list[str]:
     return [line.rstrip() for line in capture.get().splitlines()]
 
 
-def view_after(epochs: int, run: MadeUpRun | None = None) -> NodeView:
-    views = (MadeUpRun() if run is None else run).views()
+def view_after(epochs: int, run: SyntheticRun | None = None) -> NodeView:
+    views = (SyntheticRun() if run is None else run).views()
     view = next(views)
     for _ in range(epochs - 1):
         view = next(views)
@@ -72,7 +72,7 @@ def test_the_live_table_keeps_its_shape(width: int) -> None:
     """Over a whole run every title and every column stays where it was in the first epoch."""
     heads: set[str] = set()
     shapes: set[int] = set()
-    for view in MadeUpRun(seconds=30).views():
+    for view in SyntheticRun(seconds=30).views():
         lines = rendered(live_table(view, [1, 2], width=width, rows_max=30), width)
         heads |= {line for line in lines if line.startswith("process")}
         shapes.add(len(lines))
@@ -92,7 +92,7 @@ def test_what_a_standard_terminal_shows() -> None:
 
 def test_a_purse_that_went_back_is_not_an_empty_one() -> None:
     """Finished processes show their refund; bankrupt ones show zero."""
-    run = MadeUpRun(seconds=30)
+    run = SyntheticRun(seconds=30)
     view = list(run.views())[-1]
     lines = rendered(live_table(view, [1], width=140, rows_max=30), 140)
     finished = next(p for p in view.processes if p.outcome == "finished" and p.returned_credits)
@@ -140,7 +140,7 @@ def test_no_figure_is_shown_that_is_noise(report: Report) -> None:
 
 
 def test_many_processes_are_the_busiest_and_a_count() -> None:
-    run = MadeUpRun(large_fleet(100, seed=1))
+    run = SyntheticRun(large_fleet(100, seed=1))
     lines = rendered(live_table(view_after(30, run), [1], width=100, rows_max=20), 100)
     assert sum(line.startswith("worker-") for line in lines) == 20
     assert any(line.startswith("… 80 more: ") for line in lines)
@@ -155,7 +155,7 @@ def test_the_report_fits(report: Report, width: int) -> None:
 
 
 def test_the_report_of_a_failed_conservation_says_so() -> None:
-    run = MadeUpRun(seconds=1)
+    run = SyntheticRun(seconds=1)
     for _ in run.views():
         pass
     failed = msgspec.structs.replace(run.record(), conservation_ok=False)

@@ -20,23 +20,23 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from maxwell.config import RequestConfig
-from maxwell.outbound.broker import Answer, Broker
+from maxwell.outbound.broker import Broker, RequestResult
 from maxwell.outbound.refused import ECONNREFUSED, EPROTO, ETIMEDOUT
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi"
 
 
-class Scripted:
+class ScriptedServer:
     """A server that replies to every request with fixed bytes and closes the connection."""
 
     def __init__(
         self,
-        answer: bytes,
+        response: bytes,
         host: str = "127.0.0.1",
         port: int = 0,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self.answer = answer
+        self.answer = response
         self.tls = tls
         self.seen: list[bytes] = []
         self.listener = socket.create_server((host, port))
@@ -56,12 +56,12 @@ class Scripted:
         if self.tls is not None:
             connection = self.tls.wrap_socket(connection, server_side=True)
         with connection:
-            asked = b""
-            while b"\r\n\r\n" not in asked and (part := connection.recv(65_536)):
-                asked += part
+            request = b""
+            while b"\r\n\r\n" not in request and (part := connection.recv(65_536)):
+                request += part
             # A client that rejects the certificate disconnects without sending a request.
-            if asked:
-                self.seen.append(asked)
+            if request:
+                self.seen.append(request)
                 connection.sendall(self.answer)
 
     def close(self) -> None:
@@ -70,30 +70,32 @@ class Scripted:
         self.listener.close()
 
 
-Serve = Callable[..., Scripted]
+Serve = Callable[..., ScriptedServer]
 
 
 @pytest.fixture
 def serve() -> Iterator[Serve]:
     with ExitStack() as open_servers:
 
-        def start(answer: bytes = OK, **where: object) -> Scripted:
-            server = Scripted(answer, **where)  # pyright: ignore[reportArgumentType]
+        def start(answer: bytes = OK, **where: object) -> ScriptedServer:
+            server = ScriptedServer(answer, **where)  # pyright: ignore[reportArgumentType]
             open_servers.callback(server.close)
             return server
 
         yield start
 
 
-def ask(url: str, *headers: str, method: str = "GET", timeout_s: float = 60) -> Answer:
+def send_request(
+    url: str, *headers: str, method: str = "GET", timeout_s: float = 60
+) -> RequestResult:
     rule = RequestConfig(
         name="api", url=url, local=True, timeout_ns=int(timeout_s * 1e9), methods=(method,)
     )
     broker = Broker({})
-    broker.ask(1, 1, [rule], "\n".join((f"{method} {url}", *headers)).encode())
+    broker.submit(1, 1, [rule], "\n".join((f"{method} {url}", *headers)).encode())
     select.select([broker], [], [], 120)
-    (answer,) = broker.take()
-    return answer
+    (response,) = broker.take_results()
+    return response
 
 
 @pytest.fixture
@@ -110,14 +112,16 @@ def named(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
     return answer_with
 
 
-def test_an_address_that_refuses_is_passed_over(serve: Serve, named: Callable[..., str]) -> None:
+def test_refused_connection_falls_back_to_next_address(
+    serve: Serve, named: Callable[..., str]
+) -> None:
     server = serve(host="127.0.0.3")
-    answer = ask(named(server.port, "127.0.0.1", "::1", "127.0.0.2", "127.0.0.3"))
-    assert (answer.errno, answer.data) == (0, b"200 OK\ncontent-length: 2\n\nhi")
+    response = send_request(named(server.port, "127.0.0.1", "::1", "127.0.0.2", "127.0.0.3"))
+    assert (response.errno, response.data) == (0, b"200 OK\ncontent-length: 2\n\nhi")
     assert b"host: several.example" in server.seen[0].lower()
 
 
-def test_an_address_that_says_nothing_is_not_waited_for(
+def test_unresponsive_address_falls_back_to_next_address(
     serve: Serve, named: Callable[..., str]
 ) -> None:
     """One listener's backlog is full, so connecting to it hangs past the request timeout."""
@@ -130,14 +134,14 @@ def test_an_address_that_says_nothing_is_not_waited_for(
             one.setblocking(False)
             one.connect_ex(("127.0.0.2", server.port))
         url = named(server.port, "127.0.0.2", "127.0.0.1")
-        assert ask(url).data.endswith(b"hi")
+        assert send_request(url).data.endswith(b"hi")
         assert len(server.seen) == 1
         url = named(server.port, "127.0.0.2")
-        assert ask(url, timeout_s=0.5).errno == ETIMEDOUT
+        assert send_request(url, timeout_s=0.5).errno == ETIMEDOUT
 
 
 @pytest.mark.parametrize(("name", "errno"), [("several.example", 0), ("other.example", EPROTO)])
-def test_the_certificate_is_of_the_name_whatever_the_address(
+def test_certificate_is_verified_against_hostname(
     serve: Serve,
     named: Callable[..., str],
     tmp_path: Path,
@@ -145,14 +149,14 @@ def test_the_certificate_is_of_the_name_whatever_the_address(
     name: str,
     errno: int,
 ) -> None:
-    server = serve(host="127.0.0.2", tls=certified(tmp_path, name))
+    server = serve(host="127.0.0.2", tls=server_tls_context(tmp_path, name))
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
-    answer = ask(named(server.port, "127.0.0.1", "127.0.0.2", scheme="https"))
-    assert answer.errno == errno
+    response = send_request(named(server.port, "127.0.0.1", "127.0.0.2", scheme="https"))
+    assert response.errno == errno
     assert len(server.seen) == (errno == 0)
 
 
-def certified(folder: Path, name: str) -> ssl.SSLContext:
+def server_tls_context(folder: Path, name: str) -> ssl.SSLContext:
     """Returns a server TLS context and writes its self-signed certificate to `own.pem`."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
@@ -172,45 +176,51 @@ def certified(folder: Path, name: str) -> ssl.SSLContext:
     return context
 
 
-def test_no_address_answers(serve: Serve, named: Callable[..., str]) -> None:
+def test_all_addresses_refusing_returns_econnrefused(
+    serve: Serve, named: Callable[..., str]
+) -> None:
     server = serve()
-    answer = ask(named(server.port, "127.0.0.2", "127.0.0.3"))
-    assert (answer.errno, answer.credits) == (ECONNREFUSED, 0)
+    response = send_request(named(server.port, "127.0.0.2", "127.0.0.3"))
+    assert (response.errno, response.credits) == (ECONNREFUSED, 0)
     assert not server.seen
 
 
 @pytest.mark.parametrize("status", ["100 Continue", "102 Processing", "103 Early Hints"])
-def test_an_interim_answer_is_not_the_answer(serve: Serve, status: str) -> None:
+def test_informational_responses_are_skipped(serve: Serve, status: str) -> None:
     early = f"HTTP/1.1 {status}\r\nlink: </a.css>\r\n\r\n".encode()
     server = serve(early * 3 + OK)
-    answer = ask(f"http://127.0.0.1:{server.port}/")
-    assert (answer.status, answer.data) == (200, b"200 OK\ncontent-length: 2\n\nhi")
+    response = send_request(f"http://127.0.0.1:{server.port}/")
+    assert (response.status, response.data) == (200, b"200 OK\ncontent-length: 2\n\nhi")
 
 
-def test_a_protocol_that_nobody_asked_for_is_an_error(serve: Serve) -> None:
+def test_unsolicited_upgrade_is_protocol_error(serve: Serve) -> None:
     server = serve(b"HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\n\r\n")
-    assert ask(f"http://127.0.0.1:{server.port}/").errno == EPROTO
+    assert send_request(f"http://127.0.0.1:{server.port}/").errno == EPROTO
 
 
 def test_repeated_headers_all_arrive(serve: Serve) -> None:
     server = serve(OK.replace(b"\r\n\r\n", b"\r\nset-cookie: a=1\r\nset-cookie: b=2\r\n\r\n"))
-    answer = ask(f"http://127.0.0.1:{server.port}/", "x-part: 1", "accept: a/b", "X-Part: 2")
+    response = send_request(
+        f"http://127.0.0.1:{server.port}/", "x-part: 1", "accept: a/b", "X-Part: 2"
+    )
     lines = server.seen[0].lower().split(b"\r\n")
     assert [line for line in lines if line.startswith(b"x-part")] == [b"x-part: 1", b"x-part: 2"]
     assert lines.count(b"accept: a/b") == 1
-    assert answer.data.startswith(b"200 OK\ncontent-length: 2\nset-cookie: a=1\nset-cookie: b=2\n")
+    assert response.data.startswith(
+        b"200 OK\ncontent-length: 2\nset-cookie: a=1\nset-cookie: b=2\n"
+    )
 
 
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n"
 
 
-def test_headers_are_true_of_a_body_that_was_put_together(serve: Serve) -> None:
+def test_chunked_response_headers_are_rewritten(serve: Serve) -> None:
     server = serve(
         CHUNKED + b"connection: close, X-Hop\r\nx-hop: 1\r\nkeep-alive: timeout=5\r\n"
         b"trailer: x-sum\r\nx-kept: 1\r\n\r\n3\r\nabc\r\n2;note=1\r\nde\r\n0\r\nx-sum: 1\r\n\r\n"
     )
-    answer = ask(f"http://127.0.0.1:{server.port}/")
-    assert answer.data == b"200 OK\ncontent-length: 5\nx-kept: 1\n\nabcde"
+    response = send_request(f"http://127.0.0.1:{server.port}/")
+    assert response.data == b"200 OK\ncontent-length: 5\nx-kept: 1\n\nabcde"
 
 
 @pytest.mark.parametrize(
@@ -222,16 +232,19 @@ def test_headers_are_true_of_a_body_that_was_put_together(serve: Serve) -> None:
         b"HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
     ],
 )
-def test_a_part_of_an_answer_is_none(serve: Serve, answer: bytes) -> None:
+def test_truncated_response_is_protocol_error(serve: Serve, answer: bytes) -> None:
     server = serve(answer)
-    assert ask(f"http://127.0.0.1:{server.port}/").errno == EPROTO
+    assert send_request(f"http://127.0.0.1:{server.port}/").errno == EPROTO
 
 
-def test_an_answer_without_a_length_ends_with_its_connection(serve: Serve) -> None:
+def test_response_without_length_is_read_until_close(serve: Serve) -> None:
     server = serve(b"HTTP/1.0 200 OK\r\n\r\nabc")
-    assert ask(f"http://127.0.0.1:{server.port}/").data == b"200 OK\n\nabc"
+    assert send_request(f"http://127.0.0.1:{server.port}/").data == b"200 OK\n\nabc"
 
 
-def test_a_head_has_no_body(serve: Serve) -> None:
+def test_head_response_has_no_body(serve: Serve) -> None:
     server = serve(CHUNKED + b"x-a: 1\r\n\r\n")
-    assert ask(f"http://127.0.0.1:{server.port}/", method="HEAD").data == b"200 OK\nx-a: 1\n\n"
+    assert (
+        send_request(f"http://127.0.0.1:{server.port}/", method="HEAD").data
+        == b"200 OK\nx-a: 1\n\n"
+    )

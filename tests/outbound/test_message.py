@@ -8,19 +8,19 @@ from hypothesis import strategies as st
 
 from maxwell.config import RequestConfig
 from maxwell.outbound import address
-from maxwell.outbound.message import parse_request, parse_target, write_answer
-from maxwell.outbound.refused import EACCES, EHOSTUNREACH, EINVAL, Refused
-from maxwell.outbound.rules import find_rule, price_credits, terms
+from maxwell.outbound.message import encode_response, parse_request, parse_target
+from maxwell.outbound.refused import EACCES, EHOSTUNREACH, EINVAL, OutboundError
+from maxwell.outbound.rules import find_rule, price_credits, reservation_terms
 
 RULE = RequestConfig(name="api", url="https://api.example.com/v1/", price_credits=100)
 
 
-def test_a_request_is_read() -> None:
+def test_request_is_parsed() -> None:
     request = parse_request(
         b"post HTTPS://API.example.com:443/v1/chat?k=1\r\nX-A:  b \nq: \n\nbody\r\n\r\nrest"
     )
     assert request.method == "POST"
-    assert request.target.shown == "https://api.example.com/v1/chat"
+    assert request.target.display_url == "https://api.example.com/v1/chat"
     assert request.target.path == "/v1/chat?k=1"
     assert request.headers == (("x-a", "b"), ("q", ""))
     assert request.body == b"body\r\n\r\nrest"
@@ -60,8 +60,8 @@ def test_a_request_without_an_empty_line_has_no_body() -> None:
         "GET http://exämple/".encode(),
     ],
 )
-def test_what_could_be_read_in_two_ways_is_refused(text: bytes) -> None:
-    with pytest.raises(Refused) as refused:
+def test_ambiguous_request_is_rejected(text: bytes) -> None:
+    with pytest.raises(OutboundError) as refused:
         parse_request(text)
     assert refused.value.errno == EINVAL
 
@@ -81,29 +81,29 @@ def test_what_could_be_read_in_two_ways_is_refused(text: bytes) -> None:
         ("https://evil.example/v1/?https://api.example.com/v1/", False),
     ],
 )
-def test_rules_are_by_place_and_path(url: str, allowed: bool) -> None:
+def test_rules_match_origin_and_path(url: str, allowed: bool) -> None:
     request = parse_request(f"GET {url}".encode())
     if allowed:
         assert find_rule([RULE], request) is RULE
         return
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(OutboundError) as refused:
         find_rule([RULE], request)
     assert refused.value.errno == EACCES
 
 
-def test_a_rule_without_a_last_slash_is_a_path_and_what_is_below() -> None:
+def test_rule_without_trailing_slash_matches_path_and_children() -> None:
     rule = RequestConfig(name="api", url="https://x.example/v1/chat")
     for path, allowed in (("chat", True), ("chat/a", True), ("chat?a", True), ("chatter", False)):
         request = parse_request(f"GET https://x.example/v1/{path}".encode())
         if allowed:
             assert find_rule([rule], request) is rule
         else:
-            with pytest.raises(Refused):
+            with pytest.raises(OutboundError):
                 find_rule([rule], request)
 
 
-def test_methods_are_the_rules() -> None:
-    with pytest.raises(Refused) as refused:
+def test_unlisted_method_is_rejected() -> None:
+    with pytest.raises(OutboundError) as refused:
         find_rule([RULE], parse_request(b"DELETE https://api.example.com/v1/x"))
     assert refused.value.errno == EACCES
 
@@ -138,40 +138,40 @@ def test_methods_are_the_rules() -> None:
         "168.63.129.16",
     ],
 )
-def test_local_addresses_are_refused_in_every_spelling(host: str) -> None:
-    with pytest.raises(Refused) as refused:
+def test_local_addresses_are_rejected_in_every_notation(host: str) -> None:
+    with pytest.raises(OutboundError) as refused:
         address.resolve(parse_target(f"http://{host}/"), local=False)
     assert refused.value.errno in (EACCES, EHOSTUNREACH)
 
 
-def test_one_local_address_among_others_refuses_the_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_with_any_local_address_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     def answers(*_: object, **__: object) -> list[tuple[object, ...]]:
         return [(2, 1, 6, "", ("8.8.8.8", 80)), (2, 1, 6, "", ("127.0.0.1", 80))]
 
     monkeypatch.setattr("socket.getaddrinfo", answers)
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(OutboundError) as refused:
         address.resolve(parse_target("http://rebind.example/"), local=False)
     assert refused.value.errno == EACCES
     assert address.resolve(parse_target("http://rebind.example/"), local=True)[0] == "8.8.8.8"
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_a_request_or_refused(data: bytes) -> None:
+def test_parser_handles_arbitrary_bytes(data: bytes) -> None:
     try:
         request = parse_request(data)
-    except Refused:
+    except OutboundError:
         return
     assert request.target.scheme in ("http", "https")
     assert all("\n" not in value and "\r" not in value for _, value in request.headers)
 
 
 @given(st.text(max_size=60))
-def test_no_url_leaves_its_rule(tail: str) -> None:
+def test_path_cannot_escape_rule_prefix(tail: str) -> None:
     """An allowed path stays under the rule's prefix after dot segments are resolved."""
     try:
         request = parse_request(b"GET https://api.example.com/v1/" + tail.encode())
         find_rule([RULE], request)
-    except Refused:
+    except OutboundError:
         return
     path = request.target.path.partition("?")[0]
     depth = 0
@@ -180,18 +180,18 @@ def test_no_url_leaves_its_rule(tail: str) -> None:
         assert depth >= 0
 
 
-def test_an_answer_is_written_and_its_head_is_bounded() -> None:
-    assert write_answer(200, "OK", {"A": "b"}, b"\n\nx") == b"200 OK\na: b\n\n\n\nx"
-    long = write_answer(200, "", {f"h{i}": "v" * 1000 for i in range(100)}, b"")
+def test_response_encoding_limits_header_size() -> None:
+    assert encode_response(200, "OK", {"A": "b"}, b"\n\nx") == b"200 OK\na: b\n\n\n\nx"
+    long = encode_response(200, "", {f"h{i}": "v" * 1000 for i in range(100)}, b"")
     assert len(long) < 17_000
 
 
-def test_prices_count_begun_kibibytes() -> None:
+def test_price_rounds_up_to_whole_kib() -> None:
     rule = RequestConfig(
         name="r", url="http://x.example/", price_credits=7, price_per_kib_credits=3
     )
     assert [price_credits(rule, n) for n in (0, 1, 1024, 1025)] == [7, 10, 10, 13]
-    agreed = terms([rule])
+    agreed = reservation_terms([rule])
     assert agreed is not None
     assert agreed["credits_per_request"] == 7
-    assert terms([]) is None
+    assert reservation_terms([]) is None

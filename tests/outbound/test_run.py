@@ -12,7 +12,7 @@ from maxwell.config import RequestConfig
 from maxwell.errors import ConfigError
 from maxwell.node.cells import batches_of
 from maxwell.node.wire import Message, encode_frame
-from maxwell.outbound.broker import Answer, Broker
+from maxwell.outbound.broker import Broker, RequestResult
 from outbound.conftest import Server
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
@@ -24,7 +24,9 @@ EMSGSIZE, EPROTO, ETIMEDOUT = 35, 65, 73
 FUNDS = 20_000_000
 
 
-def asker(request: bytes, *, length: int | None = None, room: int = 60_000, at: int = 0) -> bytes:
+def request_guest(
+    request: bytes, *, length: int | None = None, room: int = 60_000, at: int = 0
+) -> bytes:
     """Builds a guest that sends one request and prints the response or exits with the errno."""
     text = "".join(f"\\{byte:02x}" for byte in request)
     size = len(request) if length is None else length
@@ -47,7 +49,7 @@ def asker(request: bytes, *, length: int | None = None, room: int = 60_000, at: 
     )
 
 
-def ask(
+def run_request_guest(
     tmp_path: Path,
     module: bytes,
     url: str,
@@ -73,14 +75,16 @@ def ask(
     )
 
 
-def test_an_answer_arrives_and_is_paid(tmp_path: Path, server: Server) -> None:
+def test_response_is_delivered_and_billed(tmp_path: Path, server: Server) -> None:
     request = f"POST {server.url}/v1/chat?key=1\nx-own: 7\n\nhello".encode()
-    result = ask(tmp_path, asker(request), server.url, {"price_per_kib": "1 uJ"})
+    result = run_request_guest(
+        tmp_path, request_guest(request), server.url, {"price_per_kib": "1 uJ"}
+    )
     agent = result["agent"]
     assert (agent.outcome, agent.exit_code) == ("finished", 0)
-    said = result.output["agent", "stdout"]
-    assert said.startswith(b"200 OK\n")
-    assert said.endswith(b"\n\necho:hello")
+    stdout = result.output["agent", "stdout"]
+    assert stdout.startswith(b"200 OK\n")
+    assert stdout.endswith(b"\n\necho:hello")
     ((method, path, headers, body),) = server.seen
     assert (method, path, body) == ("POST", "/v1/chat?key=1", b"hello")
     assert headers["x-own"] == "7"
@@ -107,7 +111,7 @@ def test_an_answer_arrives_and_is_paid(tmp_path: Path, server: Server) -> None:
         ("/v1/chat", EACCES, False, {"methods": ["POST"]}),
     ],
 )
-def test_what_goes_wrong_is_an_errno(
+def test_failures_return_errno(
     tmp_path: Path,
     server: Server,
     path: str,
@@ -115,7 +119,9 @@ def test_what_goes_wrong_is_an_errno(
     reached: bool,
     rule: dict[str, object],
 ) -> None:
-    result = ask(tmp_path, asker(f"GET {server.url}{path}".encode()), server.url, rule)
+    result = run_request_guest(
+        tmp_path, request_guest(f"GET {server.url}{path}".encode()), server.url, rule
+    )
     agent = result["agent"]
     assert agent.exit_code == errno
     assert bool(server.seen) == reached
@@ -123,16 +129,18 @@ def test_what_goes_wrong_is_an_errno(
     assert agent.paid_credits + agent.returned_credits == FUNDS
 
 
-def test_a_redirect_is_an_answer(tmp_path: Path, server: Server) -> None:
-    result = ask(tmp_path, asker(f"GET {server.url}/v1/elsewhere".encode()), server.url)
+def test_redirect_is_not_followed(tmp_path: Path, server: Server) -> None:
+    result = run_request_guest(
+        tmp_path, request_guest(f"GET {server.url}/v1/elsewhere".encode()), server.url
+    )
     assert result.output["agent", "stdout"].startswith(b"302 Found\n")
     assert [path for _, path, _, _ in server.seen] == ["/v1/elsewhere"]
 
 
-def test_nobody_there(tmp_path: Path, server: Server) -> None:
+def test_refused_connection_is_not_billed(tmp_path: Path, server: Server) -> None:
     url = server.url
     server.server_close()
-    result = ask(tmp_path, asker(f"GET {url}/v1/chat".encode()), url)
+    result = run_request_guest(tmp_path, request_guest(f"GET {url}/v1/chat".encode()), url)
     assert result["agent"].exit_code == ECONNREFUSED
     assert result["agent"].request_credits == 0
 
@@ -140,34 +148,34 @@ def test_nobody_there(tmp_path: Path, server: Server) -> None:
 @pytest.mark.parametrize(
     ("module", "granted", "errno"),
     [
-        (asker(b"GET http://x.example/"), False, EACCES),
-        (asker(b"nonsense"), True, EINVAL),
-        (asker(b"", length=65_537), True, EMSGSIZE),
-        (asker(b"", length=-1), True, EMSGSIZE),
-        (asker(b"GET", at=131_070, length=3), True, EFAULT),
-        (asker(b"GET http://x.example/", room=-1), True, EFAULT),
+        (request_guest(b"GET http://x.example/"), False, EACCES),
+        (request_guest(b"nonsense"), True, EINVAL),
+        (request_guest(b"", length=65_537), True, EMSGSIZE),
+        (request_guest(b"", length=-1), True, EMSGSIZE),
+        (request_guest(b"GET", at=131_070, length=3), True, EFAULT),
+        (request_guest(b"GET http://x.example/", room=-1), True, EFAULT),
     ],
 )
 def test_bad_calls(tmp_path: Path, module: bytes, granted: bool, errno: int) -> None:
-    result = ask(tmp_path, module, "http://127.0.0.1:9", granted=granted)
+    result = run_request_guest(tmp_path, module, "http://127.0.0.1:9", granted=granted)
     assert result["agent"].exit_code == errno
 
 
-def test_a_purse_that_cannot_cover_the_worst_asks_nobody(tmp_path: Path, server: Server) -> None:
-    module = asker(f"GET {server.url}/v1/chat".encode())
-    result = ask(tmp_path, module, server.url, {"price": "19 J", "price_per_kib": "10 mJ"})
+def test_request_is_not_sent_without_funds_for_maximum_cost(tmp_path: Path, server: Server) -> None:
+    module = request_guest(f"GET {server.url}/v1/chat".encode())
+    result = run_request_guest(
+        tmp_path, module, server.url, {"price": "19 J", "price_per_kib": "10 mJ"}
+    )
     assert result["agent"].exit_code == EDQUOT
     assert not server.seen
 
 
-def test_a_process_that_ends_while_it_waits_pays_for_what_left(
-    tmp_path: Path, server: Server
-) -> None:
+def test_process_exiting_mid_request_is_billed(tmp_path: Path, server: Server) -> None:
     result = run(
         [
             process(
                 "agent",
-                write(tmp_path, "agent", asker(f"GET {server.url}/v1/hang".encode())),
+                write(tmp_path, "agent", request_guest(f"GET {server.url}/v1/hang".encode())),
                 funds="20 J",
                 requests=["api"],
                 deadline="1500 ms",
@@ -183,13 +191,13 @@ def test_a_process_that_ends_while_it_waits_pays_for_what_left(
     assert agent.paid_credits + agent.returned_credits == FUNDS
 
 
-def test_secrets_stay_with_the_operator(
+def test_secret_headers_are_injected_and_not_leaked(
     tmp_path: Path, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("API_KEY", "Bearer s3cret")
     rule = {"secret_headers": {"authorization": "API_KEY"}}
     request = f"GET {server.url}/v1/chat\nauthorization: mine".encode()
-    result = ask(tmp_path, asker(request), server.url, rule)
+    result = run_request_guest(tmp_path, request_guest(request), server.url, rule)
     assert server.seen[0][2]["authorization"] == "Bearer s3cret"
     everything = result.output["agent", "stdout"] + b"".join(
         path.read_bytes() for path in (tmp_path / "run").iterdir() if path.is_file()
@@ -197,14 +205,14 @@ def test_secrets_stay_with_the_operator(
     assert b"s3cret" not in everything
     monkeypatch.delenv("API_KEY")
     with pytest.raises(ConfigError, match="API_KEY") as error:
-        ask(tmp_path, asker(request), server.url, rule)
+        run_request_guest(tmp_path, request_guest(request), server.url, rule)
     assert error.value.code == "MX1016"
 
 
 def test_refused_in_a_deterministic_run(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="deterministic"):
         run(
-            [process("agent", write(tmp_path, "agent", asker(b"")), requests=["api"])],
+            [process("agent", write(tmp_path, "agent", request_guest(b"")), requests=["api"])],
             requests=[{"name": "api", "url": "http://x.example"}],
         )
 
@@ -225,7 +233,7 @@ def test_refused_in_a_deterministic_run(tmp_path: Path) -> None:
 def test_bad_rules_are_refused(tmp_path: Path, keys: dict[str, object], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         run(
-            [process("agent", write(tmp_path, "agent", asker(b"")), requests=["api"])],
+            [process("agent", write(tmp_path, "agent", request_guest(b"")), requests=["api"])],
             requests=[{"name": "api", "url": "http://x.example", **keys}],
             deterministic=False,
         )
@@ -253,17 +261,17 @@ def test_the_sample_program(tmp_path: Path, server: Server) -> None:
     assert result.output["agent", "stdout"].endswith(b'\n\necho:{"prompt": "hello"}')
 
 
-def test_a_slow_server_holds_no_thread_of_the_broker(server: Server) -> None:
+def test_slow_response_is_aborted_at_deadline(server: Server) -> None:
     """The deadline applies even after urllib3 drops its socket on `Connection: close`."""
     rule = RequestConfig(name="api", url=server.url, local=True, timeout_ns=300_000_000)
     broker = Broker({})
-    broker.ask(1, 1, [rule], f"GET {server.url}/v1/drip-and-close".encode())
+    broker.submit(1, 1, [rule], f"GET {server.url}/v1/drip-and-close".encode())
     (answer,) = wait_for(broker)
     assert answer.errno == ETIMEDOUT
     assert answer.bytes_in < 50, "it was cut long before the server was done"
 
 
-def test_who_waited_too_long_for_its_turn_is_not_sent_for_nobody(
+def test_request_that_times_out_in_queue_is_not_sent(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guest has already timed out, so sending its request would only waste credits."""
@@ -271,8 +279,8 @@ def test_who_waited_too_long_for_its_turn_is_not_sent_for_nobody(
     slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=300_000_000)
     hasty = RequestConfig(name="hasty", url=server.url, local=True, timeout_ns=1_000_000)
     broker = Broker({})
-    broker.ask(1, 1, [slow], f"GET {server.url}/v1/hang".encode())
-    broker.ask(2, 1, [hasty], f"GET {server.url}/v1/chat".encode())
+    broker.submit(1, 1, [slow], f"GET {server.url}/v1/hang".encode())
+    broker.submit(2, 1, [hasty], f"GET {server.url}/v1/chat".encode())
     answers = wait_for(broker)
     while len(answers) < 2:
         answers += wait_for(broker)
@@ -281,22 +289,25 @@ def test_who_waited_too_long_for_its_turn_is_not_sent_for_nobody(
     assert [path for _, path, _, _ in server.seen] == ["/v1/hang"]
 
 
-def test_a_secret_that_is_no_header_is_refused_and_not_shown(
+def test_invalid_secret_header_is_rejected_without_leaking(
     tmp_path: Path, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rule = {"secret_headers": {"authorization": "API_KEY"}}
     request = f"GET {server.url}/v1/chat".encode()
     monkeypatch.setenv("API_KEY", "s3cr\net")
     with pytest.raises(ConfigError) as error:
-        ask(tmp_path, asker(request), server.url, rule)
+        run_request_guest(tmp_path, request_guest(request), server.url, rule)
     assert error.value.code == "MX1016"
     assert "s3cr" not in str(error.value)
     monkeypatch.setenv("API_KEY", "s3cret\n")
-    assert ask(tmp_path, asker(request), server.url, rule)["agent"].exit_code == 0
+    assert (
+        run_request_guest(tmp_path, request_guest(request), server.url, rule)["agent"].exit_code
+        == 0
+    )
     assert server.seen[0][2]["authorization"] == "s3cret"
 
 
-def test_many_long_answers_fit_into_frames() -> None:
+def test_large_responses_are_split_across_frames() -> None:
     """Batches are also split by size, since sixteen 4 MiB responses exceed the frame limit."""
     messages: list[Message] = [
         {"op": "answer", "pid": 1, "id": n, "errno": 0, "data": bytes(4 << 20)} for n in range(16)
@@ -306,6 +317,6 @@ def test_many_long_answers_fit_into_frames() -> None:
     assert max(len(encode_frame(batch)) for batch in batches) < 16 << 20
 
 
-def wait_for(broker: Broker) -> list[Answer]:
+def wait_for(broker: Broker) -> list[RequestResult]:
     select.select([broker], [], [], 30)
-    return broker.take()
+    return broker.take_results()

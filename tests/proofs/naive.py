@@ -12,25 +12,25 @@ from typing import Any, TypeAlias
 
 from maxwell.proofs.model import Add, AvgPool, Conv2d, Dense, ProofModel, Requant, Table
 
-Cells: TypeAlias = dict[tuple[int, ...], int]
+Tensor: TypeAlias = dict[tuple[int, ...], int]
 
 
 def requantise(acc: int, requant: Requant, table: Table, channel: int) -> int:
-    many = requant.multipliers
-    m = many[channel % len(many)]
+    multipliers = requant.multipliers
+    m = multipliers[channel % len(multipliers)]
     unit: int = 2**requant.shift
     q = (acc * m + unit // 2) // unit
     assert q - table.q_lo >= 0
     return table.values[q - table.q_lo]
 
 
-def run_one(model: ProofModel, x: Any) -> list[Cells]:
+def run_one(model: ProofModel, x: Any) -> list[Tensor]:
     """Runs one inference; returns every tensor."""
     shapes = model.shapes()
     acc: int
-    tensors: list[Cells] = [{key: int(x[key]) for key in _keys(shapes[0])}]
+    tensors: list[Tensor] = [{key: int(x[key]) for key in _keys(shapes[0])}]
     for index, op in enumerate(model.ops):
-        made: Cells = {}
+        output: Tensor = {}
         source, shape = tensors[op.input], shapes[op.input]
         w: Any = model.weights[index]
         for key in _keys(shapes[index + 1]):
@@ -58,8 +58,8 @@ def run_one(model: ProofModel, x: Any) -> list[Cells]:
                 acc = op.scales[0] * source[key] + op.scales[1] * tensors[op.other][key]
             else:
                 acc = source[key]
-            made[key] = requantise(acc, op.requant, model.tables[op.requant.table], channel)
-        tensors.append(made)
+            output[key] = requantise(acc, op.requant, model.tables[op.requant.table], channel)
+        tensors.append(output)
     return tensors
 
 

@@ -17,7 +17,7 @@ Array = Any
 
 
 @dataclass
-class Recipe:
+class OnnxModelBuilder:
     """A fluent builder for ONNX test models."""
 
     shape: list[Any]
@@ -28,21 +28,21 @@ class Recipe:
     dtype: int = TensorProto.FLOAT
     output_dtype: int = TensorProto.FLOAT
 
-    def node(self, op: str, *inputs: str, to: str = "y", **attributes: Any) -> Recipe:
+    def node(self, op: str, *inputs: str, to: str = "y", **attributes: Any) -> OnnxModelBuilder:
         """Appends a node named `n_{to}` whose output is `to`."""
         self.nodes.append(helper.make_node(op, list(inputs), [to], name=f"n_{to}", **attributes))
         return self
 
-    def constant(self, name: str, values: Array) -> Recipe:
+    def constant(self, name: str, values: Array) -> OnnxModelBuilder:
         self.constants[name] = np.asarray(values)
         return self
 
-    def grid(self, name: str, scale: float, zero: int, dtype: str = "int8") -> Recipe:
+    def grid(self, name: str, scale: float, zero: int, dtype: str = "int8") -> OnnxModelBuilder:
         """Adds a scale `NAME_s` and a zero point `NAME_z`."""
         self.constant(f"{name}_s", np.float32(scale))
         return self.constant(f"{name}_z", np.asarray(zero, dtype))
 
-    def rounded(self, source: str, grid: str, to: str) -> Recipe:
+    def qdq(self, source: str, grid: str, to: str) -> OnnxModelBuilder:
         """Appends QuantizeLinear and DequantizeLinear."""
         self.node("QuantizeLinear", source, f"{grid}_s", f"{grid}_z", to=f"{to}_q")
         return self.node("DequantizeLinear", f"{to}_q", f"{grid}_s", f"{grid}_z", to=to)

@@ -14,7 +14,7 @@ import pytest
 
 from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
-from maxwell.proofs.arrays import ARRAY_BYTES_MAX, load_array, load_packed
+from maxwell.proofs.arrays import ARRAY_BYTES_MAX, load_array, load_npz_array
 
 __all__ = ["here", "maxwell"]
 
@@ -23,12 +23,12 @@ INT8 = str(Path(__file__).resolve().parents[2] / "examples/models/digits_mlp_int
 
 @pytest.mark.parametrize("dtype", ["<i2", ">i4", "i8", "u1", "u8", "f2", "f4", "<f8", "?"])
 @pytest.mark.parametrize("shape", [(3, 4, 5), (7,), (), (0, 3)])
-def test_what_numpy_writes_is_read(tmp_path: Path, dtype: str, shape: tuple[int, ...]) -> None:
+def test_numpy_files_round_trip(tmp_path: Path, dtype: str, shape: tuple[int, ...]) -> None:
     x = np.arange(int(np.prod(shape))).reshape(shape).astype(dtype)
     for name, y in (("c", x), ("f", np.asarray(x, order="F"))):
         np.save(tmp_path / "x.npy", y)
         np.savez_compressed(tmp_path / f"{name}.npz", other=np.zeros(9), x=y)
-        for read in (load_array(tmp_path / "x.npy"), load_packed(tmp_path / f"{name}.npz", "x")):
+        for read in (load_array(tmp_path / "x.npy"), load_npz_array(tmp_path / f"{name}.npz", "x")):
             assert read.dtype == x.dtype
             assert np.array_equal(read, x)
     with (tmp_path / "x.npy").open("wb") as file:
@@ -42,13 +42,13 @@ def header(shape: object, descr: str = "<f8", *, order: bool = False) -> bytes:
     return np.lib.format.magic(1, 0) + len(text).to_bytes(2, "little") + text.encode()
 
 
-def whole(x: Any, *, pickled: bool = False) -> bytes:
+def npy_bytes(x: Any, *, pickled: bool = False) -> bytes:
     file = io.BytesIO()
     np.lib.format.write_array(file, x, allow_pickle=pickled)
     return file.getvalue()
 
 
-GOOD = whole(np.zeros(100))
+GOOD = npy_bytes(np.zeros(100))
 BAD: dict[str, bytes] = {
     "empty": b"",
     "text": b"1 2 3",
@@ -57,11 +57,11 @@ BAD: dict[str, bytes] = {
     "negative": header((-1, 8)) + bytes(64),
     "a truth as a size": header("(True, 8)") + bytes(64),
     "cells of nothing": header((1 << 62,), "|V0"),
-    "texts": whole(np.array(["a" * 100])),
-    "records": whole(np.zeros(3, [("a", "i4"), ("b", "f4")])),
-    "complex": whole(np.zeros(3, complex)),
-    "dates": whole(np.zeros(3, "M8[s]")),
-    "objects": whole(np.asarray([{}], object), pickled=True),
+    "texts": npy_bytes(np.array(["a" * 100])),
+    "records": npy_bytes(np.zeros(3, [("a", "i4"), ("b", "f4")])),
+    "complex": npy_bytes(np.zeros(3, complex)),
+    "dates": npy_bytes(np.zeros(3, "M8[s]")),
+    "objects": npy_bytes(np.asarray([{}], object), pickled=True),
     "cut short": GOOD[:-1],
     "too long": GOOD + b"\0",
     "version 3": GOOD[:6] + b"\x03" + GOOD[7:],
@@ -71,14 +71,14 @@ BAD: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("data", BAD.values(), ids=BAD.keys())
-def test_whatever_lies_is_an_error(tmp_path: Path, data: bytes) -> None:
+def test_malformed_file_is_rejected(tmp_path: Path, data: bytes) -> None:
     plain, packed = tmp_path / "x.npy", tmp_path / "x.npz"
     plain.write_bytes(data)
     with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("x.npy", data)
     reads: list[Callable[[], object]] = [
         lambda: load_array(plain),
-        lambda: load_packed(packed, "x"),
+        lambda: load_npz_array(packed, "x"),
     ]
     for read in reads:
         with pytest.raises(ProofError) as caught:
@@ -94,7 +94,7 @@ def sparse(path: Path, cells: int) -> None:
         file.truncate(len(head) + 8 * cells)
 
 
-def test_what_is_too_large_is_refused_before_it_is_read(tmp_path: Path) -> None:
+def test_oversized_array_is_rejected_before_reading(tmp_path: Path) -> None:
     sparse(tmp_path / "x.npy", ARRAY_BYTES_MAX // 8 + 1)
     with pytest.raises(ProofError) as caught:
         load_array(tmp_path / "x.npy")
@@ -103,12 +103,12 @@ def test_what_is_too_large_is_refused_before_it_is_read(tmp_path: Path) -> None:
     np.savez_compressed(tmp_path / "x.npz", x=zeros)
     assert (tmp_path / "x.npz").stat().st_size < 10_000, "a thousandfold"
     with pytest.raises(ProofError) as caught:
-        load_packed(tmp_path / "x.npz", "x", bytes_max=(4 << 20) - 1)
+        load_npz_array(tmp_path / "x.npz", "x", bytes_max=(4 << 20) - 1)
     assert caught.value.code == "MX1705"
-    assert load_packed(tmp_path / "x.npz", "x", bytes_max=4 << 20).size == zeros.size
+    assert load_npz_array(tmp_path / "x.npz", "x", bytes_max=4 << 20).size == zeros.size
 
 
-def test_an_archive_that_lies_about_an_array_is_an_error(tmp_path: Path) -> None:
+def test_archive_with_wrong_size_is_rejected(tmp_path: Path) -> None:
     """The zip central directory first understates and then overstates the array's size."""
     path = tmp_path / "x.npz"
     np.savez(path, x=np.zeros(1_000))
@@ -117,14 +117,14 @@ def test_an_archive_that_lies_about_an_array_is_an_error(tmp_path: Path) -> None
     for size in (100, 1 << 30):
         path.write_bytes(data[:at] + size.to_bytes(4, "little") + data[at + 4 :])
         with pytest.raises(ProofError):
-            load_packed(path, "x")
+            load_npz_array(path, "x")
     path.write_bytes(data)
     with pytest.raises(ProofError) as caught:
-        load_packed(path, "y")
+        load_npz_array(path, "y")
     assert "'y'" in caught.value.message
 
 
-def test_what_is_no_regular_file_is_not_waited_for(tmp_path: Path) -> None:
+def test_non_regular_file_is_rejected_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "x.npy")
     for path in (tmp_path / "x.npy", tmp_path):
         with pytest.raises(ProofError):
@@ -132,7 +132,7 @@ def test_what_is_no_regular_file_is_not_waited_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("option", ["input", "calibration"])
-def test_the_command_line_measures_too(
+def test_cli_enforces_array_size_limit(
     maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch, option: str
 ) -> None:
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(here / "data"))

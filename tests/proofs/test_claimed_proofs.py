@@ -51,7 +51,7 @@ def _hidden(header: bytes) -> bytes:
     return header[:4] + b"\x02" + header[5:]
 
 
-def test_the_proof_of_the_claim_is_paid_once(model: Model) -> None:
+def test_claim_with_matching_proof_is_paid_once(model: Model) -> None:
     made, proof = honest(model, 1)
     order = replace(
         ORDER,
@@ -66,7 +66,7 @@ def test_the_proof_of_the_claim_is_paid_once(model: Model) -> None:
         payments.accept(signed, order, epoch=5, verify=proof.verify_claim)
 
 
-def test_a_true_proof_of_something_else_is_refused(model: Model) -> None:
+def test_valid_proof_of_other_inference_is_rejected(model: Model) -> None:
     made, proof = honest(model, 1)
     _, other = honest(model, 2)
     # This proof is bound to the right claim but covers a different input.

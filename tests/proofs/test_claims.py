@@ -44,7 +44,7 @@ def public(key: Ed25519PrivateKey) -> bytes:
 
 
 def statement(**changes: Any) -> MeterStatement:
-    usual = MeterStatement(
+    baseline = MeterStatement(
         process_id=process_id(public(PROCESS)),
         slice_id=17,
         epoch=4,
@@ -53,12 +53,12 @@ def statement(**changes: Any) -> MeterStatement:
         energy_lo_uj=900,
         energy_hi_uj=1_100,
     )
-    return replace(usual, **changes)
+    return replace(baseline, **changes)
 
 
 def claim(meter: MeterStatement | None = None, **changes: Any) -> Claim:
     data, signature = sign_meter(statement() if meter is None else meter, NODE)
-    usual = Claim(
+    baseline = Claim(
         version=1,
         cluster_id=b"c" * 32,
         node_key=public(NODE),
@@ -76,7 +76,7 @@ def claim(meter: MeterStatement | None = None, **changes: Any) -> Claim:
         tier="T0",
         expires_epoch=9,
     )
-    return replace(usual, **changes)
+    return replace(baseline, **changes)
 
 
 ORDER = Order(
@@ -95,7 +95,9 @@ ORDER = Order(
 )
 
 
-def refused(signed: SignedClaim, code: str, *, order: Order = ORDER, epoch: int = 5) -> ProofError:
+def assert_rejected(
+    signed: SignedClaim, code: str, *, order: Order = ORDER, epoch: int = 5
+) -> ProofError:
     payments = Payments()
     with pytest.raises(ProofError) as caught:
         payments.accept(signed, order, epoch=epoch)
@@ -128,10 +130,10 @@ def test_another_run_of_the_same_input_is_not_paid_again() -> None:
 def test_a_claim_expires_with_the_earlier_of_claim_and_order() -> None:
     signed = SignedClaim.sign(claim(), PROCESS)
     assert Payments().accept(signed, ORDER, epoch=8)
-    refused(signed, "MX1713", epoch=9)
+    assert_rejected(signed, "MX1713", epoch=9)
     soon = SignedClaim.sign(claim(expires_epoch=5), PROCESS)
     assert Payments().accept(soon, ORDER, epoch=5)
-    refused(soon, "MX1713", epoch=6)
+    assert_rejected(soon, "MX1713", epoch=6)
 
 
 @pytest.mark.parametrize(
@@ -147,55 +149,57 @@ def test_a_claim_expires_with_the_earlier_of_claim_and_order() -> None:
         ("price_ppm", 1_200_001),
     ],
 )
-def test_a_claim_about_something_else_is_refused(field: str, value: Any) -> None:
+def test_mismatched_claim_is_rejected(field: str, value: Any) -> None:
     """The signature is valid, but the claim does not match the order."""
-    refused(SignedClaim.sign(claim(**{field: value}), PROCESS), "MX1712")
+    assert_rejected(SignedClaim.sign(claim(**{field: value}), PROCESS), "MX1712")
 
 
 def test_another_process_cannot_claim() -> None:
     """Another process can use neither its own meter statement nor a copied one."""
     mine = statement(process_id=process_id(public(OTHER)))
     own = claim(mine, process_key=public(OTHER))
-    assert "process" in refused(SignedClaim.sign(own, OTHER), "MX1712").message
+    assert "process" in assert_rejected(SignedClaim.sign(own, OTHER), "MX1712").message
     stolen = claim(process_key=public(OTHER))
-    assert "another process" in refused(SignedClaim.sign(stolen, OTHER), "MX1712").message
+    assert "another process" in assert_rejected(SignedClaim.sign(stolen, OTHER), "MX1712").message
 
 
-def test_the_nonce_is_the_node_s_word() -> None:
+def test_nonce_must_match_order() -> None:
     other_nonce = claim(statement(nonce=b"x" * 32))
-    assert "nonce" in refused(SignedClaim.sign(other_nonce, PROCESS), "MX1712").message
+    assert "nonce" in assert_rejected(SignedClaim.sign(other_nonce, PROCESS), "MX1712").message
 
 
-def test_joules_are_the_node_s_word() -> None:
+def test_meter_statement_cannot_be_forged() -> None:
     """A process cannot inflate its energy reading or substitute another node's key."""
     data, _ = sign_meter(statement(energy_hi_uj=10**9), NODE)
     forged = claim(meter=None)
     forged = replace(forged, meter=data)
-    assert "node's signature" in refused(SignedClaim.sign(forged, PROCESS), "MX1711").message
+    assert (
+        "node's signature" in assert_rejected(SignedClaim.sign(forged, PROCESS), "MX1711").message
+    )
     data, signature = sign_meter(statement(), OTHER)
     hired = replace(claim(), node_key=public(OTHER), meter=data, meter_signature=signature)
-    assert "node" in refused(SignedClaim.sign(hired, PROCESS), "MX1712").message
+    assert "node" in assert_rejected(SignedClaim.sign(hired, PROCESS), "MX1712").message
 
 
 def test_a_statement_cannot_be_used_as_a_claim() -> None:
     """Domain separation keeps a meter statement's signature from being valid for a claim."""
     data, signature = sign_meter(statement(), NODE)
-    refused(SignedClaim(claim=data, signature=signature), "MX1711")
+    assert_rejected(SignedClaim(claim=data, signature=signature), "MX1711")
 
 
 def test_a_claim_signed_by_another_key_is_refused() -> None:
     signed = SignedClaim.sign(claim(), PROCESS)
     forged = OTHER.sign(b"maxwell claim v1\0" + signed.claim)
-    refused(replace(signed, signature=forged), "MX1711")
+    assert_rejected(replace(signed, signature=forged), "MX1711")
     with pytest.raises(ProofError, match="another process's key"):
         SignedClaim.sign(claim(), OTHER)
 
 
 @pytest.mark.parametrize("tier", [Tier.SUCCINCT, Tier.ZERO_KNOWLEDGE])
-def test_tiers_with_a_proof_need_one_that_holds(tier: Tier) -> None:
+def test_proof_tiers_require_valid_proof(tier: Tier) -> None:
     order = replace(ORDER, tier=tier)
     signed = SignedClaim.sign(claim(tier=tier.value), PROCESS)
-    refused(signed, "MX1706", order=order)
+    assert_rejected(signed, "MX1706", order=order)
     seen: list[Claim] = []
     payments = Payments()
 
@@ -222,14 +226,14 @@ def test_every_changed_byte_of_a_signed_claim_is_refused() -> None:
 
 
 def test_every_field_is_in_the_digest() -> None:
-    usual = claim()
-    digests = {usual.digest()}
+    baseline = claim()
+    digests = {baseline.digest()}
     for item in fields(Claim):
-        value = getattr(usual, item.name)
+        value = getattr(baseline, item.name)
         changed = value + 1 if isinstance(value, int) else value[:-1] + (
             b"\xff" if isinstance(value, bytes) else "2"
         )  # fmt: skip
-        digests.add(replace(usual, **{item.name: changed}).digest())
+        digests.add(replace(baseline, **{item.name: changed}).digest())
     assert len(digests) == len(fields(Claim)) + 1
 
 
@@ -270,7 +274,7 @@ def test_malformed_claims_are_refused_even_when_signed(case: str) -> None:
     data = MALFORMED[case](claim().encode())
     assert data != claim().encode()
     signature = PROCESS.sign(b"maxwell claim v1\0" + data)
-    refused(SignedClaim(claim=data, signature=signature), "MX1711")
+    assert_rejected(SignedClaim(claim=data, signature=signature), "MX1711")
 
 
 @settings(
@@ -280,7 +284,7 @@ def test_malformed_claims_are_refused_even_when_signed(case: str) -> None:
     suppress_health_check=[HealthCheck.too_slow],
 )
 @given(st.binary(max_size=200))
-def test_any_bytes_end_in_a_claim_or_an_error(data: bytes) -> None:
+def test_arbitrary_bytes_raise_proof_error(data: bytes) -> None:
     with pytest.raises(ProofError):
         SignedClaim.decode(data)
 
@@ -299,7 +303,7 @@ def test_commitments_hide_and_bind() -> None:
     assert len(seen) == 4 + X.size
 
 
-def test_nullifiers_are_apart() -> None:
+def test_nullifier_depends_on_every_input() -> None:
     parts = [MODEL, ORDER.input_commitment, BUYER_NONCE]
     seen = {nullifier(*parts)}
     for index in range(3):

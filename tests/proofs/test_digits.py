@@ -50,14 +50,14 @@ def test_quantised_accuracy_is_within_one_point_of_the_float_model(name: str) ->
 
 
 @pytest.mark.parametrize("name", FLOAT)
-def test_the_flow_before_rounding_is_the_onnx_model(name: str) -> None:
+def test_float_ir_matches_onnxruntime(name: str) -> None:
     """The floating-point evaluation used for calibration matches onnxruntime."""
     x, _ = images()
     flow = build(read_onnx(MODELS / f"{name}.onnx"))
     np.testing.assert_allclose(run_real(flow, x), with_onnxruntime(name, x), atol=1e-4)
 
 
-def test_a_model_that_another_quantiser_wrote_gives_its_outputs() -> None:
+def test_externally_quantised_model_matches_reference() -> None:
     """For a model quantised by onnxruntime, nearly all outputs match and the rest differ by 1."""
     x, _ = images()
     path = MODELS / "digits_mlp_int8.onnx"
@@ -70,7 +70,7 @@ def test_a_model_that_another_quantiser_wrote_gives_its_outputs() -> None:
     assert (off == 0).mean() >= 0.99
 
 
-def test_the_models_have_a_fixed_meaning() -> None:
+def test_import_is_deterministic() -> None:
     """Importing must be deterministic because the digest covers the resulting integers."""
     one, other = (
         load_onnx(MODELS / "digits_cnn.onnx", calibration=calibration()) for _ in range(2)

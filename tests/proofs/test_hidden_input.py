@@ -79,14 +79,14 @@ def opening_of(proof: Proof) -> InputOpening:
     return proof.opening
 
 
-def refused(code: str, attempt: Any, *arguments: Any, **named: Any) -> ProofError:
+def assert_rejected(code: str, attempt: Any, *arguments: Any, **named: Any) -> ProofError:
     with pytest.raises(ProofError) as caught:
         attempt(*arguments, **named)
     assert caught.value.code == code
     return caught.value
 
 
-def test_it_convinces_and_goes_through_a_file(
+def test_proof_verifies_and_round_trips(
     model: Model, network: Network, x: Any, proof: Proof, tmp_path: Path
 ) -> None:
     proof.verify(model, context=b"c")
@@ -98,11 +98,11 @@ def test_it_convinces_and_goes_through_a_file(
     loaded.verify(model.digest, context=b"c")
     assert (loaded.input, loaded.opening) == (b"", None)
     assert (loaded.input_commitment, loaded.batch) == (proof.input_commitment, 2)
-    refused("MX1717", lambda: loaded.input_ints)
+    assert_rejected("MX1717", lambda: loaded.input_ints)
     assert "hidden: " + proof.input_commitment.hex() in proof._repr_html_()  # pyright: ignore[reportPrivateUsage]
 
 
-def test_what_is_bound_is_bound(model: Model, x: Any, proof: Proof) -> None:
+def test_modified_statement_is_rejected(model: Model, x: Any, proof: Proof) -> None:
     """Verification fails if the commitment, output, batch, context or input visibility changes."""
     other = model.prove(x, context=b"c", hide_input=True)
     for changed in (
@@ -113,13 +113,15 @@ def test_what_is_bound_is_bound(model: Model, x: Any, proof: Proof) -> None:
         replace(proof, batch=1, output=proof.output[: len(proof.output) // 2]),
         replace(proof, input=backend.to_bytes(x), input_commitment=b""),
     ):
-        refused("MX1706", changed.verify, model, context=b"c")
-    refused("MX1706", proof.verify, model, context=b"d")
+        assert_rejected("MX1706", changed.verify, model, context=b"c")
+    assert_rejected("MX1706", proof.verify, model, context=b"d")
     shown = model.prove(x, context=b"c")
-    refused("MX1706", replace(shown, input_commitment=bytes(32)).verify, model, context=b"c")
+    assert_rejected(
+        "MX1706", replace(shown, input_commitment=bytes(32)).verify, model, context=b"c"
+    )
 
 
-def test_the_file_does_not_have_the_input(model: Model, network: Network, tmp_path: Path) -> None:
+def test_file_does_not_contain_input(model: Model, network: Network, tmp_path: Path) -> None:
     """No distinctive run of four input values appears in the proof file."""
     shape = network.proof_model.input_shape
     x = random_input(network.proof_model, np.random.default_rng(7), 16)
@@ -142,7 +144,7 @@ def test_the_file_does_not_have_the_input(model: Model, network: Network, tmp_pa
     assert opening_of(proof).seed not in hidden
 
 
-def test_two_proofs_of_one_input_have_nothing_in_common(model: Model, x: Any) -> None:
+def test_proofs_of_same_input_are_randomised(model: Model, x: Any) -> None:
     one, two = (model.prove(x, hide_input=True) for _ in range(2))
     assert opening_of(one).seed != opening_of(two).seed
     assert one.output == two.output
@@ -155,9 +157,7 @@ def test_two_proofs_of_one_input_have_nothing_in_common(model: Model, x: Any) ->
     assert len(common) < len(windows) // 20
 
 
-def test_every_part_of_a_file_is_needed_as_it_is(
-    model: Model, proof: Proof, tmp_path: Path
-) -> None:
+def test_tampered_file_is_rejected(model: Model, proof: Proof, tmp_path: Path) -> None:
     """Flips bits throughout the file, then adds, removes and alters CBOR fields."""
     path = tmp_path / "p.bin"
     proof.save(path)
@@ -167,7 +167,7 @@ def test_every_part_of_a_file_is_needed_as_it_is(
     tail = rng.integers(200, len(data), 200)
     for place in [*head, *map(int, tail)]:
         path.write_bytes(data[:place] + bytes([data[place] ^ 1 << place % 8]) + data[place + 1 :])
-        refused("MX1706", lambda: Proof.load(path).verify(model, context=b"c"))
+        assert_rejected("MX1706", lambda: Proof.load(path).verify(model, context=b"c"))
     values: Any = cbor2.loads(data)
     assert values["format"] == "maxwell-proof/2"
     for changed in (
@@ -185,14 +185,14 @@ def test_every_part_of_a_file_is_needed_as_it_is(
         {key: values[key] for key in values if key != "input_commitment"},
     ):
         path.write_bytes(cbor2.dumps(changed, canonical=True))
-        refused("MX1706", lambda: Proof.load(path).verify(model, context=b"c"))
+        assert_rejected("MX1706", lambda: Proof.load(path).verify(model, context=b"c"))
     path.write_bytes(cbor2.dumps(dict(reversed(values.items()))))
-    assert "canonical" in refused("MX1706", Proof.load, path).message
+    assert "canonical" in assert_rejected("MX1706", Proof.load, path).message
     path.write_bytes(data[:-1])
-    refused("MX1706", Proof.load, path)
+    assert_rejected("MX1706", Proof.load, path)
 
 
-def test_whoever_has_the_opening_shows_the_input(
+def test_opening_verifies_input(
     model: Model, network: Network, x: Any, proof: Proof, tmp_path: Path
 ) -> None:
     secret = tmp_path / "p.opening"
@@ -207,25 +207,25 @@ def test_whoever_has_the_opening_shows_the_input(
     proof.save(path)
     stranger = Proof.load(path, ModelStore(tmp_path / "none"))
     stranger.check_input(x, opening)
-    refused("MX1705", stranger.check_input, x.astype(np.float32) + 0.25, opening)
-    refused("MX1705", stranger.check_input, x.astype(np.int64) + 70_000, opening)
+    assert_rejected("MX1705", stranger.check_input, x.astype(np.float32) + 0.25, opening)
+    assert_rejected("MX1705", stranger.check_input, x.astype(np.int64) + 70_000, opening)
     wrong = x.copy()
     lo, _ = network.proof_model.input_range
     wrong.reshape(-1)[0] = lo if wrong.reshape(-1)[0] != lo else 0
-    refused("MX1706", proof.check_input, wrong, opening)
-    refused("MX1717", proof.check_input, x)
+    assert_rejected("MX1706", proof.check_input, wrong, opening)
+    assert_rejected("MX1717", proof.check_input, x)
     other = model.prove(x, context=b"c", hide_input=True)
-    refused("MX1706", proof.check_input, x, opening_of(other))
+    assert_rejected("MX1706", proof.check_input, x, opening_of(other))
     # A forged seed does not open the proof's commitment.
-    refused("MX1706", proof.check_input, x, replace(opening, seed=bytes(32)))
-    refused("MX1706", proof.check_input, x, replace(opening, seed=b"short"))
+    assert_rejected("MX1706", proof.check_input, x, replace(opening, seed=bytes(32)))
+    assert_rejected("MX1706", proof.check_input, x, replace(opening, seed=b"short"))
     # A proof with a public input needs no opening.
     shown = model.prove(x)
     shown.check_input(x)
-    refused("MX1706", shown.check_input, wrong)
+    assert_rejected("MX1706", shown.check_input, wrong)
 
 
-def test_an_opening_is_read_without_trust(proof: Proof, tmp_path: Path) -> None:
+def test_malformed_opening_is_rejected(proof: Proof, tmp_path: Path) -> None:
     path = tmp_path / "o"
     data = opening_of(proof).encode()
     values: Any = cbor2.loads(data)
@@ -237,28 +237,28 @@ def test_an_opening_is_read_without_trust(proof: Proof, tmp_path: Path) -> None:
         )),
     ):  # fmt: skip
         path.write_bytes(junk)
-        refused("MX1706", InputOpening.load, path)
-    refused("MX1706", InputOpening.load, tmp_path / "none")
-    refused("MX1700", opening_of(proof).save, tmp_path / "none" / "o")
+        assert_rejected("MX1706", InputOpening.load, path)
+    assert_rejected("MX1706", InputOpening.load, tmp_path / "none")
+    assert_rejected("MX1700", opening_of(proof).save, tmp_path / "none" / "o")
     assert sorted(tmp_path.iterdir()) == [path]
 
 
-def test_the_secret_stays_where_it_was_made(proof: Proof) -> None:
+def test_opening_is_excluded_from_pickle_and_repr(proof: Proof) -> None:
     opening = opening_of(proof)
     assert opening.seed not in pickle.dumps(proof)
     assert pickle.loads(pickle.dumps(proof)).opening is None
     assert repr(opening.seed) not in repr(proof)
 
 
-def test_a_plain_model_hides_no_input(network: Network, x: Any) -> None:
-    error = refused("MX1717", prove, network, x, hide_input=True)
+def test_hidden_input_requires_hiding_model(network: Network, x: Any) -> None:
+    error = assert_rejected("MX1717", prove, network, x, hide_input=True)
     assert "zk=True" in str(error.hint)
     made = prove(network, x, zk=True, hide_input=True)
     made.verify(made.digest)
     # A non-hiding header with an input commitment is rejected without crashing.
     plain = Model(network)
     forged = replace(plain.prove(x), input=b"", input_commitment=bytes(32))
-    refused("MX1706", forged.verify, plain)
+    assert_rejected("MX1706", forged.verify, plain)
 
 
 def test_an_input_range_without_zero_cannot_be_hidden(network: Network) -> None:
@@ -266,7 +266,7 @@ def test_an_input_range_without_zero_cannot_be_hidden(network: Network) -> None:
     model = Model(replace(network, proof_model=tensor), hiding=True)
     left = model.proofs_left
     ones = np.ones((1, *tensor.input_shape), np.int16)
-    assert "zero" in refused("MX1717", model.prove_ints, ones, hide_input=True).message
+    assert "zero" in assert_rejected("MX1717", model.prove_ints, ones, hide_input=True).message
     assert model.proofs_left == left, "a refusal costs nothing"
     model.prove_ints(ones).verify(model)
 
@@ -276,14 +276,14 @@ def test_openings_are_counted_and_survive_a_refresh(network: Network, x: Any) ->
     model.prove(x, hide_input=True)
     model.prove(x)
     assert model.proofs_left == 0
-    refused("MX1716", model.prove, x, hide_input=True)
+    assert_rejected("MX1716", model.prove, x, hide_input=True)
     model.refresh()
     proof = model.prove(x, hide_input=True)
     proof.verify(model.digest)
     proof.check_input(x, opening_of(proof))
 
 
-def test_a_count_of_the_store_reaches_the_native_prover(
+def test_native_prover_enforces_stored_opening_count(
     network: Network, x: Any, tmp_path: Path
 ) -> None:
     """The native prover enforces the stored opening count even if `Model` is bypassed."""
@@ -296,12 +296,12 @@ def test_a_count_of_the_store_reaches_the_native_prover(
     registered = Model.stored(saved.digest, store)._registered  # pyright: ignore[reportPrivateUsage]
     for _ in range(2):
         backend.prove(registered, x, shape, b"")
-    refused("MX1716", backend.prove, registered, x, shape, b"")
-    refused("MX1716", backend.prove_hidden_input, registered, x, b"")
+    assert_rejected("MX1716", backend.prove, registered, x, shape, b"")
+    assert_rejected("MX1716", backend.prove_hidden_input, registered, x, b"")
     # A missing counter is treated as exhausted.
     (tmp_path / saved.digest / "hiding/0/openings").unlink()
     registered = Model.stored(saved.digest, store)._registered  # pyright: ignore[reportPrivateUsage]
-    refused("MX1716", backend.prove, registered, x, shape, b"")
+    assert_rejected("MX1716", backend.prove, registered, x, shape, b"")
 
 
 def test_a_claim_on_a_hidden_input_needs_its_opening(model: Model, x: Any) -> None:
@@ -320,10 +320,10 @@ def test_a_claim_on_a_hidden_input_needs_its_opening(model: Model, x: Any) -> No
     )
     proof = model.prove(x, context=made.digest(), hide_input=True)
     opening = opening_of(proof)
-    refused("MX1717", proof.verify_claim, made)
-    refused("MX1717", proof.verify_claim, made, x=x)
+    assert_rejected("MX1717", proof.verify_claim, made)
+    assert_rejected("MX1717", proof.verify_claim, made, x=x)
     payments, signed = Payments(), SignedClaim.sign(made, PROCESS)
-    refused("MX1717", payments.accept, signed, order, epoch=5, verify=proof.verify_claim)
+    assert_rejected("MX1717", payments.accept, signed, order, epoch=5, verify=proof.verify_claim)
     assert len(payments) == 0
 
     def verify(paid: Any) -> None:
@@ -332,15 +332,15 @@ def test_a_claim_on_a_hidden_input_needs_its_opening(model: Model, x: Any) -> No
     payments.accept(signed, order, epoch=5, verify=verify)
     wrong = x.copy()
     wrong.reshape(-1)[0] ^= 1
-    refused("MX1706", proof.verify_claim, made, x=wrong, opening=opening)
+    assert_rejected("MX1706", proof.verify_claim, made, x=wrong, opening=opening)
     # The proof covers x, but the claim commits to a different input.
     other = replace(made, input_commitment=commit_tensor(b"in", wrong, BUYER_NONCE))
     bound = model.prove(x, context=other.digest(), hide_input=True)
-    error = refused("MX1712", bound.verify_claim, other, x=x, opening=opening_of(bound))
+    error = assert_rejected("MX1712", bound.verify_claim, other, x=x, opening=opening_of(bound))
     assert "input" in error.message
 
 
-def test_an_order_hides_nothing_from_who_gives_its_input() -> None:
+def test_reward_config_rejects_hide_input() -> None:
     options = {"model": "m", "inputs": "x.npy", "tier": "T4", "hide_input": True}
     with pytest.raises(ConfigError) as caught:
         parse_proof(options, what="reward 'r'")
@@ -364,9 +364,9 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
     assert (len(made["input_commitment"]), made["hiding"]) == (64, True)
     assert stat.S_IMODE((own_store / "p.bin.opening").stat().st_mode) == 0o600
     digest = made["model"]
-    done = maxwell("verify", "p.bin", "--model", digest)
-    assert done.code == 0
-    assert f"input hidden behind {made['input_commitment']}" in done.err
+    result = maxwell("verify", "p.bin", "--model", digest)
+    assert result.code == 0
+    assert f"input hidden behind {made['input_commitment']}" in result.err
     opened = ("--input", "x.npy", "--opening", "p.bin.opening")
     shown: Any = json.loads(maxwell("verify", "p.bin", "--model", digest, "--json", *opened).out)
     assert (shown["output"], shown["input_commitment"], shown["input_checked"]) == (
@@ -377,14 +377,14 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
     )
     for wrong in (("y.npy", "p.bin.opening"), ("x.npy", "p.bin")):
         options = ("--input", wrong[0], "--opening", wrong[1])
-        done = maxwell("verify", "p.bin", "--model", digest, *options)
-        assert (done.code, done.out, "[MX1706]" in done.err) == (1, "", True)
-    done = maxwell("verify", "p.bin", "--model", digest, "--input", "x.npy")
-    assert (done.code, "[MX1717]" in done.err) == (125, True)
+        result = maxwell("verify", "p.bin", "--model", digest, *options)
+        assert (result.code, result.out, "[MX1706]" in result.err) == (1, "", True)
+    result = maxwell("verify", "p.bin", "--model", digest, "--input", "x.npy")
+    assert (result.code, "[MX1717]" in result.err) == (125, True)
     # `--hide-input` does not need `--zk` if the model is already hiding.
-    done = maxwell("prove", digest, "x.npy", "-o", "q.bin", "--hide-input", "--opening", "secret")
-    assert (done.code, (own_store / "secret").exists()) == (0, True)
-    assert "keep secret:" in done.err
+    result = maxwell("prove", digest, "x.npy", "-o", "q.bin", "--hide-input", "--opening", "secret")
+    assert (result.code, (own_store / "secret").exists()) == (0, True)
+    assert "keep secret:" in result.err
     assert maxwell("verify", "q.bin", "--model", digest).code == 0
     # Failing to write a proof must not overwrite the previous proof's opening.
     secret = (own_store / "secret").read_bytes()
@@ -397,25 +397,25 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
     assert maxwell("verify", "r.bin", "--model", digest, "--input", "y.npy").code == 1
 
 
-def test_a_file_that_nobody_named_is_not_replaced(maxwell: Maxwell, own_store: Path) -> None:
+def test_default_opening_path_is_not_overwritten(maxwell: Maxwell, own_store: Path) -> None:
     (own_store / "p.opening").write_text("precious")
-    done = maxwell("prove", INT8, "x.npy", "-o", "p", "--zk", "--hide-input")
-    assert (done.code, "p.opening is in the way" in done.err) == (125, True)
+    result = maxwell("prove", INT8, "x.npy", "-o", "p", "--zk", "--hide-input")
+    assert (result.code, "p.opening is in the way" in result.err) == (125, True)
     assert (own_store / "p.opening").read_text() == "precious"
 
 
-def test_misuse_of_the_command_line_is_told(maxwell: Maxwell, own_store: Path) -> None:
+def test_cli_reports_invalid_option_combinations(maxwell: Maxwell, own_store: Path) -> None:
     np.save(own_store / "x.npy", np.load(SAMPLES)[:1])
-    done = maxwell("prove", INT8, "x.npy", "-o", "p", "--hide-input")
-    assert (done.code, "[MX1717]" in done.err, "--zk" in done.err) == (125, True, True)
+    result = maxwell("prove", INT8, "x.npy", "-o", "p", "--hide-input")
+    assert (result.code, "[MX1717]" in result.err, "--zk" in result.err) == (125, True, True)
     assert not (own_store / "p").exists()
     plain = maxwell("model", "register", INT8).out.strip()
-    done = maxwell("prove", plain, "x.npy", "-o", "p", "--hide-input")
-    assert (done.code, "[MX1717]" in done.err) == (125, True)
+    result = maxwell("prove", plain, "x.npy", "-o", "p", "--hide-input")
+    assert (result.code, "[MX1717]" in result.err) == (125, True)
     for arguments in (
         ("prove", INT8, "x.npy", "-o", "p", "--opening", "o"),
         ("prove", INT8, "x.npy", "-o", "p", "--zk", "--hide-input", "--opening", "p"),
         ("verify", "p", "--model", plain, "--opening", "o"),
     ):
-        done = maxwell(*arguments)
-        assert (done.code, "--opening" in done.err) == (2, True)
+        result = maxwell(*arguments)
+        assert (result.code, "--opening" in result.err) == (2, True)

@@ -19,8 +19,13 @@ from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
 from maxwell.proofs import Model, ModelStore, Network, Payments, Proof, SignedClaim, Tier, backend
 from maxwell.proofs.claims import commit_tensor
-from maxwell.proofs.hidden import LINEAGE_BYTES_MAX, decode_lineage, encode_lineage, has_room
-from maxwell.proofs.model import CELLS_MAX
+from maxwell.proofs.hidden import (
+    LINEAGE_BYTES_MAX,
+    can_extend_lineage,
+    decode_lineage,
+    encode_lineage,
+)
+from maxwell.proofs.model import ELEMENTS_MAX
 from maxwell.proofs.proof_file import FILE_BYTES_MAX
 from maxwell.proofs.quantise import Grid
 from proofs.random_models import random_input, random_model
@@ -46,14 +51,14 @@ def inputs(network: Network, seed: int = 1) -> Any:
     return random_input(network.proof_model, np.random.default_rng(seed), 2)
 
 
-def refused(code: str, attempt: Any, *arguments: Any) -> ProofError:
+def assert_rejected(code: str, attempt: Any, *arguments: Any) -> ProofError:
     with pytest.raises(ProofError) as caught:
         attempt(*arguments)
     assert caught.value.code == code
     return caught.value
 
 
-def test_proofs_convince_and_are_counted(network: Network) -> None:
+def test_proofs_verify_and_consume_openings(network: Network) -> None:
     model = Model(network, hiding=True, openings=5)
     plain = Model(network)
     assert model.digest != plain.digest != Model(network, hiding=True).digest
@@ -63,15 +68,15 @@ def test_proofs_convince_and_are_counted(network: Network) -> None:
         proof.verify(model.digest, context=b"c")
         assert proof.hiding
         assert np.array_equal(proof.output_ints, plain.prove(inputs(network)).output_ints)
-    refused("MX1706", proof.verify, plain.digest)
-    refused("MX1716", model.prove, inputs(network))
+    assert_rejected("MX1706", proof.verify, plain.digest)
+    assert_rejected("MX1716", model.prove, inputs(network))
     assert model.proofs_left == 0
     for openings in (2, 257):
-        refused("MX1700", lambda n=openings: Model(network, hiding=True, openings=n))
+        assert_rejected("MX1700", lambda n=openings: Model(network, hiding=True, openings=n))
 
 
 @pytest.mark.parametrize("name", ["digits_mlp", "digits_mlp_int8", "digits_cnn"])
-def test_the_digits_are_proved_hidden(name: str) -> None:
+def test_digits_models_support_hiding_proofs(name: str) -> None:
     """Hiding proofs verify for trained networks on real images."""
     samples = np.load(SAMPLES)
     model = Model.from_onnx(EXAMPLES / f"{name}.onnx", calibration=samples, hiding=True)
@@ -80,13 +85,13 @@ def test_the_digits_are_proved_hidden(name: str) -> None:
     assert np.array_equal(proof.result, model.network.run(samples[:3]))
 
 
-def test_a_misfit_costs_no_opening_and_a_failure_does(
+def test_failed_proof_consumes_opening_but_invalid_input_does_not(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     model = Model(network, hiding=True)
     before = model.proofs_left
     assert before is not None
-    refused("MX1705", model.prove, np.zeros((2, 9999)))
+    assert_rejected("MX1705", model.prove, np.zeros((2, 9999)))
     assert model.proofs_left == before
 
     def fails(*_: object) -> None:
@@ -94,7 +99,7 @@ def test_a_misfit_costs_no_opening_and_a_failure_does(
 
     # The opening is recorded before the prover can reveal anything.
     monkeypatch.setattr(backend, "prove", fails)
-    refused("MX1700", model.prove, inputs(network))
+    assert_rejected("MX1700", model.prove, inputs(network))
     assert model.proofs_left == before - 1
 
 
@@ -130,29 +135,29 @@ def test_the_digest_survives_refreshes(network: Network, tmp_path: Path) -> None
         ((second, link), links[1]), ((other.header, link), links[1]),
     ):  # fmt: skip
         forged = replace(proofs[2], lineage=encode_lineage(lineage))
-        refused("MX1706", forged.verify, forged.digest)
+        assert_rejected("MX1706", forged.verify, forged.digest)
     stranger = replace(other.prove(inputs(network)), lineage=proofs[1].lineage)
     assert stranger.digest == digest
-    refused("MX1706", stranger.verify, digest)
+    assert_rejected("MX1706", stranger.verify, digest)
     for junk in (b"\x80", b"\x81\x80", b"\xff", encode_lineage(links)[:-1]):
         forged = replace(proofs[0], lineage=junk)
-        refused("MX1706", forged.verify, digest)
+        assert_rejected("MX1706", forged.verify, digest)
 
 
 def test_a_spent_commitment_can_still_be_refreshed_once(network: Network) -> None:
     model = Model(network, hiding=True, openings=3)
     model.prove(inputs(network))
     model.prove(inputs(network))
-    refused("MX1716", model.prove, inputs(network))
+    assert_rejected("MX1716", model.prove, inputs(network))
     old = Model.__new__(Model)
     old.__dict__.update(model.__dict__)
     model.refresh()
-    refused("MX1716", old.refresh)
+    assert_rejected("MX1716", old.refresh)
     model.prove(inputs(network)).verify(model.digest)
-    refused("MX1700", Model(network).refresh)
+    assert_rejected("MX1700", Model(network).refresh)
 
 
-def test_a_refresh_that_fails_can_be_tried_again(
+def test_failed_refresh_can_be_retried(
     network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Saving the new commitment fails with ENOSPC after the old one has been opened."""
@@ -160,24 +165,24 @@ def test_a_refresh_that_fails_can_be_tried_again(
     model.save(ModelStore(tmp_path))
     model.prove(inputs(network))
     model.prove(inputs(network))
-    refused("MX1716", model.prove, inputs(network))
+    assert_rejected("MX1716", model.prove, inputs(network))
 
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as disk:
         disk.setattr("maxwell.proofs.hidden._write_private", full)
-        refused("MX1715", model.refresh)
+        assert_rejected("MX1715", model.refresh)
         # Automatic refreshes never use the last opening, however often they are retried.
         for _ in range(2):
-            refused("MX1716", lambda: model.refresh(keep_last=True))
+            assert_rejected("MX1716", lambda: model.refresh(keep_last=True))
     again = Model.stored(model.digest, ModelStore(tmp_path))
     again.refresh()
     again.prove(inputs(network)).verify(model.digest)
-    assert "register the model again" in str(refused("MX1716", model.refresh).hint)
+    assert "register the model again" in str(assert_rejected("MX1716", model.refresh).hint)
 
 
-def test_no_refresh_leads_beyond_what_verifiers_follow(
+def test_refresh_respects_lineage_entry_limit(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_MAX", 3)
@@ -185,14 +190,14 @@ def test_no_refresh_leads_beyond_what_verifiers_follow(
     model.refresh()
     model.refresh()
     left = model.proofs_left
-    assert "register the model again" in str(refused("MX1716", model.refresh).hint)
+    assert "register the model again" in str(assert_rejected("MX1716", model.refresh).hint)
     assert model.proofs_left == left, "a refusal costs nothing"
     proof = model.prove(inputs(network))
     assert len(decode_lineage(proof.lineage)) == 2
     proof.verify(model.digest)
 
 
-def test_no_refresh_makes_proofs_too_long_to_be_read(
+def test_refresh_respects_lineage_size_limit(
     network: Network, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """A large model's lineage reaches the size limit long before the entry limit."""
@@ -201,11 +206,11 @@ def test_no_refresh_makes_proofs_too_long_to_be_read(
     one = len(model.prove(inputs(network)).lineage)
     monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_BYTES_MAX", 4 * one)
     refreshes = 1
-    while has_room(decode_lineage(model.prove(inputs(network)).lineage), model.header):
+    while can_extend_lineage(decode_lineage(model.prove(inputs(network)).lineage), model.header):
         model.refresh()
         refreshes += 1
     left = model.proofs_left
-    assert "register the model again" in str(refused("MX1716", model.refresh).hint)
+    assert "register the model again" in str(assert_rejected("MX1716", model.refresh).hint)
     assert 2 <= refreshes <= 4
     assert model.proofs_left == left, "a refusal costs nothing"
     # The longest lineage the prover creates is accepted, but one over the limit is rejected.
@@ -213,19 +218,19 @@ def test_no_refresh_makes_proofs_too_long_to_be_read(
     proof.save(tmp_path / "p.bin")
     Proof.load(tmp_path / "p.bin", ModelStore(tmp_path)).verify(model.digest)
     monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_BYTES_MAX", len(proof.lineage) - 1)
-    refused("MX1706", proof.verify, model.digest)
+    assert_rejected("MX1706", proof.verify, model.digest)
 
 
-def test_a_file_holds_the_longest_lineage_beside_all_else() -> None:
-    tensors = 2 * 2 * CELLS_MAX
+def test_maximum_lineage_fits_in_proof_file() -> None:
+    tensors = 2 * 2 * ELEMENTS_MAX
     assert LINEAGE_BYTES_MAX + tensors + (32 << 20) <= FILE_BYTES_MAX
 
 
-def test_secrets_are_for_their_owner(network: Network, tmp_path: Path) -> None:
+def test_secrets_have_owner_only_permissions(network: Network, tmp_path: Path) -> None:
     model = Model(network, hiding=True)
-    whole = model.save(ModelStore(tmp_path))
-    assert stat.S_IMODE(whole.stat().st_mode) == 0o700, "its weights are no secret otherwise"
-    folder = whole / "hiding"
+    model_dir = model.save(ModelStore(tmp_path))
+    assert stat.S_IMODE(model_dir.stat().st_mode) == 0o700, "its weights are no secret otherwise"
+    folder = model_dir / "hiding"
     files = sorted(folder.rglob("*"))
     assert [path.name for path in files] == ["0", "header.bin", "openings", "seed", "total"]
     for path in [folder, *files]:
@@ -235,9 +240,9 @@ def test_secrets_are_for_their_owner(network: Network, tmp_path: Path) -> None:
     proof.save(tmp_path / "p.bin")
     assert seed not in (tmp_path / "p.bin").read_bytes()
     (folder / "0/seed").write_bytes(bytes(32))
-    refused("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
+    assert_rejected("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
     (folder / "0/seed").unlink()
-    refused("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
+    assert_rejected("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
 
 
 def test_a_hidden_inference_is_paid_once_under_its_first_digest(network: Network) -> None:
@@ -263,11 +268,11 @@ def test_a_hidden_inference_is_paid_once_under_its_first_digest(network: Network
         signed = SignedClaim.sign(made, PROCESS)
         proof.verify_claim(made)
         if refreshed:
-            refused("MX1714", lambda s=signed, o=order: payments.accept(s, o, epoch=5))
+            assert_rejected("MX1714", lambda s=signed, o=order: payments.accept(s, o, epoch=5))
         else:
             payments.accept(signed, order, epoch=5, verify=proof.verify_claim)
         wrong = replace(made, tier="T3")
-        refused("MX1712", proof.verify_claim, wrong)
+        assert_rejected("MX1712", proof.verify_claim, wrong)
 
 
 @pytest.fixture
@@ -276,45 +281,43 @@ def own_store(here: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return here
 
 
-def test_the_command_line_hides(maxwell: Maxwell, own_store: Path) -> None:
+def test_cli_hiding_workflow(maxwell: Maxwell, own_store: Path) -> None:
     x = np.load(SAMPLES)[:4]
     np.save(own_store / "x.npy", x)
     digest = maxwell("model", "register", INT8, "--zk", "--openings", "5").out.strip()
-    done = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
-    assert done.code == 0, done.err
-    made: Any = json.loads(done.out)
+    result = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
+    assert result.code == 0, result.err
+    made: Any = json.loads(result.out)
     assert (made["model"], made["hiding"], made["proofs_left"]) == (digest, True, 2)
     # A hiding model produces hiding proofs even without `--zk`.
     assert json.loads(maxwell("prove", digest, "x.npy", "-o", "q.bin", "--json").out)["hiding"]
-    done = maxwell("verify", "p.bin", "--model", digest, "--json")
-    assert json.loads(done.out)["output"] == made["output"]
+    result = maxwell("verify", "p.bin", "--model", digest, "--json")
+    assert json.loads(result.out)["output"] == made["output"]
     shown = json.loads(maxwell("model", "inspect", digest, "--json").out)
     assert (shown["profile"], shown["openings"], shown["proofs_left"]) == ("hiding, 100 bits", 5, 1)
     assert "1 proofs left" in maxwell("model", "inspect", digest).out
     assert "weights hidden, 1 proofs left" in maxwell("model", "list").out
     maxwell("prove", digest, "x.npy", "-o", "r.bin")
-    done = maxwell("prove", digest, "x.npy", "-o", "s.bin")
-    assert done.code == 125
-    assert "[MX1716]" in done.err
-    assert "model refresh" in done.err
+    result = maxwell("prove", digest, "x.npy", "-o", "s.bin")
+    assert result.code == 125
+    assert "[MX1716]" in result.err
+    assert "model refresh" in result.err
     assert maxwell("model", "refresh", digest).out.strip() == digest
-    done = maxwell("prove", digest, "x.npy", "-o", "s.bin")
-    assert "1 proofs left before a refresh" in done.err
+    result = maxwell("prove", digest, "x.npy", "-o", "s.bin")
+    assert "1 proofs left before a refresh" in result.err
     assert maxwell("verify", "s.bin", "--model", digest).code == 0
 
 
-def test_hiding_what_was_registered_openly_needs_a_registration(
-    maxwell: Maxwell, own_store: Path
-) -> None:
+def test_hiding_plain_model_requires_new_registration(maxwell: Maxwell, own_store: Path) -> None:
     np.save(own_store / "x.npy", np.load(SAMPLES)[:1])
     digest = maxwell("model", "register", INT8).out.strip()
-    done = maxwell("prove", digest, "x.npy", "-o", "p.bin", "--zk")
-    assert (done.code, "registered without hiding" in done.err) == (125, True)
+    result = maxwell("prove", digest, "x.npy", "-o", "p.bin", "--zk")
+    assert (result.code, "registered without hiding" in result.err) == (125, True)
     # Passing the ONNX file registers it again as a hiding model.
-    done = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
-    assert json.loads(done.out)["model"] != digest
-    done = maxwell("model", "refresh", digest)
-    assert (done.code, "needs no refresh" in done.err) == (125, True)
+    result = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
+    assert json.loads(result.out)["model"] != digest
+    result = maxwell("model", "refresh", digest)
+    assert (result.code, "needs no refresh" in result.err) == (125, True)
 
 
 def test_openings_are_counted_in_one_store(network: Network, tmp_path: Path) -> None:
@@ -322,14 +325,14 @@ def test_openings_are_counted_in_one_store(network: Network, tmp_path: Path) -> 
     model = Model(network, hiding=True, openings=4)
     first = model.save(ModelStore(tmp_path / "a"))
     assert model.save(ModelStore(tmp_path / "a")) == first
-    refused("MX1715", model.save, ModelStore(tmp_path / "b"))
+    assert_rejected("MX1715", model.save, ModelStore(tmp_path / "b"))
     assert not (tmp_path / "b").exists()
     unsaved = Model(network, hiding=True, openings=4)
     unsaved.refresh()
-    refused("MX1715", unsaved.save, ModelStore(tmp_path / "a"))
+    assert_rejected("MX1715", unsaved.save, ModelStore(tmp_path / "a"))
 
 
-def test_proofs_and_refreshes_in_threads_open_no_more_than_is_counted(network: Network) -> None:
+def test_opening_count_is_thread_safe(network: Network) -> None:
     """Each proof counts against the commitment it opened, even during a concurrent refresh."""
     model = Model(network, hiding=True, openings=16)
     proofs: list[Proof] = []
@@ -364,17 +367,17 @@ def test_a_value_out_of_range_costs_no_opening(network: Network) -> None:
     lo, _ = network.proof_model.input_range
     ints = np.full((1, *network.proof_model.input_shape), lo - 1, np.int16)
     left = model.proofs_left
-    refused("MX1705", model.prove_ints, ints)
-    refused("MX1705", model.prove_ints, ints[:0])
+    assert_rejected("MX1705", model.prove_ints, ints)
+    assert_rejected("MX1705", model.prove_ints, ints[:0])
     assert model.proofs_left == left
 
 
-def test_a_lineage_has_one_encoding(network: Network) -> None:
+def test_lineage_encoding_must_be_canonical(network: Network) -> None:
     model = Model(network, hiding=True)
     model.refresh()
     lineage = model.prove(inputs(network)).lineage
     assert len(decode_lineage(lineage)) == 1
-    refused("MX1706", decode_lineage, lineage + b"\0")
+    assert_rejected("MX1706", decode_lineage, lineage + b"\0")
 
 
 def test_a_model_without_weights_survives_a_refresh() -> None:

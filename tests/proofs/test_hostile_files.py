@@ -16,18 +16,18 @@ from onnx import TensorProto, helper
 from maxwell.errors import ProofError
 from maxwell.proofs.importer import from_graph, load_onnx
 from maxwell.proofs.onnx_file import parse_onnx
-from proofs.onnx_models import Recipe
+from proofs.onnx_models import OnnxModelBuilder
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples/models"
 MEMORY_BYTES_MAX = 64 * 1024 * 1024
 
 
-def plain() -> Recipe:
-    recipe = Recipe(["N", 4]).constant("w", np.ones((4, 3), np.float32))
+def plain() -> OnnxModelBuilder:
+    recipe = OnnxModelBuilder(["N", 4]).constant("w", np.ones((4, 3), np.float32))
     return recipe.node("Gemm", "x", "w", to="m").node("Relu", "m")
 
 
-def refused(data: bytes) -> ProofError:
+def assert_rejected(data: bytes) -> ProofError:
     tracemalloc.start()
     try:
         with pytest.raises(ProofError) as caught:
@@ -42,7 +42,7 @@ def weight(model: Any) -> Any:
     return model.graph.initializer[0]
 
 
-def test_a_cut_file_is_refused_at_every_length() -> None:
+def test_truncated_file_is_rejected_at_every_length() -> None:
     data = plain().bytes()
     for length in range(len(data)):
         with pytest.raises(ProofError) as caught:
@@ -51,7 +51,7 @@ def test_a_cut_file_is_refused_at_every_length() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_flipped_bytes_never_escape(seed: int) -> None:
+def test_bit_flips_raise_only_proof_error(seed: int) -> None:
     """A corrupt file is either rejected or imports as a model within all limits."""
     rng = np.random.default_rng(seed)
     outcomes: set[str] = set()
@@ -100,12 +100,12 @@ def test_external_data_is_refused_without_touching_the_path(tmp_path: Path) -> N
     ],
     ids=str,
 )
-def test_shapes_that_lie_are_refused_before_allocation(dims: list[int], what: str) -> None:
+def test_forged_shapes_are_rejected_before_allocation(dims: list[int], what: str) -> None:
     model = plain().model()
     tensor = weight(model)
     del tensor.dims[:]
     tensor.dims.extend(dims)
-    error = refused(model.SerializeToString())
+    error = assert_rejected(model.SerializeToString())
     assert what in error.message
     assert error.code == "MX1703"
 
@@ -115,73 +115,81 @@ def test_a_tensor_without_bytes_is_refused() -> None:
     model = plain().model()
     weight(model).ClearField("raw_data")
     weight(model).dims[0] = 2**20
-    assert "the file holds 0 cells" in refused(model.SerializeToString()).message
+    assert "the file holds 0 cells" in assert_rejected(model.SerializeToString()).message
 
 
-def test_an_input_of_absurd_shape_is_refused() -> None:
-    assert "beyond" in refused(Recipe(["N", 2**40]).node("Relu", "x").bytes()).message
+def test_oversized_input_shape_is_rejected() -> None:
+    assert (
+        "beyond"
+        in assert_rejected(OnnxModelBuilder(["N", 2**40]).node("Relu", "x").bytes()).message
+    )
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf])
-def test_weights_that_are_no_numbers_are_refused(value: float) -> None:
+def test_non_finite_weights_are_rejected(value: float) -> None:
     recipe = plain().constant("w", np.full((4, 3), value, np.float32))
-    assert "NaN or an infinity" in refused(recipe.bytes()).message
+    assert "NaN or an infinity" in assert_rejected(recipe.bytes()).message
 
 
-def test_a_cell_beyond_its_type_is_refused() -> None:
-    model = Recipe(["N", 4]).constant("q", np.zeros((2, 2), np.int8)).node("Relu", "x").model()
+def test_element_outside_dtype_range_is_rejected() -> None:
+    model = (
+        OnnxModelBuilder(["N", 4])
+        .constant("q", np.zeros((2, 2), np.int8))
+        .node("Relu", "x")
+        .model()
+    )
     tensor = weight(model)
     tensor.ClearField("raw_data")
     tensor.int32_data.extend([1, 2, 3, 300])
-    assert "beyond its type int8" in refused(model.SerializeToString()).message
+    assert "beyond its type int8" in assert_rejected(model.SerializeToString()).message
 
 
 def test_cycles_and_wrong_order_are_refused() -> None:
-    cycle = Recipe(["N", 4]).node("Add", "x", "b", to="a").node("Relu", "a", to="b")
-    order = Recipe(["N", 4]).node("Relu", "a", to="y").node("Relu", "x", to="a")
-    itself = Recipe(["N", 4]).node("Relu", "y", to="y")
+    cycle = OnnxModelBuilder(["N", 4]).node("Add", "x", "b", to="a").node("Relu", "a", to="b")
+    order = OnnxModelBuilder(["N", 4]).node("Relu", "a", to="y").node("Relu", "x", to="a")
+    itself = OnnxModelBuilder(["N", 4]).node("Relu", "y", to="y")
     for recipe in (cycle, order, itself):
-        error = refused(recipe.bytes())
+        error = assert_rejected(recipe.bytes())
         assert "is not made by any earlier node" in error.message
         assert error.hint
         assert "cycle" in error.hint
 
 
-def test_names_that_are_made_twice_are_refused() -> None:
-    twice = Recipe(["N", 4]).node("Relu", "x").node("Tanh", "x")
+def test_duplicate_tensor_names_are_rejected() -> None:
+    twice = OnnxModelBuilder(["N", 4]).node("Relu", "x").node("Tanh", "x")
     over = plain().node("Relu", "x", to="w")
-    source = Recipe(["N", 4]).node("Relu", "y", to="x")
-    assert "made twice" in refused(twice.bytes()).message
-    assert "made twice" in refused(over.bytes()).message
-    assert refused(source.bytes()).code == "MX1703"
+    source = OnnxModelBuilder(["N", 4]).node("Relu", "y", to="x")
+    assert "made twice" in assert_rejected(twice.bytes()).message
+    assert "made twice" in assert_rejected(over.bytes()).message
+    assert assert_rejected(source.bytes()).code == "MX1703"
 
 
 def test_too_many_nodes_are_refused() -> None:
-    recipe = Recipe(["N", 4])
+    recipe = OnnxModelBuilder(["N", 4])
     name = "x"
     for index in range(5_000):
         recipe.nodes.append(helper.make_node("Relu", [name], [f"t{index}"]))
         name = f"t{index}"
-    assert "5000 nodes" in refused(recipe.bytes(name)).message
+    assert "5000 nodes" in assert_rejected(recipe.bytes(name)).message
 
 
 def test_many_operations_are_refused() -> None:
-    recipe = Recipe(["N", 4]).constant("w", np.eye(4, dtype=np.float32))
+    recipe = OnnxModelBuilder(["N", 4]).constant("w", np.eye(4, dtype=np.float32))
     name = "x"
     for index in range(70):
         recipe.node("MatMul", name, "w", to=f"t{index}")
         name = f"t{index}"
-    assert "70 operations" in refused(recipe.bytes(name)).message
+    assert "70 operations" in assert_rejected(recipe.bytes(name)).message
 
 
 @pytest.mark.parametrize("weight_of", [3e38, 1e30, 1e-30, 1e-44, 0.0])
 @pytest.mark.parametrize("bias_of", [0.0, 3e38, 1e-40])
 @pytest.mark.parametrize("op", ["Relu", "Sigmoid", "Gelu"])
-def test_absurd_magnitudes_are_a_model_or_an_error(
+def test_extreme_magnitudes_import_or_fail_cleanly(
     weight_of: float, bias_of: float, op: str
 ) -> None:
     """Warnings are treated as errors, so any intermediate overflow fails this test."""
-    recipe = Recipe(["N", 40]).constant("w", np.full((40, 3), weight_of, np.float32))
+    recipe = OnnxModelBuilder(["N", 40]).constant("w", np.full((40, 3), weight_of, np.float32))
     recipe.constant("b", np.full(3, bias_of, np.float32))
     recipe.node("Gemm", "x", "w", "b", to="g").node(op, "g")
     try:
@@ -197,14 +205,14 @@ def test_absurd_magnitudes_are_a_model_or_an_error(
 @pytest.mark.parametrize(
     "dtype", [TensorProto.FLOAT, TensorProto.DOUBLE, TensorProto.INT8, TensorProto.INT64]
 )
-def test_cells_in_typed_fields_are_read(dtype: int) -> None:
-    model = Recipe(["N", 4]).node("Relu", "x").model()
+def test_typed_data_fields_are_parsed(dtype: int) -> None:
+    model = OnnxModelBuilder(["N", 4]).node("Relu", "x").model()
     model.graph.initializer.append(helper.make_tensor("c", dtype, [2, 2], [1, 2, 3, -4]))
     graph = parse_onnx(model.SerializeToString())
     assert graph.constants["c"].tolist() == [[1, 2], [3, -4]]
 
 
-def test_files_that_are_none(tmp_path: Path) -> None:
+def test_unreadable_files_are_rejected(tmp_path: Path) -> None:
     empty = tmp_path / "empty.onnx"
     empty.write_bytes(b"")
     huge = tmp_path / "huge.onnx"

@@ -25,7 +25,7 @@ from maxwell.proofs.model import (
 )
 from proofs.random_models import random_model
 
-EVERY = ProofModel(
+ALL_OPS_MODEL = ProofModel(
     (1, 4, 4),
     (-127, 127),
     (Table(-2, (-1, 0, 0, 0, 1)), Table(0, (5,))),
@@ -62,18 +62,18 @@ BYTES = bytes.fromhex(
 )
 
 
-def test_the_canonical_bytes_are_those_of_the_page() -> None:
-    assert EVERY.architecture() == BYTES
+def test_binary_encoding_matches_specification() -> None:
+    assert ALL_OPS_MODEL.architecture() == BYTES
 
 
 def test_shapes_and_multiplications() -> None:
-    assert EVERY.shapes() == ((1, 4, 4), (2, 4, 2), (2, 2, 1), (2, 2, 1), (2, 2, 1), (3,))
-    assert [op_macs(EVERY, index) for index in range(5)] == [16 * 9, 0, 0, 0, 12]
-    assert EVERY.macs() == 16 * 9 + 12
+    assert ALL_OPS_MODEL.shapes() == ((1, 4, 4), (2, 4, 2), (2, 2, 1), (2, 2, 1), (2, 2, 1), (3,))
+    assert [op_macs(ALL_OPS_MODEL, index) for index in range(5)] == [16 * 9, 0, 0, 0, 12]
+    assert ALL_OPS_MODEL.macs() == 16 * 9 + 12
 
 
-def test_the_json_form_is_that_of_the_page() -> None:
-    data: Any = json.loads(EVERY.to_json())
+def test_json_encoding_matches_specification() -> None:
+    data: Any = json.loads(ALL_OPS_MODEL.to_json())
     assert data["format"] == "maxwell-model/1"
     assert data["input"] == {"shape": [1, 4, 4], "lo": -127, "hi": 127}
     assert data["tables"][0] == {"q_lo": -2, "values": [-1, 0, 0, 0, 1]}
@@ -87,7 +87,7 @@ def test_the_json_form_is_that_of_the_page() -> None:
     }  # fmt: skip
     assert data["ops"][4]["weight_offset"] == 18
     weights = [*range(18), *range(12)]
-    assert EVERY.weight_bytes() == np.asarray(weights, "<i2").tobytes()
+    assert ALL_OPS_MODEL.weight_bytes() == np.asarray(weights, "<i2").tobytes()
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -114,16 +114,16 @@ def _paths(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
 
 def test_missing_and_unknown_keys_are_errors() -> None:
     tried = 0
-    for path in _paths(json.loads(EVERY.to_json())):
-        for key in ("unknown", *_at(json.loads(EVERY.to_json()), path)):
-            data = json.loads(EVERY.to_json())
+    for path in _paths(json.loads(ALL_OPS_MODEL.to_json())):
+        for key in ("unknown", *_at(json.loads(ALL_OPS_MODEL.to_json()), path)):
+            data = json.loads(ALL_OPS_MODEL.to_json())
             fields = _at(data, path)
             if key in fields:
                 del fields[key]
             else:
                 fields[key] = 1
             with pytest.raises(ProofError) as caught:
-                ProofModel.from_json(json.dumps(data), EVERY.weight_bytes())
+                ProofModel.from_json(json.dumps(data), ALL_OPS_MODEL.weight_bytes())
             assert caught.value.code == "MX1703"
             tried += 1
     assert tried > 40
@@ -138,14 +138,14 @@ def _at(value: Any, path: tuple[Any, ...]) -> Any:
 @pytest.mark.parametrize(
     "text", ["", "[]", "1", '{"format": "maxwell-model/1"}', "[" * 100_000, '{"format": 1e999}']
 )
-def test_what_is_no_model_is_refused(text: str) -> None:
+def test_invalid_json_model_is_rejected(text: str) -> None:
     with pytest.raises(ProofError, match="not a proof model"):
         ProofModel.from_json(text, b"")
 
 
 @pytest.mark.parametrize("change", [-2, -1, 1, 2])
-def test_weights_of_another_size_are_refused(change: int) -> None:
-    data = EVERY.weight_bytes()
+def test_wrong_weight_size_is_rejected(change: int) -> None:
+    data = ALL_OPS_MODEL.weight_bytes()
     data = data[:change] if change < 0 else data + bytes(change)
     with pytest.raises(ProofError):
-        ProofModel.from_json(EVERY.to_json(), data)
+        ProofModel.from_json(ALL_OPS_MODEL.to_json(), data)

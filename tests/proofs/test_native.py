@@ -94,7 +94,7 @@ def check(
     )
 
 
-def test_what_a_proof_is_about_cannot_be_exchanged() -> None:
+def test_proof_is_bound_to_its_statement() -> None:
     model, other = [
         m for m in map(random_model, range(40)) if any(w is not None for w in m.weights)
     ][:2]

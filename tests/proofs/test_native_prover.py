@@ -51,7 +51,7 @@ def model() -> native.ProofModel:
     return native.ProofModel(model_json(), ints(*WEIGHTS))
 
 
-def by_hand() -> bytes:
+def expected_output() -> bytes:
     outputs: list[int] = []
     for n in range(2):
         acc = sum(X[k] * WEIGHTS[2 * k + n] for k in range(3)) + BIAS[n]
@@ -60,9 +60,9 @@ def by_hand() -> bytes:
     return ints(*outputs)
 
 
-def test_a_proof_convinces(model: native.ProofModel) -> None:
+def test_valid_proof_verifies(model: native.ProofModel) -> None:
     proof, output = model.prove(ints(*X), context=CONTEXT)
-    assert output == by_hand() == model.run(ints(*X))
+    assert output == expected_output() == model.run(ints(*X))
     assert native.proof_digest(model.header) == model.digest
     assert model.macs == 6
     native.proof_verify(model.header, proof, input=ints(*X), output=output, context=CONTEXT)
@@ -71,12 +71,12 @@ def test_a_proof_convinces(model: native.ProofModel) -> None:
 def test_a_batch_is_one_proof(model: native.ProofModel) -> None:
     x = ints(*X, 0, 0, 0, *X)
     proof, output = model.prove(x, context=CONTEXT, batch=3)
-    assert output[:4] == output[8:] == by_hand()
+    assert output[:4] == output[8:] == expected_output()
     native.proof_verify(model.header, proof, input=x, output=output, context=CONTEXT, batch=3)
 
 
 @pytest.mark.parametrize("what", ["output", "input", "context", "proof", "empty"])
-def test_anything_else_is_rejected(model: native.ProofModel, what: str) -> None:
+def test_tampered_proof_or_statement_is_rejected(model: native.ProofModel, what: str) -> None:
     proof, output = model.prove(ints(*X), context=CONTEXT)
     x, context = ints(*X), CONTEXT
     if what == "output":
@@ -94,7 +94,7 @@ def test_anything_else_is_rejected(model: native.ProofModel, what: str) -> None:
     assert caught.value.args[0] == "rejected"
 
 
-def test_other_weights_are_another_model(model: native.ProofModel) -> None:
+def test_different_weights_change_digest(model: native.ProofModel) -> None:
     other = native.ProofModel(model_json(), ints(*WEIGHTS[:-1], 126))
     assert other.digest != model.digest
     proof, output = other.prove(ints(*X), context=CONTEXT)
@@ -113,14 +113,14 @@ def test_models_are_refused_with_a_reason(changes: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("x", [b"", b"\0", ints(1, 2), ints(1, 2, 128)])
-def test_inputs_are_refused(model: native.ProofModel, x: bytes) -> None:
+def test_invalid_inputs_are_rejected(model: native.ProofModel, x: bytes) -> None:
     with pytest.raises(native.ProofFailure) as caught:
         model.prove(x, context=CONTEXT)
     assert caught.value.args[0] == "invalid_data"
 
 
 @pytest.mark.parametrize("header", [b"", b"MQH1", b"x" * 100])
-def test_a_header_that_is_none(header: bytes) -> None:
+def test_malformed_header_is_rejected(header: bytes) -> None:
     with pytest.raises(native.ProofFailure) as caught:
         native.proof_digest(header)
     assert caught.value.args[0] == "invalid_model"

@@ -13,7 +13,7 @@ import pytest
 from onnx import TensorProto
 
 from maxwell.errors import ProofError
-from proofs.onnx_models import Recipe, random_ints
+from proofs.onnx_models import OnnxModelBuilder, random_ints
 
 RNG = np.random.default_rng(11)
 STEP = 0.0625
@@ -24,23 +24,23 @@ def real(*shape: int) -> Any:
     return RNG.integers(-128, 128, shape).astype(np.float32) * np.float32(STEP)
 
 
-def same(recipe: Recipe, x: Any) -> None:
+def assert_matches_oracle(recipe: OnnxModelBuilder, x: Any) -> None:
     """Asserts that the output matches the oracle's, in units of 1/16."""
     have, want = recipe.network().run(x), recipe.oracle(x)
     assert have.shape == want.shape
     assert np.array_equal(np.rint(have / STEP), np.rint(want / STEP))
 
 
-def quantised(shape: list[Any], zero: int = 0) -> Recipe:
+def quantised(shape: list[Any], zero: int = 0) -> OnnxModelBuilder:
     """Starts a model that quantises input `x` to int8 as `r` and defines output grid `o`."""
-    recipe = Recipe(shape, opset=21).grid("g", STEP, zero).grid("o", STEP, 0)
-    return recipe.rounded("x", "g", "r")
+    recipe = OnnxModelBuilder(shape, opset=21).grid("g", STEP, zero).grid("o", STEP, 0)
+    return recipe.qdq("x", "g", "r")
 
 
 # --- bias broadcasting ---
 
 
-def product(bias: Any, *, op: str) -> Recipe:
+def product(bias: Any, *, op: str) -> OnnxModelBuilder:
     """Builds a model that multiplies by the identity using `op` and adds a bias."""
     recipe = quantised(["N", 3, 3, 3] if op == "Conv" else ["N", 3]).constant("b", bias)
     if op == "Gemm":
@@ -51,7 +51,7 @@ def product(bias: Any, *, op: str) -> Recipe:
     else:
         recipe.constant("w", np.eye(3, dtype=np.float32))
         recipe.node("MatMul", "r", "w", to="m").node("Add", "b", "m", to="s")
-    return recipe.rounded("s", "o", "y")
+    return recipe.qdq("s", "o", "y")
 
 
 VALUES = np.asarray([1.0, -0.5, 0.25], np.float32)
@@ -68,16 +68,16 @@ VALUES = np.asarray([1.0, -0.5, 0.25], np.float32)
         ("Conv", (1, 3, 1, 1)),
     ],
 )
-def test_a_value_for_each_channel_is_a_bias(op: str, shape: tuple[int, ...]) -> None:
+def test_per_channel_constant_becomes_bias(op: str, shape: tuple[int, ...]) -> None:
     x = real(20, 3, 3, 3) if op == "Conv" else real(20, 3)
-    same(product(VALUES.reshape(shape), op=op), x)
+    assert_matches_oracle(product(VALUES.reshape(shape), op=op), x)
 
 
 @pytest.mark.parametrize("op", ["Gemm", "MatMul", "Conv"])
 @pytest.mark.parametrize("shape", [(), (1,), (1, 1)])
-def test_one_value_is_a_bias_of_all_channels(op: str, shape: tuple[int, ...]) -> None:
+def test_scalar_bias_is_broadcast(op: str, shape: tuple[int, ...]) -> None:
     x = real(20, 3, 3, 3) if op == "Conv" else real(20, 3)
-    same(product(np.full(shape, 0.75, np.float32), op=op), x)
+    assert_matches_oracle(product(np.full(shape, 0.75, np.float32), op=op), x)
 
 
 @pytest.mark.parametrize(
@@ -91,19 +91,19 @@ def test_one_value_is_a_bias_of_all_channels(op: str, shape: tuple[int, ...]) ->
         ("Conv", (3, 1, 1, 1)),
     ],
 )
-def test_a_value_for_each_inference_or_place_is_no_bias(op: str, shape: tuple[int, ...]) -> None:
+def test_bias_along_non_channel_axis_is_rejected(op: str, shape: tuple[int, ...]) -> None:
     """The constant has as many values as there are channels, but along a different axis."""
     with pytest.raises(ProofError, match="of shape") as caught:
         product(VALUES.reshape(shape), op=op).network()
     assert caught.value.code == "MX1702"
 
 
-def test_a_product_seen_in_another_shape_keeps_its_channels() -> None:
+def test_bias_after_reshape_must_follow_channel_axis() -> None:
     """A `[3]` bias is valid after reshaping `[N, 1, 3]` to `[N, 3]`, but not to `[N, 3, 1]`."""
     recipe = quantised(["N", 1, 3]).constant("w", np.eye(3, dtype=np.float32)).constant("b", VALUES)
     recipe.constant("to", np.asarray([0, 3], np.int64)).node("MatMul", "r", "w", to="m")
-    recipe.node("Reshape", "m", "to", to="v").node("Add", "v", "b", to="s").rounded("s", "o", "y")
-    same(recipe, real(20, 1, 3))
+    recipe.node("Reshape", "m", "to", to="v").node("Add", "v", "b", to="s").qdq("s", "o", "y")
+    assert_matches_oracle(recipe, real(20, 1, 3))
     recipe.constant("to", np.asarray([0, 3, 1], np.int64))
     with pytest.raises(ProofError, match="of shape"):
         recipe.network()
@@ -113,23 +113,23 @@ def test_a_product_seen_in_another_shape_keeps_its_channels() -> None:
 
 
 @pytest.mark.parametrize("dtype", ["int8", "uint8"])
-def test_a_zero_point_that_is_left_out_is_zero_of_the_type_that_is_read(dtype: str) -> None:
-    recipe = Recipe(["N", 8], opset=21).grid("g", STEP, 0, dtype)
+def test_omitted_zero_point_uses_input_dtype(dtype: str) -> None:
+    recipe = OnnxModelBuilder(["N", 8], opset=21).grid("g", STEP, 0, dtype)
     recipe.node("QuantizeLinear", "x", "g_s", "g_z", to="q")
     recipe.node("DequantizeLinear", "q", "g_s")
-    same(recipe, real(30, 8))
+    assert_matches_oracle(recipe, real(30, 8))
 
 
 @pytest.mark.parametrize("asked", [None, 0, TensorProto.INT8, TensorProto.UINT8])
 def test_an_output_type_without_a_zero_point(asked: int | None) -> None:
-    recipe = Recipe(["N", 8], opset=21).constant("s", np.float32(STEP))
+    recipe = OnnxModelBuilder(["N", 8], opset=21).constant("s", np.float32(STEP))
     given = {} if asked is None else {"output_dtype": asked}
     recipe.node("QuantizeLinear", "x", "s", to="q", **given).node("DequantizeLinear", "q", "s")
-    same(recipe, real(30, 8))
+    assert_matches_oracle(recipe, real(30, 8))
 
 
 def test_an_output_type_that_contradicts_its_zero_point_is_refused() -> None:
-    recipe = Recipe(["N", 8], opset=21).grid("g", STEP, 0)
+    recipe = OnnxModelBuilder(["N", 8], opset=21).grid("g", STEP, 0)
     recipe.node("QuantizeLinear", "x", "g_s", "g_z", output_dtype=TensorProto.UINT8)
     with pytest.raises(ProofError, match="output_dtype is uint8") as caught:
         recipe.network()
@@ -137,7 +137,7 @@ def test_an_output_type_that_contradicts_its_zero_point_is_refused() -> None:
 
 
 @pytest.mark.parametrize("per_channel", [False, True])
-def test_weights_that_the_file_rounds_itself(per_channel: bool) -> None:
+def test_quantize_linear_on_weights_is_folded(per_channel: bool) -> None:
     """Quantisation-aware training exports float weights that feed a QuantizeLinear node."""
     recipe = quantised(["N", 6]).constant("w", RNG.uniform(-9, 9, (6, 4)).astype(np.float32))
     scales = np.asarray([1 / 16, 1 / 32, 1 / 8, 1 / 64], np.float32)
@@ -145,7 +145,7 @@ def test_weights_that_the_file_rounds_itself(per_channel: bool) -> None:
     recipe.constant("w_z", np.zeros(4 if per_channel else (), np.int8)).grid("o", 4, 0)
     recipe.node("QuantizeLinear", "w", "w_s", "w_z", to="wq", axis=1)
     recipe.node("DequantizeLinear", "wq", "w_s", "w_z", to="wr", axis=1)
-    recipe.node("MatMul", "r", "wr", to="m").rounded("m", "o", "y")
+    recipe.node("MatMul", "r", "wr", to="m").qdq("m", "o", "y")
     x = real(50, 6)
     off = np.abs(recipe.network().run(x) - recipe.oracle(x)) / 4
     assert off.max() <= 1
@@ -156,18 +156,22 @@ def test_weights_that_the_file_rounds_itself(per_channel: bool) -> None:
 def test_stored_integers_are_clamped_as_integers(zero: int) -> None:
     """Bounds on a quantised tensor are stored integers, so a bound of 0 need not mean 0.0."""
     for op, bounds in (("Clip", (-20, 45)), ("Clip", (45, -20)), ("Relu", ())):
-        recipe = Recipe(["N", 64], opset=21).grid("g", STEP, zero)
+        recipe = OnnxModelBuilder(["N", 64], opset=21).grid("g", STEP, zero)
         extra = [f"c{at}" for at in range(len(bounds))]
         for name, bound in zip(extra, bounds, strict=True):
             recipe.constant(name, np.int8(bound))
         recipe.node("QuantizeLinear", "x", "g_s", "g_z", to="q").node(op, "q", *extra, to="c")
         recipe.node("DequantizeLinear", "c", "g_s", "g_z")
-        same(recipe, real(20, 64))
+        assert_matches_oracle(recipe, real(20, 64))
 
 
 @pytest.mark.parametrize("op", ["Add", "Sigmoid", "Gemm"])
 def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
-    recipe = Recipe(["N", 3], opset=21).grid("g", STEP, 5).constant("w", np.eye(3, dtype=np.int8))
+    recipe = (
+        OnnxModelBuilder(["N", 3], opset=21)
+        .grid("g", STEP, 5)
+        .constant("w", np.eye(3, dtype=np.int8))
+    )
     recipe.node("QuantizeLinear", "x", "g_s", "g_z", to="q")
     recipe.node(op, "q", *{"Add": ["q"], "Sigmoid": [], "Gemm": ["w"]}[op], to="a")
     recipe.node("DequantizeLinear", "a", "g_s", "g_z")
@@ -183,26 +187,28 @@ def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
     ("lo", "hi"),
     [(-np.inf, 2.0), (-1.0, np.inf), (-np.inf, np.inf), (2.0, 1.0), (np.inf, 1.5), (3.0, 3.0)],
 )
-def test_clips_with_open_and_crossed_ends(lo: float, hi: float) -> None:
+def test_clip_with_infinite_or_inverted_bounds(lo: float, hi: float) -> None:
     """If the minimum exceeds the maximum, every value becomes the maximum."""
     recipe = quantised(["N", 32]).constant("lo", np.float32(lo)).constant("hi", np.float32(hi))
-    recipe.node("Clip", "r", "lo", "hi", to="c").rounded("c", "o", "y")
-    same(recipe, real(20, 32))
+    recipe.node("Clip", "r", "lo", "hi", to="c").qdq("c", "o", "y")
+    assert_matches_oracle(recipe, real(20, 32))
 
 
 def test_a_clip_that_leaves_nothing_finite_is_refused() -> None:
     for lo, hi in ((np.inf, np.inf), (-np.inf, -np.inf), (np.nan, 1.0)):
-        recipe = Recipe(["N", 4]).constant("lo", np.float32(lo)).constant("hi", np.float32(hi))
+        recipe = (
+            OnnxModelBuilder(["N", 4]).constant("lo", np.float32(lo)).constant("hi", np.float32(hi))
+        )
         with pytest.raises(ProofError) as caught:
             recipe.node("Clip", "x", "lo", "hi").network()
         assert caught.value.code == "MX1703"
 
 
-def test_a_clip_of_an_old_file_may_be_open() -> None:
+def test_legacy_clip_accepts_infinite_bound() -> None:
     recipe = quantised(["N", 32])
     recipe.opset = 10
-    recipe.node("Clip", "r", to="c", min=-1.0, max=float("inf")).rounded("c", "o", "y")
-    same(recipe, real(20, 32))
+    recipe.node("Clip", "r", to="c", min=-1.0, max=float("inf")).qdq("c", "o", "y")
+    assert_matches_oracle(recipe, real(20, 32))
 
 
 # --- windows ---
@@ -221,7 +227,7 @@ def test_pads_as_large_as_the_kernel(kernel: tuple[int, int], attributes: dict[s
     recipe = quantised(["N", 2, 5, 4], zero=9).grid("o", 1.9, 1).grid("w", STEP, 0)
     recipe.constant("w", random_ints(RNG, (3, 2, *kernel))).constant("b", VALUES)
     recipe.node("DequantizeLinear", "w", "w_s", "w_z", to="wr")
-    recipe.node("Conv", "r", "wr", "b", to="c", **attributes).rounded("c", "o", "y")
+    recipe.node("Conv", "r", "wr", "b", to="c", **attributes).qdq("c", "o", "y")
     x = real(20, 2, 5, 4)
     have, want = recipe.network().run(x), recipe.oracle(x)
     assert have.shape == want.shape
@@ -230,17 +236,17 @@ def test_pads_as_large_as_the_kernel(kernel: tuple[int, int], attributes: dict[s
     assert (off == 0).mean() > 0.95
 
 
-def test_pads_beyond_any_kernel_are_refused_without_memory_for_them() -> None:
-    recipe = Recipe(["N", 1, 4, 4]).constant("w", np.ones((1, 1, 1, 1), np.float32))
+def test_huge_pads_are_rejected_before_allocation() -> None:
+    recipe = OnnxModelBuilder(["N", 1, 4, 4]).constant("w", np.ones((1, 1, 1, 1), np.float32))
     recipe.node("Conv", "x", "w", pads=[2**40, 0, 0, 0])
     with pytest.raises(ProofError, match="pads"):
         recipe.network()
 
 
-def test_a_ceiling_that_no_window_needs() -> None:
+def test_ceil_mode_is_accepted_when_it_has_no_effect() -> None:
     recipe = quantised(["N", 1, 6, 7]).grid("o", STEP / 4, 0, "int16")
     recipe.node("AveragePool", "r", to="p", kernel_shape=[2, 3], strides=[2, 2], ceil_mode=1)
-    recipe.rounded("p", "o", "y")
+    recipe.qdq("p", "o", "y")
     x = real(20, 1, 6, 7)
     have, want = recipe.network().run(x), recipe.oracle(x)
     assert have.shape == want.shape
@@ -252,11 +258,11 @@ def test_a_ceiling_that_no_window_needs() -> None:
 
 def test_a_batch_of_one_may_be_flattened_from_its_first_axis() -> None:
     recipe = quantised([1, 2, 3]).node("Flatten", "r", axis=0)
-    same(recipe, real(1, 2, 3))
+    assert_matches_oracle(recipe, real(1, 2, 3))
 
 
-def test_a_zero_that_is_allowed_is_no_batch() -> None:
-    recipe = Recipe(["N", 4]).constant("to", np.asarray([0, 4], np.int64))
+def test_reshape_with_allowzero_batch_is_rejected() -> None:
+    recipe = OnnxModelBuilder(["N", 4]).constant("to", np.asarray([0, 4], np.int64))
     recipe.node("Reshape", "x", "to", allowzero=1)
     with pytest.raises(ProofError, match="reshapes"):
         recipe.network()

@@ -40,7 +40,7 @@ def spender(path: Path, total: int, tries: int, *more: str) -> subprocess.Popen[
 
 
 @pytest.mark.parametrize("kind", ["memory", "file"])
-def test_one_more_than_allowed_is_refused(kind: str, tmp_path: Path) -> None:
+def test_opening_beyond_limit_is_rejected(kind: str, tmp_path: Path) -> None:
     path = tmp_path / "openings"
     openings = MemoryOpenings(4) if kind == "memory" else FileOpenings.create(path, 4)
     assert (openings.used(), proofs_left(openings)) == (0, 2)
@@ -59,7 +59,7 @@ def test_one_more_than_allowed_is_refused(kind: str, tmp_path: Path) -> None:
     assert openings.used() == 4
 
 
-def test_processes_at_once_share_one_count(tmp_path: Path) -> None:
+def test_concurrent_processes_share_counter(tmp_path: Path) -> None:
     path = tmp_path / "openings"
     FileOpenings.create(path, 61)
     processes = [spender(path, 61, 30) for _ in range(3)]
@@ -68,7 +68,7 @@ def test_processes_at_once_share_one_count(tmp_path: Path) -> None:
     assert FileOpenings(path, 61).used() == 60
 
 
-def test_what_was_counted_survives_a_kill(tmp_path: Path) -> None:
+def test_count_survives_sigkill(tmp_path: Path) -> None:
     path = tmp_path / "openings"
     FileOpenings.create(path, 10)
     process = spender(path, 10, 4, "wait")
@@ -79,7 +79,7 @@ def test_what_was_counted_survives_a_kill(tmp_path: Path) -> None:
     assert FileOpenings(path, 10).used() == 4
 
 
-def test_a_count_that_is_gone_is_no_new_count(tmp_path: Path) -> None:
+def test_missing_counter_is_not_recreated(tmp_path: Path) -> None:
     path = tmp_path / "openings"
     FileOpenings.create(path, 4)
     path.unlink()
@@ -94,7 +94,7 @@ def test_a_count_that_is_gone_is_no_new_count(tmp_path: Path) -> None:
     assert FileOpenings(path, 4).used() == 2
 
 
-def test_a_file_of_anything_counts_by_its_length(tmp_path: Path) -> None:
+def test_count_is_file_length(tmp_path: Path) -> None:
     """Every byte counts as an opening whatever its value; an oversized file is exhausted."""
     path = tmp_path / "openings"
     path.write_bytes(b"\0x\xff")

@@ -26,35 +26,35 @@ def own_store(here: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_inspect_shows_operations_and_bounds(maxwell: Maxwell) -> None:
-    done = maxwell("model", "inspect", CNN, "--calibration", SAMPLES)
-    assert done.code == 0
+    result = maxwell("model", "inspect", CNN, "--calibration", SAMPLES)
+    assert result.code == 0
     for word in ("digits_cnn", "node 'conv1' (Conv)", "avg_pool", "18,432", "23,680", "1×8×8"):
-        assert word in done.out
-    assert "warning" not in done.err
+        assert word in result.out
+    assert "warning" not in result.err
 
 
 def test_inspect_as_json(maxwell: Maxwell) -> None:
-    done = maxwell("model", "inspect", INT8, "--json", "--no-progress")
-    data: Any = json.loads(done.out)
+    result = maxwell("model", "inspect", INT8, "--json", "--no-progress")
+    data: Any = json.loads(result.out)
     assert data["schema"] == "maxwell.model-inspection/1"
     assert (data["macs"], data["weights"], data["output_shape"]) == (4_928, 4_928, [10])
     assert len(data["digest"]) == 64
     assert [op["op"] for op in data["operations"]] == ["dense"] * 3
     assert int(data["operations"][0]["accumulator_max"]) > 0
-    assert done.err == ""
+    assert result.err == ""
 
 
-def test_scales_from_nowhere_are_a_warning(maxwell: Maxwell) -> None:
-    done = maxwell("model", "inspect", CNN, "--quiet")
-    assert "warning: " in done.err
-    assert "standard-normal" in done.err
-    assert "--calibration" in done.err
+def test_missing_calibration_data_warns(maxwell: Maxwell) -> None:
+    result = maxwell("model", "inspect", CNN, "--quiet")
+    assert "warning: " in result.err
+    assert "standard-normal" in result.err
+    assert "--calibration" in result.err
 
 
 def test_an_empty_store_is_listed(maxwell: Maxwell) -> None:
-    done = maxwell("model", "list")
-    assert (done.code, done.out) == (0, "")
-    assert "model register" in done.err
+    result = maxwell("model", "list")
+    assert (result.code, result.out) == (0, "")
+    assert "model register" in result.err
     assert json.loads(maxwell("model", "list", "--json").out)["models"] == {}
 
 
@@ -79,32 +79,32 @@ def test_errors_have_codes(
     np.save(own_store / "pickle.npy", np.asarray([{}], object), allow_pickle=True)
     np.save(own_store / "whole.npy", np.zeros(1_000))
     (own_store / "short.npy").write_bytes((own_store / "whole.npy").read_bytes()[:500])
-    done = maxwell(*arguments)
-    assert done.code == (1 if code == "MX1706" else 125)
-    assert done.out == ""
-    error = next(line for line in done.err.splitlines() if line.startswith("error: "))
+    result = maxwell(*arguments)
+    assert result.code == (1 if code == "MX1706" else 125)
+    assert result.out == ""
+    error = next(line for line in result.err.splitlines() if line.startswith("error: "))
     assert what in error
     assert error.endswith(f"[{code}]")
-    assert "\nhint: " in done.err
+    assert "\nhint: " in result.err
 
 
 def test_a_context_must_be_hexadecimal(maxwell: Maxwell) -> None:
-    done = maxwell("prove", INT8, SAMPLES, "-o", "p", "--context", "xyz")
-    assert done.code == 2
-    assert "'xyz' is not hex" in done.err
+    result = maxwell("prove", INT8, SAMPLES, "-o", "p", "--context", "xyz")
+    assert result.code == 2
+    assert "'xyz' is not hex" in result.err
 
 
 def test_register_prove_verify(maxwell: Maxwell, own_store: Path) -> None:
     """Runs the full workflow on real images; `prove` and `verify` report the same output."""
     digest = maxwell("model", "register", INT8).out.strip()
     assert len(digest) == 64
-    done = maxwell("prove", INT8, SAMPLES, "-o", "p.bin", "--json", "--context", "00ff")
-    assert done.code == 0
-    made: Any = json.loads(done.out)
+    result = maxwell("prove", INT8, SAMPLES, "-o", "p.bin", "--json", "--context", "00ff")
+    assert result.code == 0
+    made: Any = json.loads(result.out)
     assert (made["model"], made["batch"]) == (digest, 128)
-    done = maxwell("verify", "p.bin", "--model", digest, "--context", "00ff", "--json")
-    assert done.code == 0
-    assert json.loads(done.out)["output"] == made["output"]
+    result = maxwell("verify", "p.bin", "--model", digest, "--context", "00ff", "--json")
+    assert result.code == 0
+    assert json.loads(result.out)["output"] == made["output"]
     for wrong in (
         ("--model", digest), ("--model", "ab" * 32, "--context", "00ff"),
     ):  # fmt: skip
@@ -114,13 +114,13 @@ def test_register_prove_verify(maxwell: Maxwell, own_store: Path) -> None:
     assert digest[:16] in maxwell("model", "list").out
 
 
-def test_other_weights_than_the_digest_says_are_found(maxwell: Maxwell, own_store: Path) -> None:
+def test_tampered_weights_are_detected(maxwell: Maxwell, own_store: Path) -> None:
     digest = maxwell("model", "register", INT8).out.strip()
     path = own_store / "data/models" / digest / "weights.bin"
     data = bytearray(path.read_bytes())
     data[0] ^= 1
     path.write_bytes(data)
-    done = maxwell("prove", digest, SAMPLES, "-o", "p.bin")
-    assert done.code == 125
-    assert "[MX1715]" in done.err
+    result = maxwell("prove", digest, SAMPLES, "-o", "p.bin")
+    assert result.code == 125
+    assert "[MX1715]" in result.err
     assert not (own_store / "p.bin").exists()

@@ -25,7 +25,7 @@ def test_importing_the_package_loads_no_numpy() -> None:
 
 
 @pytest.mark.parametrize("package", ["onnx", "cbor2"])
-def test_without_the_extra_the_error_names_it(
+def test_missing_dependency_error_has_install_hint(
     package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Setting a `sys.modules` entry to None simulates a missing package."""

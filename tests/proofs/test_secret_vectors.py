@@ -42,7 +42,7 @@ def cases(wide: bool) -> list[tuple[ProofModel, Any]]:
 
 
 @pytest.mark.parametrize("wide", [False, True])
-def test_true_sums_lead_to_the_reference_s_output(wide: bool) -> None:
+def test_correct_sums_yield_reference_output(wide: bool) -> None:
     chosen = cases(wide)
     assert len(chosen) > 15
     for model, x in chosen:
@@ -52,7 +52,7 @@ def test_true_sums_lead_to_the_reference_s_output(wide: bool) -> None:
 
 @pytest.mark.parametrize("wide", [False, True])
 @pytest.mark.parametrize("step", [1, -1, PRIMES[0], 2**32 - 1, -(2**46), -(2**62), -P])
-def test_one_wrong_cell_is_refused(wide: bool, step: int) -> None:
+def test_one_wrong_element_is_rejected(wide: bool, step: int) -> None:
     for seed, (model, x) in enumerate(cases(wide)):
         sums = [block.copy() for block in sums_of(model, x)]
         block = sums[seed % len(sums)]
@@ -65,7 +65,7 @@ def test_one_wrong_cell_is_refused(wide: bool, step: int) -> None:
         assert caught.value.code == "MX1706"
 
 
-def test_exchanged_cells_and_inputs_are_refused() -> None:
+def test_sums_for_other_input_are_rejected() -> None:
     refusals = 0
     for seed, (model, x) in enumerate(cases(False)):
         other = random_input(model, np.random.default_rng(seed + 1_000), 2)
@@ -78,7 +78,7 @@ def test_exchanged_cells_and_inputs_are_refused() -> None:
     assert refusals > 12
 
 
-def test_a_secret_is_spent_by_a_refusal() -> None:
+def test_failed_audit_invalidates_secret() -> None:
     model, x = cases(False)[0]
     secret = auditor(model)
     true = sums_of(model, x)
@@ -106,7 +106,7 @@ def test_malformed_sums_are_refused() -> None:
         assert caught.value.code == "MX1706"
 
 
-def test_secrets_differ() -> None:
+def test_one_seed_is_drawn_per_weighted_operation() -> None:
     """Exactly one 32-byte seed is drawn per weighted operation."""
     model, _ = cases(False)[0]
     drawn: list[bytes] = []

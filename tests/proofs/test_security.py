@@ -19,13 +19,13 @@ from maxwell.errors import ConfigError, ProofError
 from maxwell.inference.models import load_models
 from maxwell.proofs import Model, ModelStore, Proof, backend, prove
 from maxwell.proofs.profiles import Profile, hides, profile_of
-from proofs.test_hiding import INT8, SAMPLES, inputs, network, refused
+from proofs.test_hiding import INT8, SAMPLES, assert_rejected, inputs, network
 
 __all__ = ["base", "here", "maxwell", "network"]
 
 
 @pytest.mark.parametrize("hiding", [False, True])
-def test_proofs_are_of_one_security(network: Any, hiding: bool, tmp_path: Path) -> None:
+def test_proof_is_bound_to_security_level(network: Any, hiding: bool, tmp_path: Path) -> None:
     x = inputs(network)
     models = [Model(network, hiding=hiding, security=bits) for bits in (100, 128)]
     assert len({model.digest for model in models}) == 2
@@ -41,17 +41,17 @@ def test_proofs_are_of_one_security(network: Any, hiding: bool, tmp_path: Path) 
     assert len(proofs[0].proof) < len(proofs[1].proof)
     # A proof fails under the other level's header, even with its own commitment root copied in.
     for own, other in (proofs, proofs[::-1]):
-        refused("MX1706", own.verify, other.digest)
+        assert_rejected("MX1706", own.verify, other.digest)
         moved = replace(own, header=other.header)
-        assert refused("MX1706", lambda p=moved: p.verify(p.digest, context=b"c"))
+        assert assert_rejected("MX1706", lambda p=moved: p.verify(p.digest, context=b"c"))
         root = slice(5 + 4 * hiding, 37 + 4 * hiding)
         header = bytearray(other.header)
         header[root] = own.header[root]
         moved = replace(own, header=bytes(header))
-        refused("MX1706", lambda p=moved: p.verify(p.digest, context=b"c"))
+        assert_rejected("MX1706", lambda p=moved: p.verify(p.digest, context=b"c"))
 
 
-def test_the_store_and_a_refresh_keep_it(network: Any, tmp_path: Path) -> None:
+def test_level_survives_storage_and_refresh(network: Any, tmp_path: Path) -> None:
     store = ModelStore(tmp_path)
     for bits in (100, 128):
         made = Model(network, hiding=True, openings=4, security=bits)
@@ -70,27 +70,27 @@ def test_the_store_and_a_refresh_keep_it(network: Any, tmp_path: Path) -> None:
         assert Model.stored(plain.digest, store).security == bits
 
 
-def test_a_lineage_is_of_one_security(network: Any) -> None:
+def test_link_requires_equal_levels(network: Any) -> None:
     """Links require equal levels, so a refresh cannot downgrade a digest's security."""
     old = backend.register(network.proof_model, seed=bytes(32), openings=3, security=128)
     for seed in (bytes(32), bytes([1] * 32)):
         new = backend.register(network.proof_model, seed=seed, openings=3, security=100)
-        refused("MX1703", backend.link, old, new)
-        refused("MX1706", backend.verify_link, old.header, new.header, b"")
+        assert_rejected("MX1703", backend.link, old, new)
+        assert_rejected("MX1706", backend.verify_link, old.header, new.header, b"")
 
 
 @pytest.mark.parametrize("bits", [0, 99, 127, 256, -128, 128.5, "128"])
-def test_other_bits_are_refused(network: Any, bits: Any) -> None:
-    error = refused("MX1703", lambda: Model(network, security=bits))
+def test_unsupported_level_is_rejected(network: Any, bits: Any) -> None:
+    error = assert_rejected("MX1703", lambda: Model(network, security=bits))
     assert "100 or 128" in str(error.hint)
-    refused("MX1703", lambda: prove(network, inputs(network), security=bits))
+    assert_rejected("MX1703", lambda: prove(network, inputs(network), security=bits))
     if isinstance(bits, int) and bits > 0:
-        refused("MX1703", lambda: backend.register(network.proof_model, security=bits))
+        assert_rejected("MX1703", lambda: backend.register(network.proof_model, security=bits))
 
 
 def test_unknown_profiles() -> None:
     for header in (b"", b"MQH1", b"MQH1\x00", b"MQH1\x05" + bytes(40)):
-        refused("MX1706", profile_of, header)
+        assert_rejected("MX1706", profile_of, header)
         assert hides(header)
         proof = Proof(header=header, input=b"", output=b"", batch=1, context=b"", proof=b"")
         assert proof.hiding
@@ -98,12 +98,12 @@ def test_unknown_profiles() -> None:
             _ = proof.security
 
 
-def test_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
+def test_cli_reports_and_enforces_level(maxwell: Maxwell, here: Path) -> None:
     """Each command in the full workflow reports the security level."""
     digests: dict[str, str] = {}
     for bits in ("100", "128"):
-        done = maxwell("model", "register", INT8, "--security", bits, "--json", "--quiet")
-        about: Any = json.loads(done.out)
+        result = maxwell("model", "register", INT8, "--security", bits, "--json", "--quiet")
+        about: Any = json.loads(result.out)
         assert about["security"] == int(bits)
         digests[bits] = about["digest"]
     assert digests["100"] == maxwell("model", "register", INT8).out.strip() != digests["128"]
@@ -112,34 +112,34 @@ def test_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
     assert shown["security"] == 128
     listed = maxwell("model", "list").out.splitlines()
     assert sorted(line.split()[-2:] for line in listed) == [["100", "bits"], ["128", "bits"]]
-    done = maxwell("prove", digests["128"], str(SAMPLES), "-o", "p.bin")
-    assert ", 128 bits, " in done.err
-    done = maxwell("verify", "p.bin", "--model", digests["128"])
-    assert done.code == 0
-    assert "verified to 128 bits: " in done.err
+    result = maxwell("prove", digests["128"], str(SAMPLES), "-o", "p.bin")
+    assert ", 128 bits, " in result.err
+    result = maxwell("verify", "p.bin", "--model", digests["128"])
+    assert result.code == 0
+    assert "verified to 128 bits: " in result.err
     verified: Any = json.loads(maxwell("verify", "p.bin", "--model", digests["128"], "--json").out)
     assert (verified["security"], verified["hiding"]) == (128, False)
     assert maxwell("verify", "p.bin", "--model", digests["100"]).code == 1
     # An ONNX file reuses its registration only if that meets the requested level.
-    done = maxwell("prove", INT8, str(SAMPLES), "-o", "q.bin", "--security", "128", "--json")
-    made: Any = json.loads(done.out)
+    result = maxwell("prove", INT8, str(SAMPLES), "-o", "q.bin", "--security", "128", "--json")
+    made: Any = json.loads(result.out)
     assert (made["model"], made["security"]) == (digests["128"], 128)
-    done = maxwell("prove", digests["100"], str(SAMPLES), "-o", "q.bin", "--security", "128")
-    assert done.code == 125
-    assert "was registered for 100 bits [MX1700]" in done.err
-    assert "register --security 128" in done.err
+    result = maxwell("prove", digests["100"], str(SAMPLES), "-o", "q.bin", "--security", "128")
+    assert result.code == 125
+    assert "was registered for 100 bits [MX1700]" in result.err
+    assert "register --security 128" in result.err
     assert here.is_dir()
 
 
-def test_hidden_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
-    done = maxwell(
+def test_cli_hiding_model_keeps_level(maxwell: Maxwell, here: Path) -> None:
+    result = maxwell(
         "prove", INT8, str(SAMPLES), "-o", "p.bin", "--zk", "--security", "128", "--json"
     )
-    made: Any = json.loads(done.out)
+    made: Any = json.loads(result.out)
     assert (made["hiding"], made["security"], made["proofs_left"]) == (True, 128, 13)
     assert "hiding, 128 bits" in maxwell("model", "inspect", made["model"]).out
-    done = maxwell("model", "refresh", made["model"], "--json", "--quiet")
-    assert json.loads(done.out)["security"] == 128
+    result = maxwell("model", "refresh", made["model"], "--json", "--quiet")
+    assert json.loads(result.out)["security"] == 128
     assert maxwell("prove", made["model"], str(SAMPLES), "-o", "q.bin").code == 0
     assert "to 128 bits" in maxwell("verify", "q.bin", "--model", made["model"]).err
     assert here.is_dir()
@@ -148,12 +148,12 @@ def test_hidden_from_the_command_line(maxwell: Maxwell, here: Path) -> None:
 @pytest.mark.parametrize("bits", ["127", "0", "many", "-128"])
 def test_a_wrong_value_is_a_usage_error(maxwell: Maxwell, bits: str) -> None:
     for arguments in (("model", "register", INT8), ("prove", INT8, str(SAMPLES), "-o", "p")):
-        done = maxwell(*arguments, "--security", bits)
-        assert done.code == 2
-        assert f"'{bits}' is not one of '100', '128'" in done.err
+        result = maxwell(*arguments, "--security", bits)
+        assert result.code == 2
+        assert f"'{bits}' is not one of '100', '128'" in result.err
 
 
-def test_a_fleet_names_it(base: Path, tmp_path: Path) -> None:
+def test_fleet_file_sets_level(base: Path, tmp_path: Path) -> None:
     """Fleet files accept the same levels as the CLI and default to 100 bits."""
     for more, bits in (({}, 100), ({"security": 100}, 100), ({"security": 128}, 128)):
         fleet = parse(base, model=[{"name": "m", "onnx": INT8, **more}])

@@ -42,13 +42,13 @@ def test_the_reference_agrees_with_the_oracle(block: int, wide: bool) -> None:
     ("x", "q"),
     [(-5, -2), (-3, -1), (-1, 0), (0, 0), (1, 1), (3, 2), (5, 3), (-4, -2), (4, 2), (-100, -50)],
 )
-def test_halves_round_up_also_below_zero(x: int, q: int) -> None:
+def test_ties_round_towards_positive_infinity(x: int, q: int) -> None:
     """A multiplier of 128 with shift 8 scales by 1/2, and ties round up: −2.5 becomes −2."""
     out = semantics.run(lookup(128, 8), np.asarray([[x]]))
     assert out.tolist() == [[q]]
 
 
-def test_the_corner_of_int8_does_not_saturate_before_the_sum() -> None:
+def test_int8_minimum_does_not_saturate_accumulator() -> None:
     w = np.full((2, 1), -128, np.int16)
     table = Table(-33_000, tuple(int(v) for v in np.clip(np.arange(-33_000, 32_536), -128, 127)))
     model = ProofModel(
@@ -117,7 +117,7 @@ def test_a_table_that_misses_one_reachable_value_is_refused(side: str) -> None:
         (np.asarray([[1.0]]), "integers are proved"),
     ],
 )
-def test_inputs_that_do_not_fit_are_refused(x: np.ndarray, what: str) -> None:
+def test_invalid_inputs_are_rejected(x: np.ndarray, what: str) -> None:
     with pytest.raises(ProofError, match=what) as caught:
         semantics.run(lookup(256, 8), x)
     assert caught.value.code == "MX1705"

@@ -36,7 +36,7 @@ def store(tmp_path: Path, network: Network) -> ModelStore:
     return made
 
 
-def test_a_stored_model_comes_back(store: ModelStore, network: Network) -> None:
+def test_stored_model_round_trips(store: ModelStore, network: Network) -> None:
     again = store.load(DIGEST)
     x = np.zeros((1, 64), np.float32)
     assert np.array_equal(again.run(x), network.run(x))
@@ -47,7 +47,7 @@ def test_a_stored_model_comes_back(store: ModelStore, network: Network) -> None:
     assert store.about(DIGEST).macs == 64 * 48 + 48 * 32 + 320
 
 
-def test_words_that_mean_a_model(store: ModelStore, network: Network) -> None:
+def test_find_by_digest_prefix_or_name(store: ModelStore, network: Network) -> None:
     for word in (DIGEST, DIGEST.upper(), DIGEST[:8], "digits_mlp_int8"):
         assert store.find(word) == DIGEST
     assert store.find_source(network.source_sha256) == DIGEST
@@ -63,13 +63,13 @@ def test_words_that_mean_a_model(store: ModelStore, network: Network) -> None:
     assert OTHER[:16] in caught.value.hint
 
 
-def test_a_name_is_found_however_its_letters_are_composed(tmp_path: Path, network: Network) -> None:
+def test_name_lookup_normalises_unicode(tmp_path: Path, network: Network) -> None:
     store = ModelStore(tmp_path)
     store.add(replace(network, name="cafe\u0301"), header(network), DIGEST, hiding=False)
     assert store.find("caf\u00e9") == store.find(" cafe\u0301\n") == DIGEST
 
 
-def test_a_name_is_no_digest(tmp_path: Path, network: Network) -> None:
+def test_digest_lookup_ignores_names(tmp_path: Path, network: Network) -> None:
     """A lookup by digest must not match a model whose name is 64 hexadecimal digits."""
     store = ModelStore(tmp_path)
     store.add(replace(network, name="a" * 64), header(network), DIGEST, hiding=False)
@@ -81,7 +81,7 @@ def test_a_name_is_no_digest(tmp_path: Path, network: Network) -> None:
         assert caught.value.code == "MX1707"
 
 
-def test_an_empty_store_says_how_to_fill_it(tmp_path: Path) -> None:
+def test_empty_store_error_has_register_hint(tmp_path: Path) -> None:
     with pytest.raises(ProofError) as caught:
         ModelStore(tmp_path / "none").find("x")
     assert caught.value.hint == "`maxwell model register m.onnx` adds one"
@@ -111,14 +111,14 @@ def test_a_damaged_model_is_an_error(store: ModelStore, name: str, how: str) -> 
     assert caught.value.code in {"MX1707", "MX1715"}
 
 
-def test_a_folder_that_cannot_be_written(tmp_path: Path, network: Network) -> None:
+def test_unwritable_store_is_reported(tmp_path: Path, network: Network) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ProofError, match="cannot write") as caught:
         ModelStore(tmp_path / "file").add(network, header(network), DIGEST, hiding=False)
     assert caught.value.code == "MX1715"
 
 
-def test_the_variable_names_the_folder(tmp_path: Path) -> None:
+def test_environment_variable_sets_store_directory(tmp_path: Path) -> None:
     store = ModelStore(environ={"MAXWELL_DATA_DIR": str(tmp_path)})
     assert store.folder == tmp_path / "models"
 
@@ -134,7 +134,7 @@ def proof() -> Proof:
     )
 
 
-def test_a_proof_file_comes_back(tmp_path: Path) -> None:
+def test_proof_file_round_trips(tmp_path: Path) -> None:
     path = tmp_path / "p.bin"
     proof().save(path)
     again = proof_file.read(path)
@@ -172,7 +172,7 @@ def test_a_malformed_proof_file_is_refused(tmp_path: Path, field: str, value: An
     assert caught.value.code == "MX1706"
 
 
-def test_other_encodings_of_a_proof_are_refused(tmp_path: Path) -> None:
+def test_non_canonical_proof_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "p.bin"
     proof().save(path)
     fields = cbor2.loads(path.read_bytes())

@@ -20,17 +20,17 @@ from maxwell.command.slot import CommandSlot
 from maxwell.config.records import ProcessConfig
 from maxwell.energy import NodeReading
 from maxwell.market.ledger import Ledger
-from maxwell.node.entry import Death, Entry
-from maxwell.records.dates import Dates
-from maxwell.records.run import death_fields
-from maxwell.serve.recorder import Recorder
+from maxwell.node.entry import ExitStatus, ProcessEntry
+from maxwell.records.dates import MonotonicWallClock
+from maxwell.records.run import exit_event_fields
+from maxwell.serve.recorder import AuditLog
 from receipts.made_up import signer
 
 S = 1_000_000_000
 TRUE = admitted_program("true", {})
 
 
-class Table:
+class MemoryTable:
     """A fake table whose rows are serialized at commit time, not on assignment."""
 
     def __init__(self, kind: Any, rows: dict[Any, bytes]) -> None:
@@ -55,11 +55,11 @@ class MemoryStore:
 
     def __init__(self, disk: dict[str, dict[Any, bytes]] | None = None) -> None:
         self.disk = {} if disk is None else disk
-        self._tables: dict[str, Table] = {}
+        self._tables: dict[str, MemoryTable] = {}
         self._after: list[Callable[[], None]] = []
 
     def table(self, name: str, kind: Any) -> Any:
-        table = self._tables[name] = Table(kind, self.disk.setdefault(name, {}))
+        table = self._tables[name] = MemoryTable(kind, self.disk.setdefault(name, {}))
         return table
 
     def after_commit(self, callback: Callable[[], None]) -> None:
@@ -77,7 +77,7 @@ class MemoryStore:
             callback()
 
 
-class AtOnce(Executor):
+class InlineExecutor(Executor):
     """An executor that runs each task synchronously."""
 
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
@@ -89,7 +89,7 @@ class AtOnce(Executor):
         return done
 
 
-class ANode:
+class SimulatedNode:
     """A simulated daemon that tests can advance, stop, kill and restart."""
 
     def __init__(
@@ -97,34 +97,40 @@ class ANode:
     ) -> None:
         self.state = state
         self.open_store = open_store or (lambda: MemoryStore(self.disk))
-        self.options = {"segment_bytes": 20_000, "executor": AtOnce(), "signer": signer()} | options
+        self.options = {
+            "segment_bytes": 20_000,
+            "executor": InlineExecutor(),
+            "signer": signer(),
+        } | options
         self.now_ns = 1_700_000_000 * S
-        self.set_ns = 0
+        self.clock_offset_ns = 0
         """Offset applied to the wall clock, to simulate clock adjustments."""
-        self.said: list[str] = []
+        self.warnings: list[str] = []
         self.ledger = Ledger()
         self.ledger.open_account("a")
         self.ledger.mint(10**9, line="budget")
         self.ledger.fund_account("a", 10**9)
-        self.entries: dict[int, Entry] = {}
+        self.entries: dict[int, ProcessEntry] = {}
         self.slots: dict[int, CommandSlot] = {}
         self.last_pid = 0
         self.disk: dict[str, dict[Any, bytes]] = {}
-        self._begin()
+        self._boot()
 
-    def _begin(self) -> None:
+    def _boot(self) -> None:
         self.store = self.open_store()
-        self.records = Recorder(
+        self.records = AuditLog(
             self.store,
             self.state / "records",
-            dates=Dates(lambda: self.now_ns + self.set_ns, lambda: self.now_ns),
+            dates=MonotonicWallClock(
+                lambda: self.now_ns + self.clock_offset_ns, lambda: self.now_ns
+            ),
             **self.options,
         )
-        self.records.listen(self._warn)
+        self.records.set_warning_handler(self._warn)
         self.saved = copy.deepcopy(self.ledger)
 
     def _warn(self, text: str) -> None:
-        self.said.append(text)
+        self.warnings.append(text)
         self.records.event("warning", {"text": text})
 
     # Process lifecycle.
@@ -133,7 +139,7 @@ class ANode:
         self.last_pid += 1
         pid = self.last_pid
         config = ProcessConfig(name=f"p{pid % 7}", account=account, funds_uj=funds)
-        entry = Entry(pid, config, TRUE)
+        entry = ProcessEntry(pid, config, TRUE)
         self.ledger.lease(pid, account, funds)
         entry.placed = True
         self.entries[pid] = entry
@@ -157,11 +163,11 @@ class ANode:
 
     def end(self, pid: int, outcome: str = "finished") -> None:
         entry, slot = self.entries.pop(pid), self.slots.pop(pid)
-        entry.note(0, cast("Slot", slot))
+        entry.update_meter(0, cast("Slot", slot))
         entry.returned_credits = self.ledger.close(pid, slot)
         self.records.end(0, entry, cast("Slot", slot), self.ledger, self.reading, outcome)
-        entry.death = Death(outcome=outcome, reason="so it was")  # type: ignore[arg-type]
-        self.records.event("died", death_fields(entry.record()))
+        entry.death = ExitStatus(outcome=outcome, reason="so it was")  # type: ignore[arg-type]
+        self.records.event("died", exit_event_fields(entry.record()))
         self.ledger.forget(pid)
 
     @property
@@ -172,7 +178,7 @@ class ANode:
 
     # The event loop.
 
-    def turn(self, seconds: float = 1) -> None:
+    def run_epoch(self, seconds: float = 1) -> None:
         """Runs one epoch and commits it."""
         self.now_ns += int(seconds * S)
         for pid, slot in self.slots.items():
@@ -193,13 +199,13 @@ class ANode:
         self.commit()
 
     def start(self) -> None:
-        self._begin()
+        self._boot()
         self.commit()
 
     def kill(self, *, power: bool = False) -> None:
         """Simulates SIGKILL and a restart. With `power`, slots are lost too, as in a power cut."""
         self.ledger = copy.deepcopy(self.saved)
-        self._begin()
+        self._boot()
         for pid, entry in self.entries.items():
             if not self.ledger.is_leased(pid):
                 continue
@@ -213,15 +219,15 @@ class ANode:
         self.slots.clear()
         self.commit()
 
-    def live(self, draw: random.Random, turns: int) -> None:
-        """Runs `turns` epochs of a random workload."""
-        for _ in range(turns):
-            if draw.random() < 0.4:
-                self.spawn(draw.randrange(10_000, 200_000))
+    def run_random_workload(self, rng: random.Random, epochs: int) -> None:
+        """Runs `epochs` epochs of a random workload."""
+        for _ in range(epochs):
+            if rng.random() < 0.4:
+                self.spawn(rng.randrange(10_000, 200_000))
             for pid in list(self.entries):
-                self.spend(pid, draw.randrange(5_000))
-                if draw.random() < 0.15:
-                    self.end(pid, draw.choice(["finished", "bankrupt"]))
-            if draw.random() < 0.3:
-                self.records.event("warning", {"text": "x" * draw.randrange(2_000)})
-            self.turn(draw.choice([0.1, 1, 30, 90]))
+                self.spend(pid, rng.randrange(5_000))
+                if rng.random() < 0.15:
+                    self.end(pid, rng.choice(["finished", "bankrupt"]))
+            if rng.random() < 0.3:
+                self.records.event("warning", {"text": "x" * rng.randrange(2_000)})
+            self.run_epoch(rng.choice([0.1, 1, 30, 90]))

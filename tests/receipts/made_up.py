@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from maxwell.token.book import ReceiptBook, Totals
+from maxwell.token.book import RunReceiptWriter, Totals
 from maxwell.token.cose import Signer
 from maxwell.token.receipt import Identity
 from maxwell.token.statements import Opening
@@ -24,9 +24,9 @@ def signer(seed: bytes = SEED) -> Signer:
     return Signer(Ed25519PrivateKey.from_private_bytes(seed))
 
 
-def opening(made: Signer, *, nonce: bytes = bytes(16)) -> Opening:
+def opening(run_signer: Signer, *, nonce: bytes = bytes(16)) -> Opening:
     return Opening(
-        public_key=made.public_key,
+        public_key=run_signer.public_key,
         seed=7,
         fleet_hash=sha256(b"fleet").digest(),
         engine=ENGINE,
@@ -50,7 +50,7 @@ def identity(process: int) -> Identity:
 
 
 @dataclass
-class Life:
+class FakeProcess:
     """A simulated process whose credit totals always balance."""
 
     leased: int
@@ -85,34 +85,34 @@ class Life:
 def write_run(
     path: Path, *, processes: int = 3, epochs: int = 4, seed: int = 1, key: bytes = SEED,
     nonce: bytes = bytes(16), report: bytes = b"{}",
-) -> ReceiptBook:  # fmt: skip
+) -> RunReceiptWriter:  # fmt: skip
     """Writes a receipt file and a summary as a run would; the last process ends early."""
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     path.mkdir(parents=True, exist_ok=True)
-    made = signer(key)
+    run_signer = signer(key)
     file = ReceiptFile(path / "receipts.cbor")
-    book = ReceiptBook(file, made, opening(made, nonce=nonce))
-    lives = {process: Life(10_000 * process) for process in range(1, processes + 1)}
+    book = RunReceiptWriter(file, run_signer, opening(run_signer, nonce=nonce))
+    fakes = {process: FakeProcess(10_000 * process) for process in range(1, processes + 1)}
     for epoch in range(1, epochs + 1):
-        for process, life in lives.items():
+        for process, fake in fakes.items():
             early = process == processes and epoch > 1
-            if early and life.returned:
+            if early and fake.returned:
                 continue
-            if not book.knows(process):
-                book.introduce(identity(process), 0)
-                life.spend([7, 0, 0, 0, 0])
-            life.spend([0, draw.randrange(900), draw.randrange(90), draw.randrange(50), 1])
+            if not book.has_chain(process):
+                book.start_chain(identity(process), 0)
+                fake.spend([7, 0, 0, 0, 0])
+            fake.spend([0, rng.randrange(900), rng.randrange(90), rng.randrange(50), 1])
             ends = early or epoch == epochs
             book.add(
                 process,
                 epoch * S - (1 if early else 0),
-                life.figures(ending=ends),
+                fake.figures(ending=ends),
                 ending=("bankrupt" if early else "finished") if ends else None,
             )
         book.seal(epoch * S)
     file.close()
-    sums = {index: sum(life.spent[index] for life in lives.values()) for index in range(5)}
-    leased = sum(life.leased for life in lives.values())
+    sums = {index: sum(fake.spent[index] for fake in fakes.values()) for index in range(5)}
+    leased = sum(fake.leased for fake in fakes.values())
     burned = sums[1]
     totals = Totals(
         credits={

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.native
 PRIMES = [{"sponsor": "s", "name": "primes", "resolver": "prime", "pays": "2 mJ"}]
 
 
-def a_run(out: Path, **node: Any) -> Path:
+def run_sample_fleet(out: Path, **node: Any) -> Path:
     """Runs a rewarded worker, a loop that goes bankrupt and a sleeper. Takes about 0.5 s."""
     keys: dict[str, Any] = {"duration": "2500 ms", "budget": "12 J", **node}
     run(
@@ -56,12 +56,12 @@ def a_run(out: Path, **node: Any) -> Path:
 
 @pytest.fixture(scope="module")
 def clean(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return a_run(tmp_path_factory.mktemp("clean") / "run")
+    return run_sample_fleet(tmp_path_factory.mktemp("clean") / "run")
 
 
 @pytest.fixture(scope="module")
 def other(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return a_run(tmp_path_factory.mktemp("other") / "run", seed=2)
+    return run_sample_fleet(tmp_path_factory.mktemp("other") / "run", seed=2)
 
 
 @pytest.fixture
@@ -69,13 +69,13 @@ def copy(clean: Path, tmp_path: Path) -> Path:
     return Path(shutil.copytree(clean, tmp_path / "copy"))
 
 
-def passes(folder: Path) -> Audit:
+def assert_audit_passes(folder: Path) -> Audit:
     audit = audit_folder(folder, key=node_signer().public_key)
     assert audit.violation is None, audit.violation
     assert [check.name for check in audit.checks] == [
         "key", "receipts", "summary", "report", "events",
     ]  # fmt: skip
-    oracle.verify_folder(folder, node_signer().public_key)
+    oracle.verify_run_directory(folder, node_signer().public_key)
     return audit
 
 
@@ -83,7 +83,7 @@ def violation(folder: Path) -> tuple[str, str]:
     audit = audit_folder(folder, key=node_signer().public_key)
     assert audit.violation is not None
     with pytest.raises((oracle.Rejected, OSError, ValueError)):
-        oracle.verify_folder(folder, node_signer().public_key)
+        oracle.verify_run_directory(folder, node_signer().public_key)
     return audit.violation.code, audit.violation.message
 
 
@@ -100,7 +100,7 @@ def repack(folder: Path, change: Callable[[list[list[Any]]], None]) -> None:
 
 
 def test_a_deterministic_run_passes(clean: Path) -> None:
-    passes(clean)
+    assert_audit_passes(clean)
     state = Verifier().read((clean / "receipts.cbor").read_bytes())
     counts = {chain.name: chain.count for chain in state.chains.values()}
     # One receipt per second, plus one on exit.
@@ -109,7 +109,7 @@ def test_a_deterministic_run_passes(clean: Path) -> None:
     assert endings == {"scientist": "finished", "loop": "bankrupt", "sleeper": "deadline"}
     # The sleeper's receipts cover contiguous one-second intervals.
     receipts = [
-        oracle.whole(raw)
+        oracle.decode(raw)
         for item in read_items((clean / "receipts.cbor").read_bytes(), what="")
         for raw in item.receipts
     ]
@@ -118,7 +118,7 @@ def test_a_deterministic_run_passes(clean: Path) -> None:
     assert times == [(0, s), (s, 2 * s), (2 * s, 25 * s // 10)]
 
 
-def test_receipts_agree_with_what_events_say_of_each_second(clean: Path) -> None:
+def test_receipts_match_sample_events(clean: Path) -> None:
     """Each receipt's energy and balance match the `sample` event of the same epoch."""
     samples: dict[tuple[str, int], list[Any]] = {}
     for line in (clean / "events.jsonl").read_text().splitlines():
@@ -129,7 +129,7 @@ def test_receipts_agree_with_what_events_say_of_each_second(clean: Path) -> None
     seen = 0
     for item in read_items((clean / "receipts.cbor").read_bytes(), what=""):
         for raw in item.receipts:
-            r = oracle.whole(raw)
+            r = oracle.decode(raw)
             row = samples.get((r[4], r[10]))
             if row is not None and 11 not in r:
                 seen += 1
@@ -139,7 +139,9 @@ def test_receipts_agree_with_what_events_say_of_each_second(clean: Path) -> None
 
 
 def test_a_run_in_real_time_passes(tmp_path: Path) -> None:
-    passes(a_run(tmp_path / "run", deterministic=False, cells=2, duration="1500 ms"))
+    assert_audit_passes(
+        run_sample_fleet(tmp_path / "run", deterministic=False, cells=2, duration="1500 ms")
+    )
 
 
 def test_a_run_under_a_power_cap_with_income_passes(tmp_path: Path) -> None:
@@ -153,7 +155,7 @@ def test_a_run_under_a_power_cap_with_income_passes(tmp_path: Path) -> None:
         duration="1200 ms",
         out=tmp_path / "run",
     )
-    audit = passes(tmp_path / "run")
+    audit = assert_audit_passes(tmp_path / "run")
     assert audit.holds
     summary = summary_of(tmp_path / "run")
     assert summary.credits["income"] > 0
@@ -171,10 +173,10 @@ def test_a_process_that_could_not_be_placed_has_no_receipts(tmp_path: Path) -> N
         duration="300 ms",
         out=tmp_path / "run",
     )
-    passes(tmp_path / "run")
+    assert_audit_passes(tmp_path / "run")
 
 
-def test_a_run_that_kept_no_report_has_no_summary(tmp_path: Path) -> None:
+def test_run_without_report_has_no_summary(tmp_path: Path) -> None:
     from maxwell.config import parse_fleet
     from maxwell.hypervisor import run_fleet
 
@@ -233,7 +235,7 @@ def swap_processes(folder: Path, other: Path) -> None:
 
     def change(items: list[list[Any]]) -> None:
         places = {
-            oracle.whole(raw)[4]: (item, index)
+            oracle.decode(raw)[4]: (item, index)
             for item in items
             for index, raw in enumerate(item[1])
         }
@@ -248,7 +250,7 @@ def duplicate_batch(folder: Path, other: Path) -> None:
     repack(folder, lambda items: items.append(items[-1]))
 
 
-def cut_file(folder: Path, other: Path) -> None:
+def truncate_file(folder: Path, other: Path) -> None:
     del other
     path = folder / "receipts.cbor"
     path.write_bytes(path.read_bytes()[:-20])
@@ -257,7 +259,7 @@ def cut_file(folder: Path, other: Path) -> None:
 def other_key(folder: Path, other: Path) -> None:
     """Re-signs all records consistently with a different key."""
     del other
-    sign_anew(folder, signer(b"\5" * 32))
+    re_sign(folder, signer(b"\5" * 32))
 
 
 def receipts_of_another_run(folder: Path, other: Path) -> None:
@@ -326,7 +328,7 @@ EDITS: list[tuple[str, Callable[[Path, Path], None], str, str]] = [
     ("reorder batches", reorder_batches, "MX1608", "batch 0 is missing"),
     ("swap receipts of two processes", swap_processes, "MX1606", "does not follow"),
     ("duplicate a batch", duplicate_batch, "MX1608", "is missing"),
-    ("cut the file", cut_file, "MX1610", "torn after"),
+    ("cut the file", truncate_file, "MX1610", "torn after"),
     ("another key", other_key, "MX1605", "the run was signed with ed25519:"),
     ("receipts of another run", receipts_of_another_run, "MX1609", "the summary is of run"),
     ("summary of another run", summary_of_another_run, "MX1609", "the summary is of run"),
@@ -387,7 +389,7 @@ EDITS: list[tuple[str, Callable[[Path, Path], None], str, str]] = [
 @pytest.mark.parametrize(
     ("edit", "code", "says"), [e[1:] for e in EDITS], ids=[e[0] for e in EDITS]
 )
-def test_each_edit_is_named(
+def test_tampering_is_reported(
     copy: Path, other: Path, edit: Callable[[Path, Path], None], code: str, says: str
 ) -> None:
     edit(copy, other)
@@ -396,7 +398,7 @@ def test_each_edit_is_named(
     assert says in found[1]
 
 
-def test_the_key_is_taken_on_trust_and_says_so(clean: Path, copy: Path, other: Path) -> None:
+def test_unpinned_key_is_trusted_with_notice(clean: Path, copy: Path, other: Path) -> None:
     other_key(copy, other)
     audit = audit_folder(copy)
     assert audit.holds, "consistent with itself"
@@ -412,13 +414,13 @@ def summary_of(folder: Path) -> Summary:
     return read_summary(signed.payload, what="")
 
 
-def sign_anew(folder: Path, made: Signer, **fields: Any) -> None:
+def re_sign(folder: Path, run_signer: Signer, **fields: Any) -> None:
     """Re-signs a run's opening, batches and summary, overriding summary values with `fields`."""
     from hashlib import sha256
 
     from msgspec.structs import replace
 
-    from maxwell.token.merkle import leaf_hash, root_of
+    from maxwell.token.merkle import leaf_hash, merkle_root
     from maxwell.token.statements import read_batch, read_opening
 
     run_id = last = b""
@@ -427,35 +429,35 @@ def sign_anew(folder: Path, made: Signer, **fields: Any) -> None:
     def change(items: list[list[Any]]) -> None:
         nonlocal run_id, last
         opening = read_opening(read_sign1(items[0][0], what="").payload, what="")
-        items[0][0] = made.sign(replace(opening, public_key=made.public_key).encoded())
+        items[0][0] = run_signer.sign(replace(opening, public_key=run_signer.public_key).encoded())
         run_id = last = sha256(items[0][0]).digest()
         for item in items[1:]:
             receipts: list[bytes] = []
             for raw in item[1]:
-                receipt = oracle.whole(raw)
+                receipt = oracle.decode(raw)
                 head = heads.setdefault(receipt[3], [0, run_id])
                 receipt[8] = head[1]
-                receipts.append(oracle.again(receipt))
+                receipts.append(oracle.encode(receipt))
                 head[0], head[1] = head[0] + 1, leaf_hash(receipts[-1])
             item[1] = receipts
             batch = read_batch(read_sign1(item[0], what="").payload, what="")
-            root = root_of([leaf_hash(raw) for raw in receipts])
+            root = merkle_root([leaf_hash(raw) for raw in receipts])
             batch = replace(batch, run_id=run_id, previous=last, root=root)
-            item[0] = made.sign(batch.encoded())
+            item[0] = run_signer.sign(batch.encoded())
             last = sha256(item[0]).digest()
 
     repack(folder, change)
-    from maxwell.token.statements import Head
+    from maxwell.token.statements import ChainHead
 
     summary = replace(
         summary_of(folder),
-        public_key=made.public_key,
+        public_key=run_signer.public_key,
         run_id=run_id,
         last=last,
-        heads=tuple(Head(p, count, head) for p, (count, head) in sorted(heads.items())),
+        heads=tuple(ChainHead(p, count, head) for p, (count, head) in sorted(heads.items())),
     )
     summary = replace(summary, **fields)
-    (folder / "summary.cbor").write_bytes(made.sign(summary.encoded()))
+    (folder / "summary.cbor").write_bytes(run_signer.sign(summary.encoded()))
 
 
 @pytest.mark.parametrize(
@@ -468,16 +470,16 @@ def sign_anew(folder: Path, made: Signer, **fields: Any) -> None:
         ("energy", "uncollected", "not conserved: uncollected joules"),
     ],
 )
-def test_a_false_summary_is_found_out(copy: Path, part: str, name: str, says: str) -> None:
+def test_incorrect_summary_total_is_detected(copy: Path, part: str, name: str, says: str) -> None:
     figures = dict(getattr(summary_of(copy), part))
     figures[name] += 1
-    sign_anew(copy, node_signer(), **{part: figures})
+    re_sign(copy, node_signer(), **{part: figures})
     code, message = violation(copy)
     assert code == "MX1612"
     assert says in message
 
 
-def test_credits_moved_within_a_false_summary(copy: Path) -> None:
+def test_credits_shifted_between_summary_totals_are_detected(copy: Path) -> None:
     figures = dict(summary_of(copy).credits)
     for source, target, says in (
         ("burned", "held", "not conserved: burned"),
@@ -485,7 +487,7 @@ def test_credits_moved_within_a_false_summary(copy: Path) -> None:
         ("held", "leased", "not conserved: leased"),
     ):
         changed = {**figures, source: figures[source] - 1, target: figures[target] + 1}
-        sign_anew(copy, node_signer(), credits=changed)
+        re_sign(copy, node_signer(), credits=changed)
         assert says in violation(copy)[1]
 
 
@@ -502,29 +504,29 @@ def test_credits_moved_within_a_false_summary(copy: Path) -> None:
         ({"events_hash": None}, "MX1614", "was not there when the summary was signed"),
     ],
 )
-def test_false_fields_of_a_summary(
+def test_incorrect_summary_field_is_detected(
     copy: Path, fields: dict[str, Any], code: str, says: str
 ) -> None:
-    sign_anew(copy, node_signer(), **fields)
+    re_sign(copy, node_signer(), **fields)
     audit = audit_folder(copy, key=node_signer().public_key)
     assert audit.violation is not None
     assert (audit.violation.code, says in audit.violation.message) == (code, True), audit.violation
 
 
-def test_a_folder_without_receipts(tmp_path: Path) -> None:
+def test_directory_without_receipts_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no receipts") as caught:
         audit_folder(tmp_path)
     assert caught.value.code == "MX1002"
 
 
-def test_files_that_cannot_be_read(copy: Path) -> None:
+def test_unreadable_files_are_reported(copy: Path) -> None:
     for name, code in (("summary.cbor", "MX1602"), ("report.json", "MX1613")):
-        kept = (copy / name).read_bytes()
+        retained = (copy / name).read_bytes()
         (copy / name).unlink()
         (copy / name).mkdir()
         assert violation(copy) == (code, f"{name} cannot be read: Is a directory")
         (copy / name).rmdir()
-        (copy / name).write_bytes(kept)
+        (copy / name).write_bytes(retained)
     (copy / "receipts.cbor").unlink()
     (copy / "receipts.cbor").mkdir()
     with pytest.raises(ConfigError, match="cannot read"):
@@ -561,14 +563,14 @@ def test_random_edits_never_pass(
         (folder / file).write_bytes(original)
 
 
-def test_a_head_that_is_named_twice(copy: Path) -> None:
-    sign_anew(copy, node_signer())
+def test_duplicate_chain_head_is_rejected(copy: Path) -> None:
+    re_sign(copy, node_signer())
     heads = summary_of(copy).heads
-    sign_anew(copy, node_signer(), heads=(*heads, heads[-1]))
+    re_sign(copy, node_signer(), heads=(*heads, heads[-1]))
     assert violation(copy)[0] == "MX1612"
 
 
-def test_a_pipe_is_not_waited_for(copy: Path) -> None:
+def test_fifo_is_rejected_without_blocking(copy: Path) -> None:
     (copy / "receipts.cbor").unlink()
     os.mkfifo(copy / "receipts.cbor")
     with pytest.raises(ConfigError, match="not a regular file"):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.token.audit import audit_folder
-from maxwell.token.single import receipts_in
+from maxwell.token.single import iter_receipts
 from support.fleets import process, run
 from support.work import calls_of
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.native
 
 
-def test_an_audit_grows_with_its_run(tmp_path: Path) -> None:
+def test_audit_cost_is_linear_in_process_count(tmp_path: Path) -> None:
     audits: list[int] = []
     lists: list[int] = []
     for count in (40, 400):
@@ -29,6 +29,6 @@ def test_an_audit_grows_with_its_run(tmp_path: Path) -> None:
         assert audit_folder(out).holds
         audits.append(calls_of(lambda out=out: audit_folder(out)))
         data = (out / "receipts.cbor").read_bytes()
-        lists.append(calls_of(lambda data=data: list(receipts_in(data, what=""))))
+        lists.append(calls_of(lambda data=data: list(iter_receipts(data, what=""))))
     assert audits[1] <= 12 * audits[0]
     assert lists[1] <= 12 * lists[0]

@@ -44,27 +44,27 @@ def depth_of(value: Any) -> int:
 
 
 @given(VALUES)
-def test_encoding_is_deterministic_and_read_back(value: Any) -> None:
+def test_encoding_is_deterministic_and_round_trips(value: Any) -> None:
     """The encoding matches both `cbor2`'s canonical form and the independent encoder."""
     data = cbor.encode(value)
-    assert data == cbor2.dumps(value, canonical=True) == oracle.again(value)
+    assert data == cbor2.dumps(value, canonical=True) == oracle.encode(value)
     if depth_of(value) <= cbor.DEPTH_MAX:
-        assert cbor.decode(data, what="x") == value == oracle.whole(data)
+        assert cbor.decode(data, what="x") == value == oracle.decode(data)
 
 
 @given(st.binary(max_size=60))
 @example(b"\xd2\x00")
-def test_any_bytes_are_refused_or_deterministic(data: bytes) -> None:
+def test_decoder_accepts_only_deterministic_cbor(data: bytes) -> None:
     """Any input that the strict decoder accepts round-trips unchanged through `cbor2`."""
     try:
         value = cbor.decode(data, what="x")
     except BadReceipt:
         with pytest.raises(oracle.Rejected):
-            oracle.whole(data)
+            oracle.decode(data)
         return
     if not isinstance(value, cbor.Tagged):
         assert cbor2.dumps(cbor2.loads(data), canonical=True) == data
-    oracle.whole(data)
+    oracle.decode(data)
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_any_bytes_are_refused_or_deterministic(data: bytes) -> None:
         (b"\x01\x02", "1 bytes follow"),
     ],
 )  # fmt: skip
-def test_bombs_and_other_encodings(data: bytes, why: str) -> None:
+def test_invalid_cbor_is_rejected_with_bounded_memory(data: bytes, why: str) -> None:
     tracemalloc.start()
     with pytest.raises(BadReceipt, match=why) as caught:
         cbor.decode(data, what="x")
@@ -129,17 +129,17 @@ CT_ROOTS = [
 
 def test_published_roots() -> None:
     leaves = [merkle.leaf_hash(bytes.fromhex(text)) for text in CT_LEAVES]
-    assert [merkle.root_of(leaves[:n]).hex() for n in range(1, 9)] == CT_ROOTS
-    assert merkle.root_of([]) == hashlib.sha256().digest()
+    assert [merkle.merkle_root(leaves[:n]).hex() for n in range(1, 9)] == CT_ROOTS
+    assert merkle.merkle_root([]) == hashlib.sha256().digest()
 
 
 @given(size=st.integers(1, 70), data=st.data())
-def test_every_path_leads_to_the_root_and_no_other(size: int, data: st.DataObject) -> None:
+def test_only_correct_inclusion_path_yields_root(size: int, data: st.DataObject) -> None:
     leaves = [merkle.leaf_hash(bytes([n])) for n in range(size)]
-    root = merkle.root_of(leaves)
+    root = merkle.merkle_root(leaves)
     assert root == oracle.root(leaves)
     index = data.draw(st.integers(0, size - 1))
-    path = merkle.path_of(leaves, index)
+    path = merkle.inclusion_path(leaves, index)
     assert len(path) <= math.ceil(math.log2(size)) if size > 1 else path == []
     assert merkle.root_from_path(leaves[index], index, size, path) == root
     for other in range(-1, size + 1):
@@ -150,16 +150,16 @@ def test_every_path_leads_to_the_root_and_no_other(size: int, data: st.DataObjec
         assert merkle.root_from_path(leaves[index], index, size, path[:-1]) != root
 
 
-def test_sign1_is_what_cose_says() -> None:
+def test_sign1_matches_cose_structure() -> None:
     """`cbor2` parses the expected COSE_Sign1 structure, and the signature verifies."""
-    made = signer()
-    data = made.sign(b"\x01")
+    test_signer = signer()
+    data = test_signer.sign(b"\x01")
     tag = cbor2.loads(data)
     assert tag.tag == 18
     protected, unprotected, payload, signature = tag.value
-    assert cbor2.loads(protected) == {1: -8, 4: hashlib.sha256(made.public_key).digest()[:8]}
+    assert cbor2.loads(protected) == {1: -8, 4: hashlib.sha256(test_signer.public_key).digest()[:8]}
     assert (unprotected, payload, len(signature)) == ({}, b"\x01", 64)
-    cose.check_sign1(cose.read_sign1(data, what="x"), made.public_key, what="x")
+    cose.check_sign1(cose.read_sign1(data, what="x"), test_signer.public_key, what="x")
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_sign1_is_what_cose_says() -> None:
         [cbor.encode({1: -8, 4: b"12345678"}), {}, b"x"],
     ],
 )
-def test_other_statements_are_refused(value: list[Any]) -> None:
+def test_unsupported_sign1_is_rejected(value: list[Any]) -> None:
     with pytest.raises(BadReceipt) as caught:
         cose.read_sign1(cbor.encode_sign1(value), what="x")
     assert caught.value.code == "MX1602"

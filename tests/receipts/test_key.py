@@ -18,10 +18,16 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from maxwell.errors import ConfigError
-from maxwell.token.key import DATA_VARIABLE, key_path, node_signer, read_public_key, text_of
+from maxwell.token.key import (
+    DATA_VARIABLE,
+    format_public_key,
+    key_path,
+    node_signer,
+    read_public_key,
+)
 
 
-def refused(path: Path) -> ConfigError:
+def assert_key_rejected(path: Path) -> ConfigError:
     before = path.read_bytes() if path.is_file() else None
     with pytest.raises(ConfigError) as caught:
         node_signer(path)
@@ -32,7 +38,7 @@ def refused(path: Path) -> ConfigError:
     return caught.value
 
 
-def test_it_is_made_once_and_for_its_owner_only(tmp_path: Path) -> None:
+def test_key_is_created_once_with_private_permissions(tmp_path: Path) -> None:
     path = tmp_path / "new" / "folder" / "node.key"
     first = node_signer(path).public_key
     assert path.stat().st_mode & 0o777 == 0o600
@@ -41,7 +47,7 @@ def test_it_is_made_once_and_for_its_owner_only(tmp_path: Path) -> None:
     assert [entry.name for entry in path.parent.iterdir()] == ["node.key"]
 
 
-def test_whoever_comes_first_wins(tmp_path: Path) -> None:
+def test_concurrent_creation_yields_one_key(tmp_path: Path) -> None:
     path = tmp_path / "node.key"
     keys: list[bytes] = []
     barrier = threading.Barrier(8)
@@ -68,60 +74,60 @@ def test_whoever_comes_first_wins(tmp_path: Path) -> None:
         b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----",
     ],
 )
-def test_a_damaged_key_is_named_and_kept(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_key_is_reported_and_preserved(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "node.key"
     path.write_bytes(content)
     path.chmod(0o600)
-    assert "is not a private key" in refused(path).message
+    assert "is not a private key" in assert_key_rejected(path).message
 
 
-def test_a_key_of_another_kind_or_behind_a_password(tmp_path: Path) -> None:
+def test_wrong_type_or_encrypted_key_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "node.key"
     other = generate_private_key(SECP256R1())
     path.write_bytes(other.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     path.chmod(0o600)
-    assert "is not an Ed25519 key" in refused(path).message
+    assert "is not an Ed25519 key" in assert_key_rejected(path).message
     locked = Ed25519PrivateKey.generate().private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"x")
     )
     path.write_bytes(locked)
-    assert "is not a private key" in refused(path).message
+    assert "is not a private key" in assert_key_rejected(path).message
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660])
-def test_a_key_that_others_can_read(tmp_path: Path, mode: int) -> None:
+def test_key_readable_by_others_is_rejected(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "node.key"
     node_signer(path)
     path.chmod(mode)
-    error = refused(path)
+    error = assert_key_rejected(path)
     assert "can be read by others" in error.message
     assert error.hint == f"chmod 600 {path}"
 
 
-def test_a_folder_in_its_place_and_a_place_that_cannot_be(tmp_path: Path) -> None:
+def test_unusable_key_path_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "node.key").mkdir()
-    refused(tmp_path / "node.key")
+    assert_key_rejected(tmp_path / "node.key")
     (tmp_path / "file").write_text("")
-    refused(tmp_path / "file" / "node.key")
-    refused(Path("/proc/maxwell/node.key"))
+    assert_key_rejected(tmp_path / "file" / "node.key")
+    assert_key_rejected(Path("/proc/maxwell/node.key"))
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "pipe").chmod(0o600)
     # A blocking open of the FIFO would hang.
-    assert "is not a file" in refused(tmp_path / "pipe").message
+    assert "is not a file" in assert_key_rejected(tmp_path / "pipe").message
 
 
-def test_where_it_is(tmp_path: Path) -> None:
+def test_key_path_honours_data_dir(tmp_path: Path) -> None:
     assert key_path({DATA_VARIABLE: str(tmp_path)}) == tmp_path / "node.key"
     assert key_path({}).name == "node.key"
 
 
-def test_public_keys_as_people_give_them(tmp_path: Path) -> None:
+def test_public_key_input_formats(tmp_path: Path) -> None:
     private = Ed25519PrivateKey.generate()
     raw = private.public_key().public_bytes_raw()
     (tmp_path / "pub.pem").write_bytes(
         private.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     )
-    for text in (raw.hex(), text_of(raw), raw.hex().upper(), str(tmp_path / "pub.pem")):
+    for text in (raw.hex(), format_public_key(raw), raw.hex().upper(), str(tmp_path / "pub.pem")):
         assert read_public_key(text) == raw
     ec = generate_private_key(SECP256R1()).public_key()
     (tmp_path / "ec.pem").write_bytes(

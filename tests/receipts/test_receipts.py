@@ -14,19 +14,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.errors import BadReceipt, ConfigError, MaxwellError
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 from maxwell.token import book as books
 from maxwell.token.audit import check_summary, read_summary_file
-from maxwell.token.book import ReceiptBook
+from maxwell.token.book import RunReceiptWriter
 from maxwell.token.cbor import encode
 from maxwell.token.receipt import decode_receipt
 from maxwell.token.registry import COMPONENTS
-from maxwell.token.single import find_receipt, is_single, receipts_in, verify_single
+from maxwell.token.single import find_receipt, is_standalone, iter_receipts, verify_standalone
 from maxwell.token.statements import Batch, Opening, read_batch, read_opening, read_summary
 from maxwell.token.store import ReceiptFile, read_items
 from maxwell.token.verify import Verifier
 from receipts import oracle
-from receipts.made_up import SEED, Life, S, identity, opening, signer, write_run
+from receipts.made_up import SEED, FakeProcess, S, identity, opening, signer, write_run
 from receipts.vectors import FILE, tampered, vectors
 
 VECTORS: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))
@@ -43,12 +43,12 @@ def verify(data: bytes, **keys: Any) -> Any:
     return Verifier(**keys).read(data)
 
 
-def new_book(folder: Path) -> tuple[ReceiptBook, ReceiptFile]:
+def new_book(folder: Path) -> tuple[RunReceiptWriter, ReceiptFile]:
     file = ReceiptFile(folder / "receipts.cbor")
-    return ReceiptBook(file, signer(), opening(signer())), file
+    return RunReceiptWriter(file, signer(), opening(signer())), file
 
 
-def refused(data: bytes, **keys: Any) -> BadReceipt:
+def assert_rejected(data: bytes, **keys: Any) -> BadReceipt:
     with pytest.raises(BadReceipt) as caught:
         verify(data, **keys)
     return caught.value
@@ -71,15 +71,15 @@ def test_two_verifiers_agree_on_any_run(processes: int, epochs: int, seed: int) 
         assert (state.run_id, state.last, state.batches) == (run, last, batches)
         assert {p: c.head for p, c in state.chains.items()} == heads
         assert state.receipts == sum(map(len, chains.values()))
-        check_summary(read_summary_file(RunFolder(path)), state)
-        for placed in receipts_in(data, what=""):
-            receipt, single = placed.receipt, placed.exported()
-            assert is_single(single)
-            assert verify_single(single, key=signer().public_key, what="").receipt == receipt
-            assert oracle.verify_single(single)[7] == receipt.number
+        check_summary(read_summary_file(RunDirectory(path)), state)
+        for placed in iter_receipts(data, what=""):
+            receipt, single = placed.receipt, placed.export()
+            assert is_standalone(single)
+            assert verify_standalone(single, key=signer().public_key, what="").receipt == receipt
+            assert oracle.verify_standalone(single)[7] == receipt.number
 
 
-def test_equal_runs_give_equal_bytes(tmp_path: Path) -> None:
+def test_identical_runs_produce_identical_bytes(tmp_path: Path) -> None:
     for name in ("a", "b"):
         write_run(tmp_path / name)
     for file in ("receipts.cbor", "summary.cbor"):
@@ -91,7 +91,7 @@ def test_equal_runs_give_equal_bytes(tmp_path: Path) -> None:
     )
 
 
-def test_vectors_are_what_is_written() -> None:
+def test_vectors_match_writer_output() -> None:
     assert vectors() == VECTORS
 
 
@@ -101,11 +101,11 @@ def test_vectors_under_both_verifiers() -> None:
     single = bytes.fromhex(VECTORS["single"]["bytes"])
     assert verify(data, key=key).run_id.hex() == VECTORS["run_id"]
     assert oracle.verify_file(data, key)[2][0].hex() == VECTORS["run_id"]
-    assert verify_single(single, key=key, what="").receipt.identity.name == "p2"
-    assert oracle.verify_single(single, key)[4] == "p2"
+    assert verify_standalone(single, key=key, what="").receipt.identity.name == "p2"
+    assert oracle.verify_standalone(single, key)[4] == "p2"
     for vector in VECTORS["refused"]:
         edited = bytes.fromhex(vector["receipts_cbor"])
-        assert refused(edited).code == vector["code"], vector["what"]
+        assert assert_rejected(edited).code == vector["code"], vector["what"]
         with pytest.raises(oracle.Rejected):
             oracle.verify_file(edited)
 
@@ -122,19 +122,19 @@ def test_registered_keys_are_unique_and_documented() -> None:
             assert f"{key}:" in block, (component.name, key)
 
 
-def test_later_components_are_ignored_and_stay_signed(tmp_path: Path) -> None:
+def test_unknown_components_verify_and_are_preserved(tmp_path: Path) -> None:
     """A receipt with an unknown component and field verifies, and their values are preserved."""
     book, file = new_book(tmp_path)
-    figures = Life(100).figures()
+    figures = FakeProcess(100).figures()
     figures[16][99] = 5
     figures[24] = {1: 7, 2: "later"}
-    book.introduce(identity(1), 0)
+    book.start_chain(identity(1), 0)
     book.add(1, S, figures)
     book.seal(S)
     file.close()
     state = verify((tmp_path / "receipts.cbor").read_bytes())
     last = state.chains[1].last
-    assert (last.figure(16, 99), last.figure(24, 1), last.figures[24][2]) == (5, 7, "later")
+    assert (last.value(16, 99), last.value(24, 1), last.figures[24][2]) == (5, 7, "later")
     oracle.verify_file((tmp_path / "receipts.cbor").read_bytes())
 
 
@@ -153,7 +153,9 @@ def test_epochs_grow_with_the_number_of_processes(tmp_path: Path) -> None:
     assert epochs(1_000) == [32 * S, 64 * S, 96 * S]
 
 
-def test_a_full_batch_is_sealed_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_batch_is_sealed_automatically(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(books, "BATCH_RECEIPTS_MAX", 4)
     write_run(tmp_path, processes=9, epochs=2)
     state = verify((tmp_path / "receipts.cbor").read_bytes())
@@ -182,10 +184,10 @@ def test_a_full_batch_is_sealed_by_itself(tmp_path: Path, monkeypatch: pytest.Mo
         ("empty", "it is empty"),
     ],
 )
-def test_each_edit_is_named(made: Path, what: str, says: str) -> None:
+def test_tampering_is_reported(made: Path, what: str, says: str) -> None:
     edited, code = tampered((made / "receipts.cbor").read_bytes())[what]
-    heads = {h.process: h.hash for h in read_summary_file(RunFolder(made)).heads}
-    error = refused(edited, heads=heads)
+    heads = {h.process: h.hash for h in read_summary_file(RunDirectory(made)).heads}
+    error = assert_rejected(edited, heads=heads)
     assert error.code == code
     assert says in error.message
 
@@ -209,20 +211,20 @@ def resigned(data: bytes, batch_number: int, *, key: bytes = SEED, **fields: Any
     return repacked(data, change)
 
 
-def test_a_changed_receipt_is_found_by_what_follows_it(made: Path) -> None:
+def test_modified_receipt_is_located_by_next_hash(made: Path) -> None:
     """An edit that keeps the totals balanced is located through the next receipt's hash link."""
     data = (made / "receipts.cbor").read_bytes()
 
     def change(items: list[list[Any]]) -> None:
         receipt = decode_receipt(items[1][1][1], what="")
-        fields = oracle.whole(items[1][1][1])
+        fields = oracle.decode(items[1][1][1])
         assert fields[17][11] > 0
         fields[17][11] -= 1
         fields[17][6] += 1
-        items[1][1][1] = oracle.again(fields)
+        items[1][1][1] = oracle.encode(fields)
         assert receipt.identity.name == "p2"
 
-    error = refused(repacked(data, change))
+    error = assert_rejected(repacked(data, change))
     assert error.code == "MX1606"
     assert "receipt 0 of 'p2' was changed" in error.message
 
@@ -231,44 +233,44 @@ def test_receipts_swapped_between_processes(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
 
     def change(items: list[list[Any]]) -> None:
-        fields = [oracle.whole(raw) for raw in items[2][1][:2]]
+        fields = [oracle.decode(raw) for raw in items[2][1][:2]]
         for key in (3, 4, 5):
             fields[0][key], fields[1][key] = fields[1][key], fields[0][key]
-        items[2][1][:2] = [oracle.again(f) for f in fields]
+        items[2][1][:2] = [oracle.encode(f) for f in fields]
 
-    error = refused(repacked(data, change))
+    error = assert_rejected(repacked(data, change))
     assert error.code == "MX1606"
     assert "receipt 1 of 'p2' does not follow number 0 of its process" in error.message
 
 
-def test_another_key(made: Path, tmp_path: Path) -> None:
+def test_wrong_key_is_rejected(made: Path, tmp_path: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
     other = signer(b"\7" * 32)
-    error = refused(data, key=other.public_key)
+    error = assert_rejected(data, key=other.public_key)
     assert error.code == "MX1605"
     assert other.public_key.hex() in error.message
-    error = refused(resigned(data, 1, key=b"\7" * 32))
+    error = assert_rejected(resigned(data, 1, key=b"\7" * 32))
     assert error.code == "MX1604"
     assert "batch 1 is signed by key" in error.message
     write_run(tmp_path, key=b"\7" * 32)
     theirs = (tmp_path / "receipts.cbor").read_bytes()
     verify(theirs, key=other.public_key)
-    assert refused(theirs, key=signer().public_key).code == "MX1605"
+    assert assert_rejected(theirs, key=signer().public_key).code == "MX1605"
 
 
-def test_a_batch_of_another_run(made: Path, tmp_path: Path) -> None:
+def test_batch_from_another_run_is_rejected(made: Path, tmp_path: Path) -> None:
     write_run(tmp_path, nonce=b"\1" * 16)
     theirs = list(read_items((tmp_path / "receipts.cbor").read_bytes(), what=""))
 
     def change(items: list[list[Any]]) -> None:
         items[2] = [theirs[2].statement, theirs[2].receipts]
 
-    error = refused(repacked((made / "receipts.cbor").read_bytes(), change))
+    error = assert_rejected(repacked((made / "receipts.cbor").read_bytes(), change))
     assert error.code == "MX1609"
     assert "batch 1 is of run" in error.message
 
 
-def test_a_changed_signature_or_statement(made: Path) -> None:
+def test_modified_signature_or_statement_is_rejected(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
     for index, what in ((0, "the opening"), (2, "batch 1")):
         for at in (-1, -70):
@@ -278,7 +280,7 @@ def test_a_changed_signature_or_statement(made: Path) -> None:
                 changed[at] ^= 4
                 items[index][0] = bytes(changed)
 
-            error = refused(repacked(data, change))
+            error = assert_rejected(repacked(data, change))
             assert error.code in {"MX1604", "MX1602"}
             assert what in error.message
 
@@ -294,17 +296,17 @@ def test_a_changed_signature_or_statement(made: Path) -> None:
         ({"root": bytes(32)}, "MX1606"),
     ],
 )
-def test_a_dishonest_node_is_found_out(made: Path, fields: dict[str, Any], code: str) -> None:
+def test_incorrect_signed_batch_is_rejected(made: Path, fields: dict[str, Any], code: str) -> None:
     data = (made / "receipts.cbor").read_bytes()
-    assert refused(resigned(data, 1, **fields)).code == code
+    assert assert_rejected(resigned(data, 1, **fields)).code == code
 
 
-def false_run(tmp_path: Path, change: Callable[[dict[int, Any]], None]) -> bytes:
+def run_with_invalid_receipt(tmp_path: Path, change: Callable[[dict[int, Any]], None]) -> bytes:
     """Returns a signed file of two receipts, the second of which is modified by `change`."""
     book, file = new_book(tmp_path)
-    life = Life(1_000)
+    life = FakeProcess(1_000)
     life.spend([5, 100, 20, 10, 2])
-    book.introduce(identity(1), 0)
+    book.start_chain(identity(1), 0)
     book.add(1, S, life.figures())
     life.spend([0, 100, 20, 10, 2])
     figures: dict[int, Any] = life.figures()
@@ -325,32 +327,32 @@ def false_run(tmp_path: Path, change: Callable[[dict[int, Any]], None]) -> bytes
         ((17, 12), 10_000, "escrow and bond exceed its balance"),
     ],
 )
-def test_figures_that_were_signed_false(
+def test_incorrect_signed_values_are_rejected(
     tmp_path: Path, place: tuple[int, int], by: int, says: str
 ) -> None:
     def change(figures: dict[int, Any]) -> None:
         figures[place[0]][place[1]] += by
 
-    error = refused(false_run(tmp_path, change))
+    error = assert_rejected(run_with_invalid_receipt(tmp_path, change))
     assert error.code == "MX1600"
     assert says in error.message
     assert "receipt 1 of 'p1'" in error.message
 
 
-def test_a_chain_goes_on_after_its_end(tmp_path: Path) -> None:
+def test_receipt_after_final_receipt_is_rejected(tmp_path: Path) -> None:
     book, file = new_book(tmp_path)
-    book.introduce(identity(1), 0)
-    book.add(1, S, Life(10).figures(ending=True), ending="finished")
-    book.add(1, 2 * S, Life(10).figures(ending=True))
+    book.start_chain(identity(1), 0)
+    book.add(1, S, FakeProcess(10).figures(ending=True), ending="finished")
+    book.add(1, 2 * S, FakeProcess(10).figures(ending=True))
     book.seal(2 * S)
     file.close()
-    error = refused((tmp_path / "receipts.cbor").read_bytes())
+    error = assert_rejected((tmp_path / "receipts.cbor").read_bytes())
     assert error.code == "MX1607"
     assert "its process had ended (finished)" in error.message
 
 
 @pytest.mark.parametrize("version", [0, 2, 2**64 - 1])
-def test_another_version(version: int) -> None:
+def test_unsupported_version_is_rejected(version: int) -> None:
     made = signer()
     payloads = {
         read_opening: opening(made).encoded(),
@@ -359,10 +361,10 @@ def test_another_version(version: int) -> None:
         ).encoded(),
     }
     for read, payload in payloads.items():
-        fields = oracle.whole(payload)
+        fields = oracle.decode(payload)
         fields[0] = version
         with pytest.raises(BadReceipt, match=f"version {version}") as caught:
-            read(oracle.again(fields), what="x")
+            read(oracle.encode(fields), what="x")
         assert caught.value.code == "MX1603"
         assert caught.value.hint is not None
 
@@ -382,18 +384,18 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
     tried = 0
     for read, data in structures:
         read(data, what="x")
-        whole = oracle.whole(data)
-        for key in whole:
+        complete = oracle.decode(data)
+        for key in complete:
             for value in (None, [1], True, -5, "x", b"x", {0: -1}):
-                fields = {k: v for k, v in whole.items() if k != key}
+                fields = {k: v for k, v in complete.items() if k != key}
                 if value is not None:
-                    if type(value) is type(whole[key]) and not isinstance(value, (bytes, dict)):
+                    if type(value) is type(complete[key]) and not isinstance(value, (bytes, dict)):
                         continue
                     fields = dict(sorted({**fields, key: value}.items()))
                 if read is read_summary and key == 19 and value is None:
                     continue  # valid for a run without an event log
                 with pytest.raises(BadReceipt) as caught:
-                    read(oracle.again(fields), what=f"{read} {key} {value}")
+                    read(oracle.encode(fields), what=f"{read} {key} {value}")
                 assert caught.value.code in {"MX1602", "MX1603"}, (read, key, value)
                 tried += 1
     assert tried > 200
@@ -402,7 +404,7 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
 # Write failures.
 
 
-class Disk:
+class FakeDisk:
     """A fake file with limited space. With `torn`, truncation fails and partial writes remain."""
 
     def __init__(self, room: int, *, torn: bool = False) -> None:
@@ -427,13 +429,13 @@ class Disk:
 
 
 @pytest.mark.parametrize("torn", [False, True])
-def test_a_full_disk_leaves_whole_batches_and_says_so(tmp_path: Path, torn: bool) -> None:
-    disk = Disk(2_000, torn=torn)
+def test_full_disk_keeps_complete_batches_and_warns(tmp_path: Path, torn: bool) -> None:
+    disk = FakeDisk(2_000, torn=torn)
     file = ReceiptFile(tmp_path / "receipts.cbor", sink=disk)
-    book = ReceiptBook(file, signer(), opening(signer()))
-    book.introduce(identity(1), 0)
+    book = RunReceiptWriter(file, signer(), opening(signer()))
+    book.start_chain(identity(1), 0)
     for second in range(1, 9):
-        book.add(1, second * S, Life(10).figures())
+        book.add(1, second * S, FakeProcess(10).figures())
         book.seal(second * S)
     file.close()
     verifier = Verifier()
@@ -451,7 +453,7 @@ def test_a_full_disk_leaves_whole_batches_and_says_so(tmp_path: Path, torn: bool
     assert f"{file.lost} batches lost: No space left on device" in warning
 
 
-def test_a_file_at_its_bound_stops(tmp_path: Path) -> None:
+def test_writer_stops_at_size_limit(tmp_path: Path) -> None:
     file = ReceiptFile(tmp_path / "r", bytes_max=100)
     file.append(b"x" * 60, [])
     file.append(b"x" * 60, [])
@@ -461,18 +463,18 @@ def test_a_file_at_its_bound_stops(tmp_path: Path) -> None:
     assert [i.statement for i in read_items((tmp_path / "r").read_bytes(), what="")] == [b"x" * 60]
 
 
-def test_a_file_that_cannot_be_made(tmp_path: Path) -> None:
+def test_file_creation_failure_raises(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot write receipts"):
         ReceiptFile(tmp_path / "absent" / "receipts.cbor")
 
 
-def test_every_cut_is_torn_or_at_a_boundary(made: Path) -> None:
+def test_truncated_file_verifies_to_last_complete_batch(made: Path) -> None:
     """SIGKILL can leave any prefix of the file; its complete batches must still verify."""
     data = (made / "receipts.cbor").read_bytes()
     starts = [item.offset for item in read_items(data, what="")] + [len(data)]
     for end in range(1, len(data), 29):
         verifier = Verifier()
-        whole = sum(start <= end for start in starts) - 1
+        complete = sum(start <= end for start in starts) - 1
         if end in starts:
             verifier.read(data[:end])
         else:
@@ -480,13 +482,13 @@ def test_every_cut_is_torn_or_at_a_boundary(made: Path) -> None:
                 verifier.read(data[:end])
             assert caught.value.code == "MX1610"
         batches = -1 if verifier.state is None else verifier.state.batches
-        assert batches == whole - 1
+        assert batches == complete - 1
 
 
 # Standalone receipts.
 
 
-def test_a_receipt_of_nobody(made: Path) -> None:
+def test_unknown_receipt_lookup_raises(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
     for process, number in (("nobody", None), ("p1", 99)):
         with pytest.raises(ConfigError) as caught:
@@ -494,22 +496,22 @@ def test_a_receipt_of_nobody(made: Path) -> None:
         assert caught.value.code == "MX1001"
 
 
-def test_a_receipt_on_its_own_that_was_changed(made: Path) -> None:
+def test_modified_standalone_receipt_is_rejected(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
     _, single = find_receipt(data, "p2", 1, what="x")
-    fields = oracle.whole(single)
+    fields = oracle.decode(single)
 
     def code(**changes: Any) -> str:
         made_ = list(fields)
         for at, value in changes.items():
             made_[int(at[1:])] = value
         with pytest.raises(BadReceipt) as caught:
-            verify_single(oracle.again(made_), key=None, what="x")
+            verify_standalone(oracle.encode(made_), key=None, what="x")
         with pytest.raises(oracle.Rejected):
-            oracle.verify_single(oracle.again(made_))
+            oracle.verify_standalone(oracle.encode(made_))
         return caught.value.code
 
-    other = oracle.whole(find_receipt(data, "p1", 0, what="x")[1])
+    other = oracle.decode(find_receipt(data, "p1", 0, what="x")[1])
     assert code(_3=0) == "MX1606"
     assert code(_4=fields[4][::-1]) == "MX1606"
     assert code(_4=[]) == "MX1606"
@@ -545,10 +547,10 @@ def test_random_edits_never_verify(made: Path, edits: list[tuple[str, int, int, 
             # Truncation at a batch boundary is detected only by the summary.
             assert original.startswith(data)
             with pytest.raises(MaxwellError):
-                check_summary(read_summary_file(RunFolder(made)), state)
+                check_summary(read_summary_file(RunDirectory(made)), state)
     data = edited(original := (made / "summary.cbor").read_bytes(), edits)
     if data != original:
-        folder = RunFolder(made.parent / "edited")
+        folder = RunDirectory(made.parent / "edited")
         folder.path.mkdir(exist_ok=True)
         folder.summary.write_bytes(data)
         with pytest.raises(MaxwellError):
@@ -557,22 +559,24 @@ def test_random_edits_never_verify(made: Path, edits: list[tuple[str, int, int, 
 
 @given(edits=st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 255)), min_size=1))
 @settings(max_examples=80, deadline=None)
-def test_random_edits_of_a_receipt_on_its_own(made: Path, edits: list[tuple[int, int]]) -> None:
+def test_randomly_edited_standalone_receipt_is_rejected(
+    made: Path, edits: list[tuple[int, int]]
+) -> None:
     _, original = find_receipt((made / "receipts.cbor").read_bytes(), "p2", 2, what="x")
     data = bytearray(original)
     for at, value in edits:
         data[at % len(data)] = value
     if bytes(data) != original:
         with pytest.raises(MaxwellError):
-            verify_single(bytes(data), key=None, what="x")
+            verify_standalone(bytes(data), key=None, what="x")
 
 
 @given(st.binary(max_size=300))
 @settings(max_examples=200)
-def test_any_bytes_are_a_maxwell_error(data: bytes) -> None:
+def test_arbitrary_bytes_raise_maxwell_error(data: bytes) -> None:
     for read in (
         lambda: verify(data),
-        lambda: verify_single(data, key=None, what="x"),
+        lambda: verify_standalone(data, key=None, what="x"),
         lambda: decode_receipt(data, what="x"),
     ):
         with pytest.raises(MaxwellError):
@@ -596,7 +600,7 @@ def edited(data: bytes, edits: list[tuple[str, int, int, int]]) -> bytes:
     return bytes(made)
 
 
-def test_openings_differ_by_every_field() -> None:
+def test_every_opening_field_affects_encoding() -> None:
     base = opening(signer())
     fields: dict[str, Any] = {n: getattr(base, n) for n in Opening.__struct_fields__}
     del fields["segment"]  # set only by a daemon

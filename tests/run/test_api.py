@@ -60,7 +60,7 @@ def test_what_is_compiled_is_told_before_the_start(
     from maxwell.hypervisor import run_fleet
     from maxwell.node import admission
 
-    monkeypatch.setattr(admission, "PATIENCE_S", 0.001)
+    monkeypatch.setattr(admission, "PROGRESS_DELAY_S", 0.001)
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path))
     told: list[object] = []
     fleet = single_module("samples:hello.wasm", node={"budget": "1 J", "deterministic": True})

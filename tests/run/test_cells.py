@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from maxwell.node.cells import LOSSES_MAX, LOSSES_NS, RECEIVE_BYTES_MAX, Cell
+from maxwell.node.cells import RECEIVE_BYTES_MAX, RESTART_WINDOW_NS, RESTARTS_MAX, Cell
 from maxwell.node.wire import EpochReport, encode_frame
 
 
@@ -85,9 +85,9 @@ def test_the_end_of_the_pipe_is_noticed_after_what_was_said(cell: PipeOnly) -> N
 
 
 def test_a_cell_that_is_killed_now_and_then_lives_again_for_years(cell: PipeOnly) -> None:
-    day_ns = 24 * LOSSES_NS
+    day_ns = 24 * RESTART_WINDOW_NS
     assert all(cell.may_restart(day * day_ns) for day in range(1_000))
     now_ns = 1_000 * day_ns
-    assert [cell.may_restart(now_ns + n) for n in range(LOSSES_MAX + 1)] == [True] * LOSSES_MAX + [
-        False
-    ]
+    assert [cell.may_restart(now_ns + n) for n in range(RESTARTS_MAX + 1)] == [
+        True
+    ] * RESTARTS_MAX + [False]

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from command.walls import refusal
+from command.walls import sandbox_error
 from gateway.provider import Provider, serving
 from support.fleets import run
 
@@ -84,7 +84,7 @@ def test_under_a_power_cap_calls_are_counted_and_cost_dollars_alone(provider: Pr
     assert "0.0009 USD" in why
 
 
-@pytest.mark.skipif(refusal() is not None, reason=str(refusal()))
+@pytest.mark.skipif(sandbox_error() is not None, reason=str(sandbox_error()))
 def test_a_confined_command_reaches_its_models_and_nothing_else(
     provider: Provider, tmp_path: Path
 ) -> None:

@@ -16,7 +16,7 @@ from maxwell.modules import cache_dir, resolve_module
 from maxwell.node.admission import Admissions
 from maxwell.node.clock import RunClock
 from maxwell.node.engine import Engine
-from maxwell.node.entry import Entry
+from maxwell.node.entry import ProcessEntry
 from maxwell.node.journal import Journal
 from maxwell.node.place import child_environment
 from support.program import await_true
@@ -49,7 +49,7 @@ class Small:
             [("hello", resolve_module("samples:hello.wasm", folder))]
         ).values()
 
-    def start(self, name: str, funds_uj: int = FUNDS_UJ) -> Entry:
+    def start(self, name: str, funds_uj: int = FUNDS_UJ) -> ProcessEntry:
         process = ProcessConfig(
             name=name,
             account="a",
@@ -58,18 +58,18 @@ class Small:
             bid_ppm=WAITS_PPM,
         )
         entry = self.engine.add(process, self._admitted)
-        self.engine.placing.place(entry)
+        self.engine.placement.place(entry)
         return entry
 
     def turn(self) -> None:
-        crew = self.engine.crew
+        crew = self.engine.cell_pool
         crew.flush()
         crew.wait(0.05)
         for cell in crew:
             for report in cell.take_reports():
-                self.engine.take(report)
-        self.engine.turn()
-        for entry in self.engine.living.take_departed():
+                self.engine.handle_report(report)
+        self.engine.poll()
+        for entry in self.engine.processes.drain_exited():
             self.engine.forget(entry)
 
 
@@ -88,13 +88,13 @@ def test_nothing_is_kept_of_who_has_ended(small: Small) -> None:
     for _ in range(3):
         before = moved.pid
         moved.revoking = True
-        engine.tell(moved, {"op": "revoke", "pid": before})
+        engine.send(moved, {"op": "revoke", "pid": before})
         await_true("it is elsewhere", lambda: small.turn() or moved.pid != before)  # noqa: B023
-    engine.placing.kill("moved", "it was wanted no more")
-    engine.placing.end_killed()
-    await_true("all have ended", lambda: small.turn() or not engine.living.known)
+    engine.placement.kill("moved", "it was wanted no more")
+    engine.placement.apply_kills()
+    await_true("all have ended", lambda: small.turn() or not engine.processes.known)
     ledger = engine.economy.ledger
     assert ledger.balance("a") == 10**9 - moved.paid_credits
-    for pid in range(1, engine.living.new_pid()):
+    for pid in range(1, engine.processes.new_pid()):
         with pytest.raises(LedgerError, match="has no lease"):
             ledger.statement(pid)

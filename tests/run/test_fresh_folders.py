@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.node.fresh import FreshFolders
+from maxwell.node.fresh import DirectoryCopies
 from maxwell.records.view import NodeView
 from support.file_guest import file_guest
 from support.fleets import Run, process, run
@@ -255,14 +255,14 @@ def test_a_full_disk_leaves_both_versions(tmp_path: Path, shared: Path) -> None:
     told: list[str] = []
     place = tmp_path / "place"
     place.mkdir()
-    folders = FreshFolders(place, tmp_path, told.append)
+    folders = DirectoryCopies(place, tmp_path, told.append)
     copy = folders.copy_of("w", shared)
     for name in ("same", "changed", "new"):
         (copy / name).write_text("x" * 10_000)
     (copy / "small").write_text("fits")
     (copy / "moved").unlink()
     with room(5_000):
-        folders.bring_back("w")
+        folders.write_back("w")
     assert contents(shared) == {
         "same": "old same", "changed": "old changed", "removed": "old removed",
         "sub/inner": "old sub/inner", "link": "-> same", "small": "fits",
@@ -277,7 +277,7 @@ def test_no_room_for_a_copy_refuses_the_run_before_it_costs_an_earlier_one(
     tmp_path: Path, shared: Path
 ) -> None:
     with pytest.raises(Exception, match=r"cannot copy .*File too large"), room(5):
-        FreshFolders(tmp_path, tmp_path, print).copy_of("w", shared)
+        DirectoryCopies(tmp_path, tmp_path, print).copy_of("w", shared)
 
 
 def test_the_command_line_and_equal_runs(tmp_path: Path, shared: Path) -> None:
@@ -305,7 +305,7 @@ def test_a_hole_in_a_file_costs_no_room(tmp_path: Path) -> None:
         file.truncate(size)
     with (folder / "empty").open("wb") as file:
         file.truncate(size)
-    copy = FreshFolders(tmp_path / "place", tmp_path, print).copy_of("w", folder)
+    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of("w", folder)
     for name, blocks_max in (("disk", 64), ("empty", 0)):
         status = (copy / name).stat()
         assert status.st_size == size
@@ -328,14 +328,14 @@ def test_a_hole_stays_one_on_the_way_back(tmp_path: Path, names: int) -> None:
         file.truncate(size // 2)
     if names == 2:
         os.link(folder / "disk", folder / "twice")
-    copies = FreshFolders(tmp_path / "place", tmp_path, print)
+    copies = DirectoryCopies(tmp_path / "place", tmp_path, print)
     copy = copies.copy_of("w", folder)
     (copy / "disk").unlink()
     with (copy / "disk").open("wb") as file:
         file.seek(1 << 20)
         file.write(b"later")
         file.truncate(size)
-    copies.bring_back("w")
+    copies.write_back("w")
     status = (folder / "disk").stat()
     assert (status.st_size, status.st_nlink) == (size, names)
     assert status.st_blocks <= 64
@@ -357,7 +357,7 @@ def test_who_interrupts_a_copy_does_not_wait_for_its_end(tmp_path: Path) -> None
         asked.append(1)
         return len(asked) == 2
 
-    folders = FreshFolders(tmp_path / "place", tmp_path, print, give_up=give_up)
+    folders = DirectoryCopies(tmp_path / "place", tmp_path, print, give_up=give_up)
     with pytest.raises(KeyboardInterrupt):
         folders.copy_of("w", folder)
     assert len(asked) == 2

@@ -17,7 +17,7 @@ from statistics import median
 import pytest
 
 from maxwell.token.audit import audit_folder
-from serve.lone_node import LoneNode
+from serve.lone_node import DaemonProcess
 from support.guests import hostile, hostile_expected, hostile_names, write
 from support.program import cells_of
 
@@ -39,7 +39,7 @@ def resident_kib(pid: int) -> int:
     return int(found)
 
 
-def attack(node: LoneNode, modules: dict[str, str], draw: random.Random) -> None:
+def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) -> None:
     """Runs every attack once, and checks how each ends and what the honest two print."""
     submit = node.client.submit
     honest = [
@@ -74,13 +74,13 @@ def test_a_node_outlives_whoever_attacks_it(seconds: int, tmp_path: Path) -> Non
     draw = random.Random(1)
     memory: list[int] = []
     end = time.monotonic() + seconds
-    with LoneNode(tmp_path / "node", str(file), "--budget", "1 MJ") as node:
+    with DaemonProcess(tmp_path / "node", str(file), "--budget", "1 MJ") as node:
         cells = cells_of(node.pid)
         while not memory or time.monotonic() < end:
             attack(node, modules, draw)
             assert cells_of(node.pid) == cells, "no cell was started anew"
             memory.append(sum(map(resident_kib, cells)))
-    assert node.ended == 0
+    assert node.returncode == 0
     warm = memory[WARM_ROUNDS:]
     quarter = len(warm) // 4
     if quarter:

@@ -10,8 +10,8 @@ import pytest
 
 import maxwell
 from command.meters import METERS_HERE
-from maxwell.command.keeping import Keeping
-from maxwell.serve.state import read_card
+from maxwell.command.keeping import SupervisorHandle
+from maxwell.serve.state import read_connection_info
 from support.guests import wasm, write
 from support.program import (
     CODE,
@@ -99,9 +99,9 @@ def test_job_ends_with_its_supervisor_when_sigchld_is_ignored(meter, kill_watchd
     if kill_watchdog and meter == "process-group":
         pytest.skip("only a control group tracks the orphans of both")
     previous = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    handle = Keeping(streams=(None, subprocess.PIPE, None))
+    handle = SupervisorHandle(streams=(None, subprocess.PIPE, None))
     try:
-        handle.begin(["sh", "-c", "sleep 60 & echo $!; wait"], meter=meter)
+        handle.prepare(["sh", "-c", "sleep 60 & echo $!; wait"], meter=meter)
         while not any(report[0] == "ready" for report in handle.read()):
             assert not handle.closed
         handle.allow(1 << 62, 0)
@@ -122,7 +122,11 @@ def test_daemon_enforces_limits_and_stops_on_sigterm(tmp_path):
     options = ["--state", tmp_path / "state", "--no-page", "--cells", "1", "--budget", "1kJ"]
     with subprocess.Popen([*MAXWELL, "up", *options], env=environment()) as daemon:
         try:
-            await_true("the daemon is up", lambda: read_card(tmp_path / "state"), while_runs=daemon)
+            await_true(
+                "the daemon is up",
+                lambda: read_connection_info(tmp_path / "state"),
+                while_runs=daemon,
+            )
             with maxwell.connect_sync(tmp_path / "state") as node:
                 for job in (module(tmp_path, "loop", LONG_LOOP), ["sha256sum", "/dev/zero"]):
                     assert node.submit(job, funds="200 mJ").wait().outcome == "bankrupt"

@@ -77,7 +77,7 @@ class LongLived:
     def turn(self, last: int) -> bool:
         """Hears once; returns whether so many processes were seen, and all have ended."""
         engine = self.engine
-        while self._started < last and len(engine.living.known) < AT_ONCE:
+        while self._started < last and len(engine.processes.known) < AT_ONCE:
             self._started += 1
             process = ProcessConfig(
                 name=f"p{self._started}",
@@ -88,20 +88,20 @@ class LongLived:
                 models=("digits",),
                 rewards=("digits", "primes", "own", "sieve", "text"),
             )
-            engine.placing.place(engine.add(process, self._admitted))
-        engine.crew.flush()
-        engine.crew.wait(0.02)
-        for cell in engine.crew:
+            engine.placement.place(engine.add(process, self._admitted))
+        engine.cell_pool.flush()
+        engine.cell_pool.wait(0.02)
+        for cell in engine.cell_pool:
             for report in cell.take_reports():
-                engine.take(report)
-        engine.turn()
+                engine.handle_report(report)
+        engine.poll()
         engine.end_epoch()
-        for entry in engine.living.take_departed():
+        for entry in engine.processes.drain_exited():
             assert entry.death is not None
             assert (entry.death.outcome, entry.death.exit_code) == ("finished", 0), entry.death
             engine.forget(entry)
-        engine.living.take_began()
-        return self._started == last and not engine.living.known
+        engine.processes.drain_started()
+        return self._started == last and not engine.processes.known
 
 
 def sizes(root: object) -> Counter[str]:
@@ -171,10 +171,10 @@ def test_nothing_grows_with_the_processes_of_a_node(node: LongLived) -> None:
 
 def test_a_request_waits_until_its_price_is_on_disk(node: LongLived, server: Server) -> None:
     looks: list[bool] = []
-    node.engine.secure = lambda: looks.append(False) or False
+    node.engine.commit = lambda: looks.append(False) or False
     await_true("it waits for a full disk", lambda: node.turn(1) or len(looks) > 5)
     assert not server.seen
-    node.engine.secure = lambda: True
+    node.engine.commit = lambda: True
     await_true("it has its answer", lambda: node.turn(1))
     assert len(server.seen) == 1
     node.engine.stop("killed", "the test is over")

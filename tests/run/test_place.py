@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.node.place import Workplace
+from maxwell.node.place import WorkDir
 
 
 def test_a_folder_of_the_users_with_such_a_name_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    code = "import os; from maxwell.node.place import Workplace; Workplace(); os._exit(0)"
+    code = "import os; from maxwell.node.place import WorkDir; WorkDir(); os._exit(0)"
     environment = {
         **os.environ, "TMPDIR": str(tmp_path), "PYTHONPATH": os.pathsep.join(sys.path),
     }  # fmt: skip
@@ -28,7 +28,7 @@ def test_a_folder_of_the_users_with_such_a_name_stays(
     own.mkdir()
     (own / "thesis.txt").write_text("precious")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    with Workplace() as place:
+    with WorkDir() as place:
         assert sorted(tmp_path.iterdir()) == sorted([own, place.folder])
     assert (own / "thesis.txt").read_text() == "precious"
 
@@ -38,10 +38,10 @@ def test_a_run_in_another_container_keeps_its_folder(
 ) -> None:
     """Which shares the folder for temporary files, and counts its processes for itself."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    with Workplace() as one:
+    with WorkDir() as one:
         # The number that it has there is nobody's here.
         there = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
-        with Workplace():
+        with WorkDir():
             assert there.is_dir()
-    with Workplace():
+    with WorkDir():
         assert not there.exists()

@@ -24,7 +24,7 @@ from support.guests import REPOSITORY
 from support.program import (
     CODE,
     HANG_S,
-    assert_no_inside_view,
+    assert_no_traceback,
     assert_refused,
     environment,
     events_so_far,
@@ -320,7 +320,7 @@ def test_control_c_while_the_reader_stands_still(tmp_path: Path) -> None:
         err = child.stderr.read().decode()
     assert "conservation ok" in err
     assert "were not read" in err
-    assert_no_inside_view(err)
+    assert_no_traceback(err)
 
 
 def test_a_disk_that_is_full_is_named(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ import maxwell
 from maxwell.config import parse_fleet
 from maxwell.errors import ConfigError
 from maxwell.hypervisor import priced_fleet
-from maxwell.node.calibration import calibrate_anew
-from maxwell.node.fresh import FreshFolders
+from maxwell.node.calibration import recalibrate
+from maxwell.node.fresh import DirectoryCopies
 from maxwell.node.trial_key import Inputs
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write
@@ -199,7 +199,7 @@ def test_a_program_that_changed_is_tried_again(tmp_path):
 def test_what_a_trial_writes_to_is_no_input(tmp_path):
     (worker,) = script(tmp_path, "--log=/app/log.txt").processes
     (folder,) = worker.dirs
-    copy = FreshFolders(tmp_path / "place", tmp_path, print).copy_of(worker.name, folder.host)
+    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of(worker.name, folder.host)
     change(copy / "log.txt")
     written = Inputs(worker).written([msgspec.structs.replace(folder, host=copy)])
     before = Inputs(worker).stamp(written)
@@ -212,7 +212,7 @@ def test_what_a_trial_writes_to_is_no_input(tmp_path):
 def test_a_new_calibration_makes_new_trials(tmp_path, monkeypatch):
     assert trials(fleet(tmp_path, [primes()])) == 1
     monkeypatch.setattr("maxwell.node.calibration.calibration", lambda **_: None)
-    calibrate_anew()
+    recalibrate()
     assert trials(fleet(tmp_path, [primes()])) == 1
 
 

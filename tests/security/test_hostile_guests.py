@@ -21,7 +21,7 @@ pytestmark = pytest.mark.native
 
 HONEST = ("one", "two")
 DURATION_MS = 600
-ON_THE_CLOCK = (
+REAL_TIME_ATTACKS = (
     "host_call_flood",
     "infinite_recursion",
     "iovec_griefing",
@@ -32,7 +32,7 @@ ON_THE_CLOCK = (
 )
 """Attacks on CPU time, memory and host calls whose effects appear only in real time."""
 
-ON_THE_CLOCK_TOO = (
+SLOW_REAL_TIME_ATTACKS = (
     "bulk_chain",
     "empty_loop",
     "exception_storm",
@@ -110,7 +110,10 @@ def assert_honest_prices(result: Run) -> None:
 @pytest.mark.alone
 @pytest.mark.parametrize(
     "attack",
-    [*ON_THE_CLOCK, *(pytest.param(name, marks=pytest.mark.slow) for name in ON_THE_CLOCK_TOO)],
+    [
+        *REAL_TIME_ATTACKS,
+        *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_REAL_TIME_ATTACKS),
+    ],
 )
 def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     result = run(
@@ -135,7 +138,7 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
 
 
 @pytest.mark.parametrize("attack", ["deep_recursion", "divide_by_zero", "unreachable"])
-def test_a_trap_is_the_end_of_one_process_only(tmp_path: Path, attack: str) -> None:
+def test_trap_terminates_only_its_process(tmp_path: Path, attack: str) -> None:
     module = write(tmp_path, attack, hostile(attack))
     result = run(
         [process("bad", module, count=20, funds="10 mJ"), *fleet(tmp_path, None)],
@@ -160,7 +163,7 @@ def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
     assert paid == 100 * 20_000 + 40_000_000
 
 
-def test_one_account_may_not_multiply_itself(tmp_path: Path) -> None:
+def test_sybil_processes_gain_no_advantage(tmp_path: Path) -> None:
     """Sybil attack: fifty processes gain no advantage over one with the same total funds."""
     result = run(
         [
@@ -174,13 +177,13 @@ def test_one_account_may_not_multiply_itself(tmp_path: Path) -> None:
     assert sybil <= 1.05 * result["one"].energy_uj
 
 
-def test_the_pointers_of_no_import_reach_outside(tmp_path: Path) -> None:
+def test_host_calls_reject_out_of_bounds_pointers(tmp_path: Path) -> None:
     """The guest exits with the number of the first invalid call that succeeds, or 0 if none."""
     module = write(tmp_path, "p", hostile("bad_pointers"))
     assert run([process("p", module)], duration="1 s")["p"].exit_code == 0
 
 
-def test_theft_by_transfer_moves_nothing(tmp_path: Path) -> None:
+def test_transfer_cannot_steal_credits(tmp_path: Path) -> None:
     """Only call 6, a transfer to a nonexistent PID, may be accepted, and it is refunded."""
     module = write(tmp_path, "thief", hostile("transfer_theft"))
     result = run([process("victim", "samples:spin.wasm"), process("thief", module)], duration="1 s")

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from support.guests import wasm
-from support.program import assert_no_inside_view, maxwell, report_of
+from support.program import assert_no_traceback, maxwell, report_of
 
 pytestmark = pytest.mark.native
 
-SHY = """(module
+HANGS_ON_FROZEN_CLOCK = """(module
   (import "wasi_snapshot_preview1" "clock_time_get" (func $clock (param i32 i64 i32) (result i32)))
   (memory (export "memory") 1)
   (func $now (result i64)
@@ -28,9 +28,9 @@ SHY = """(module
 """A guest that exits normally, but spins without host calls if the clock does not advance."""
 
 
-def test_a_guest_that_hangs_whoever_runs_it_without_a_meter(tmp_path: Path) -> None:
-    (tmp_path / "shy.wasm").write_bytes(wasm(SHY))
+def test_guest_is_never_run_unmetered(tmp_path: Path) -> None:
+    (tmp_path / "shy.wasm").write_bytes(wasm(HANGS_ON_FROZEN_CLOCK))
     done = maxwell("run", "shy.wasm", "--out", "run", cwd=tmp_path)
     assert done.code == 0, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     assert report_of(tmp_path / "run")["conservation_ok"] is True

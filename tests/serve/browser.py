@@ -21,28 +21,28 @@ class Page:
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
         self._numbers = count(1)
-        self.complaints: list[str] = []
+        self.console_errors: list[str] = []
         """Console log entries and uncaught exceptions."""
 
-    async def do(self, method: str, **params: object) -> dict[str, Any]:
+    async def send(self, method: str, **params: object) -> dict[str, Any]:
         number = next(self._numbers)
         await self._socket.send_json({"id": number, "method": method, "params": params})
         while True:
-            said = await self._socket.receive_json()
-            if said.get("id") == number:
-                assert "error" not in said, said
-                return said["result"]
-            if said["method"] in ("Runtime.exceptionThrown", "Log.entryAdded"):
-                self.complaints.append(json.dumps(said["params"]))
+            message = await self._socket.receive_json()
+            if message.get("id") == number:
+                assert "error" not in message, message
+                return message["result"]
+            if message["method"] in ("Runtime.exceptionThrown", "Log.entryAdded"):
+                self.console_errors.append(json.dumps(message["params"]))
 
     async def run(self, script: str) -> Any:
-        answer = await self.do(
+        response = await self.send(
             "Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True
         )
-        assert "exceptionDetails" not in answer, answer
-        return answer["result"].get("value")
+        assert "exceptionDetails" not in response, response
+        return response["result"].get("value")
 
-    async def until(self, condition: str) -> None:
+    async def wait_until(self, condition: str) -> None:
         """Polls until a JavaScript expression is truthy."""
         while True:
             if await self.run(condition):
@@ -56,7 +56,7 @@ def wait_for(file: Path) -> None:
 
 
 @asynccontextmanager
-async def opened(program: str, folder: Path, url: str) -> AsyncIterator[Page]:
+async def open_page(program: str, folder: Path, url: str) -> AsyncIterator[Page]:
     """Opens a URL in a window 1,400 pixels wide."""
     options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run"]
     quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
@@ -71,15 +71,15 @@ async def opened(program: str, folder: Path, url: str) -> AsyncIterator[Page]:
         async with aiohttp.ClientSession() as session:
             tabs: list[dict[str, str]] = []
             while not tabs:
-                async with session.get(address) as answer:
-                    tabs = [tab for tab in await answer.json() if tab["type"] == "page"]
+                async with session.get(address) as response:
+                    tabs = [tab for tab in await response.json() if tab["type"] == "page"]
             async with session.ws_connect(
                 tabs[0]["webSocketDebuggerUrl"], max_msg_size=0
             ) as socket:
                 page = Page(socket)
                 for part in ("Page", "Runtime", "Log"):
-                    await page.do(f"{part}.enable")
-                await page.do("Page.navigate", url=url)
+                    await page.send(f"{part}.enable")
+                await page.send("Page.navigate", url=url)
                 yield page
     finally:
         chromium.terminate()

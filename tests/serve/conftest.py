@@ -6,21 +6,21 @@ from collections.abc import Iterator
 
 import pytest
 
-from serve.small_engine import Client, Served, serving
+from serve.small_engine import ApiFixture, Client, serving
 
 
 @pytest.fixture(scope="module")
-def child(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def child(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiFixture]:
     with serving(tmp_path_factory.mktemp("node")) as child:
         yield child
 
 
 @pytest.fixture
-def served(child: Served) -> Iterator[Served]:
+def served(child: ApiFixture) -> Iterator[ApiFixture]:
     yield child
-    child.forget()
+    child.reset()
 
 
 @pytest.fixture
-def client(served: Served) -> Client:
+def client(served: ApiFixture) -> Client:
     return served.client()

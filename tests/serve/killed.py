@@ -18,19 +18,19 @@ from gateway.provider import Provider
 from inference.fleet import MACS, guest, inputs, network
 from maxwell.proofs import Model
 from maxwell.proofs.store import ModelStore
-from maxwell.records.segments import segments_in
+from maxwell.records.segments import list_segments
 from maxwell.serve.api import NewGrant
 from maxwell.serve.client import connect_sync
-from maxwell.serve.meters import Meters
-from maxwell.serve.state import read_card
+from maxwell.serve.meters import MeterFiles
+from maxwell.serve.state import read_connection_info
 from maxwell.serve.work import Terms
 from maxwell.token.audit import audit_folder
 from maxwell.token.grant import Terms as GrantTerms
 from maxwell.token.grant import narrow
 from support.guests import program, wasm, write
 
-PAYS = 1_000
-PAYS_THINKER = 20_000_000
+PRIME_REWARD = 1_000
+INFERENCE_REWARD = 20_000_000
 """Reward in credits per million multiplications."""
 ORDERS = 1_000
 """Number of inference orders; more than a test run can complete."""
@@ -80,7 +80,7 @@ def worker(receiver: int) -> bytes:
     )
 
 
-def asker(url: str) -> bytes:
+def request_guest(url: str) -> bytes:
     """Builds a guest that makes outbound requests in an infinite loop."""
     request = f"GET {url}"
     return wasm(
@@ -101,7 +101,7 @@ def read_lines(path: Path) -> list[str]:
     return path.read_text("utf-8").splitlines() if path.exists() else []
 
 
-class KilledNode:
+class CrashHarness:
     """Starts, loads and kills a daemon, then checks its persisted state."""
 
     def __init__(self, folder: Path, provider: Provider, seed: int) -> None:
@@ -110,7 +110,7 @@ class KilledNode:
         self._provider = provider
         self._ended: dict[int, dict[str, str]] = {}
         """Exit records by process number, collected here because the daemon evicts old ones."""
-        self._lives = 0
+        self._boots = 0
         # Register the model in advance, so that every boot can use it immediately.
         model = Model(network())
         model.save(ModelStore(folder / "data/models"))
@@ -121,7 +121,7 @@ class KilledNode:
             f'[[model]]\nname = "digits"\ndigest = "{model.digest}"\n'
             '[[sponsor]]\nname = "school"\nescrow = "1 kJ"\n'
             '[[reward]]\nname = "digits"\nsponsor = "school"\nresolver = "proof"\n'
-            f'model = "digits"\ninputs = "x.npy"\npays = "{PAYS_THINKER} uJ"\n'
+            f'model = "digits"\ninputs = "x.npy"\npays = "{INFERENCE_REWARD} uJ"\n'
         )
         np.save(folder / "x.npy", inputs(ORDERS))
         self._environ = {
@@ -137,12 +137,12 @@ class KilledNode:
         return f"http://127.0.0.1:{self._provider.server_address[1]}/v1/models"
 
     def start(self) -> None:
-        self._lives += 1
+        self._boots += 1
         file = str(self._folder / "node.toml")
-        words = [sys.executable, "-m", "maxwell", "up", file, "--state", str(self.state)]
+        argv = [sys.executable, "-m", "maxwell", "up", file, "--state", str(self.state)]
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [*words, "--no-page", "--cells", "1"],
+                [*argv, "--no-page", "--cells", "1"],
                 env=self._environ,
                 stderr=log,
             )
@@ -154,7 +154,7 @@ class KilledNode:
     def await_ready(self) -> None:
         assert self._process is not None
         end = time.monotonic() + 120
-        while (card := read_card(self.state)) is None or card.pid != self._process.pid:
+        while (info := read_connection_info(self.state)) is None or info.pid != self._process.pid:
             assert self._process.poll() is None, f"{self._process.returncode}: {self.log[-9_000:]}"
             assert time.monotonic() < end, self.log
             time.sleep(0.005)
@@ -168,7 +168,7 @@ class KilledNode:
             'funds = "2 J"\nrewards = ["primes"]\nrestart = "lost"\n'
             for n in range(3)
         )
-        module = write(self._folder, "asker", asker(self._url))
+        module = write(self._folder, "asker", request_guest(self._url))
         processes += (
             f'[[process]]\nname = "asker"\nmodule = "{module}"\n'
             'funds = "1 kJ"\nrequests = ["search"]\nrestart = "lost"\n'
@@ -184,7 +184,7 @@ class KilledNode:
             '[[account]]\nname = "lab"\nfunds = "1 kJ"\n'
             '[[sponsor]]\nname = "science"\nescrow = "100 J"\n'
             '[[reward]]\nname = "primes"\nsponsor = "science"\nresolver = "prime"\n'
-            f'pays = "{PAYS} uJ"\n{processes}'
+            f'pays = "{PRIME_REWARD} uJ"\n{processes}'
         )
         with connect_sync(self.state) as node:
             node.submit_fleet(fleet)
@@ -208,14 +208,14 @@ class KilledNode:
         time.sleep(self._random.uniform(0, self._random.choice([0.3, 0.7, 2])))
         self._process.send_signal(signal.SIGKILL)
         self._process.wait()
-        self._note_ended()
+        self._collect_exits()
 
     def cut_power(self) -> None:
         """Simulates a power failure by discarding shared memory and unsynced audit data."""
-        Meters(self.state).close()
-        with sqlite3.connect(self.state / "node.db") as books:
-            waiting = books.execute("SELECT value FROM outbox ORDER BY key").fetchall()
-        books.close()
+        MeterFiles(self.state).close()
+        with sqlite3.connect(self.state / "node.db") as database:
+            waiting = database.execute("SELECT value FROM outbox ORDER BY key").fetchall()
+        database.close()
         for value in reversed([json.loads(value) for (value,) in waiting]):
             for name in ("events", "receipts"):
                 kind = "jsonl" if name == "events" else "cbor"
@@ -227,67 +227,69 @@ class KilledNode:
         assert self._process is not None
         self._process.terminate()
         assert self._process.wait(60) == 0, self.log
-        self._note_ended()
+        self._collect_exits()
 
-    def _note_ended(self) -> None:
-        with sqlite3.connect(self.state / "node.db") as books:
-            for number, value in books.execute("SELECT key, value FROM ended").fetchall():
+    def _collect_exits(self) -> None:
+        with sqlite3.connect(self.state / "node.db") as database:
+            for number, value in database.execute("SELECT key, value FROM ended").fetchall():
                 record = json.loads(value)["record"]
                 assert self._ended.setdefault(number, record) == record
-        books.close()
+        database.close()
 
-    def _sum(self, name: str, figure: str) -> int:
+    def _sum(self, name: str, field: str) -> int:
         """Sums a field over all attempts of a process."""
         records = [record for record in self._ended.values() if record["name"] == name]
-        return sum(int(record[figure]) for record in records)
+        return sum(int(record[field]) for record in records)
 
     def close(self) -> None:
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             self._process.wait()
 
-    def judge(self) -> int:
+    def verify(self) -> int:
         """Checks ledger invariants from the files on disk; returns the paid result count."""
-        with sqlite3.connect(self.state / "node.db") as books:
+        with sqlite3.connect(self.state / "node.db") as database:
 
             def rows(table: str) -> dict[str, object]:
-                found = books.execute(f"SELECT key, value FROM {table}")
+                found = database.execute(f"SELECT key, value FROM {table}")
                 return {key: json.loads(value) for key, value in found}
 
             sums, balances = rows("sums")["node"], rows("balances")
             leases, results = rows("leases"), rows("results")
             allowances = rows("allowances")
-        books.close()
+        database.close()
         held = sum(balances.values()) + sum(lease[2] for lease in leases.values())
         assert held == sums["minted"] == 100_000_000_000_000
         assert min(balances.values()) >= 0
         orders = [key for key in results if key.startswith("node:digits")]
         paid = 1_000_000_000 - balances["sponsor:node:school"]
-        assert paid == -(-PAYS_THINKER * MACS // 1_000_000) * len(orders), "each order is paid once"
+        assert paid == -(-INFERENCE_REWARD * MACS // 1_000_000) * len(orders), (
+            "each order is paid once"
+        )
         results = results.keys() - set(orders)
-        whole = next(name for name, row in allowances.items() if not row.get("parent"))
+        root = next(name for name, row in allowances.items() if not row.get("parent"))
         for name, row in allowances.items():
             assert 0 < row["drawn_uj"] <= row["energy_uj"]
             assert 0 <= row["spent_microusd"] <= row["cost_microusd"]
-            assert row["drawn_uj"] <= allowances[whole]["drawn_uj"], name
-        assert balances[f"account:{whole}"] == 500_000_000 - allowances[whole]["drawn_uj"]
+            assert row["drawn_uj"] <= allowances[root]["drawn_uj"], name
+        assert balances[f"account:{root}"] == 500_000_000 - allowances[root]["drawn_uj"]
         paid = 100_000_000 - balances["sponsor:science"]
-        assert paid == PAYS * len(results), "each result is paid once"
+        assert paid == PRIME_REWARD * len(results), "each result is paid once"
         events = [
             json.loads(line)
-            for segment in segments_in(self.state / "records")
+            for segment in list_segments(self.state / "records")
             for line in read_lines(self.state / f"records/{segment:06}/events.jsonl")
         ]
-        thought = [event["nullifier"] for event in events if event["event"] == "inference_paid"]
-        assert 0 < len(set(thought)) == len(thought) == len(orders)
-        told = [event["line"] for event in events if event["event"] == "result"]
-        assert sorted(told) == sorted(set(told))
-        assert len(told) == len(results)
-        asked = sum(seen.path == "/v1/models" for seen in self._provider.seen)
+        nullifiers = [event["nullifier"] for event in events if event["event"] == "inference_paid"]
+        assert 0 < len(set(nullifiers)) == len(nullifiers) == len(orders)
+        reported = [event["line"] for event in events if event["event"] == "result"]
+        assert sorted(reported) == sorted(set(reported))
+        assert len(reported) == len(results)
+        request_count = sum(seen.path == "/v1/models" for seen in self._provider.seen)
         # The charge is committed before the request is sent, so each boot may overcharge by one.
         paid = self._sum("asker", "request_credits")
-        assert PRICE * asked <= paid <= PRICE * (asked + self._lives)
-        assert asked > 0
+        assert PRICE * request_count <= paid <= PRICE * (request_count + self._boots)
+        assert request_count > 0
         # Inferences in flight at a crash are charged but produce no event.
         for name in ("thinker", "pupil"):
             calls = [e for e in events if (e["event"], e.get("process")) == ("inference", name)]

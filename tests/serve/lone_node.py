@@ -12,11 +12,11 @@ from types import TracebackType
 from typing import Self
 
 from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from support.program import await_true
 
 
-class LoneNode:
+class DaemonProcess:
     """A context manager that runs a daemon with a budget of 1 kJ.
 
     Raises:
@@ -31,10 +31,10 @@ class LoneNode:
         self._log = state.parent.with_name(f"{state.parent.name}.log")
 
     def __enter__(self) -> Self:
-        words = ["up", "--state", str(self.state), "--no-page", "--budget", "1kJ", "--cells", "1"]
+        argv = ["up", "--state", str(self.state), "--no-page", "--budget", "1kJ", "--cells", "1"]
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "maxwell", *words, *self._options], stderr=log
+                [sys.executable, "-m", "maxwell", *argv, *self._options], stderr=log
             )
         await_true("it is ready", self._is_ready)
         self.client: SyncNode = connect_sync(self.state)
@@ -42,8 +42,8 @@ class LoneNode:
 
     def _is_ready(self) -> bool:
         assert self._process.poll() is None, self.log
-        card = read_card(self.state)
-        return card is not None and card.pid == self.pid
+        info = read_connection_info(self.state)
+        return info is not None and info.pid == self.pid
 
     def __exit__(
         self,
@@ -54,7 +54,7 @@ class LoneNode:
         self.client.close()
         if self._process.poll() is None:
             self._process.send_signal(signal.SIGTERM)
-        self.ended = self.wait()
+        self.returncode = self.wait()
 
     @property
     def pid(self) -> int:
@@ -72,7 +72,7 @@ class LoneNode:
 
     def credits(self) -> int:
         """Returns the sum of all balances in the stopped daemon's database."""
-        with sqlite3.connect(self.state / "node.db") as books:
-            rows = books.execute("SELECT value FROM balances").fetchall()
-        books.close()
+        with sqlite3.connect(self.state / "node.db") as database:
+            rows = database.execute("SELECT value FROM balances").fetchall()
+        database.close()
         return sum(json.loads(value) for (value,) in rows)

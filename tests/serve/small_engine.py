@@ -23,10 +23,10 @@ import msgspec
 from maxwell.market.accounts import Credits
 from maxwell.serve import api, verbs
 from maxwell.serve.days import Used
-from maxwell.serve.doors import Doors
-from maxwell.serve.link import Link
-from maxwell.serve.logs import STDOUT, Logs
-from maxwell.serve.measured import AccountMeasure, Commits, Measured
+from maxwell.serve.doors import Listeners
+from maxwell.serve.link import RpcChannel
+from maxwell.serve.logs import STDOUT, LogWriter
+from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
 
 TOKEN = "a-token-of-tests"
 SUPPLY = api.Supply(
@@ -54,7 +54,7 @@ GRANT = api.Grant(
 
 
 def process(name: str, pid: int, **fields: object) -> api.Process:
-    usual = {
+    defaults = {
         "account": "default",
         "state": "running",
         "kind": "module",
@@ -71,28 +71,28 @@ def process(name: str, pid: int, **fields: object) -> api.Process:
         "memory_bytes": 1 << 20,
         "bankrupt_in_ms": 12_000,
     }
-    return api.Process(name=name, pid=pid, **usual | fields)
+    return api.Process(name=name, pid=pid, **defaults | fields)
 
 
-class SmallEngine:
+class FakeEngine:
     """A fake engine that handles RPC requests and test actions on its own thread."""
 
     def __init__(self, link: socket.socket, folder: Path) -> None:
-        self.link = Link(link, verbs.Question)
-        self.logs = Logs(folder)
+        self.link = RpcChannel(link, verbs.RpcRequest)
+        self.logs = LogWriter(folder)
         self._pids = count(1)
-        self.forget()
+        self.reset()
         self._calls: list[Callable[[], object]] = []
-        self._bell, self._rope = socket.socketpair()
+        self._wakeup_read, self._wakeup_write = socket.socketpair()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Resets all state except the PID counter."""
         self.processes: dict[str, api.Process] = {}
         default = api.Account(name="default", balance_credits=9, share_ppm=10**6, processes=0)
         self.accounts = {"default": default}
-        self.verbs: list[verbs.Verb] = []
+        self.requests: list[verbs.Operation] = []
         self.held: list[int] = []
         """IDs of unanswered requests."""
         self.holds: type[object] | None = None
@@ -102,7 +102,7 @@ class SmallEngine:
         """Runs `call` on the engine thread and waits until its messages are flushed."""
         done = threading.Event()
         self._calls += [call, done.set]
-        self._rope.send(b"x")
+        self._wakeup_write.send(b"x")
         assert done.wait(60)
 
     def add(self, name: str, **fields: object) -> api.Process:
@@ -116,7 +116,7 @@ class SmallEngine:
         def write() -> None:
             length = self.logs.write(pid, stream, data)
             if length is not None:
-                self.link.put(verbs.Wrote(pid, length))
+                self.link.put(verbs.LogAppended(pid, length))
 
         self.do(write)
 
@@ -124,19 +124,19 @@ class SmallEngine:
         fields = {"state": "dead", "outcome": outcome, "reason": f"it {outcome}"} | fields
         self.do(lambda: self._end(name, **fields))
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         self.do(self.link.close)
 
     def close(self) -> None:
         if self.link.is_open:
-            self.hang_up()
+            self.disconnect()
         self._thread.join(60)
-        self._bell.close()
-        self._rope.close()
+        self._wakeup_read.close()
+        self._wakeup_write.close()
 
     def _change(self, change: str, process: api.Process) -> None:
         self.processes[process.name] = process
-        self.link.put(verbs.Changed(api.Change(change=change, process=process)))
+        self.link.put(verbs.ProcessChanged(api.Change(change=change, process=process)))
 
     def _end(self, name: str, **fields: object) -> None:
         self._change("ended", msgspec.structs.replace(self.processes[name], **fields))
@@ -144,13 +144,13 @@ class SmallEngine:
     def _run(self) -> None:
         while self.link.is_open:
             waits = [self.link] if self.link.wants_write else []
-            select.select([self.link, self._bell], waits, [], 1)
-            for question in self.link.read():
-                self.verbs.append(question.verb)
-                if self.holds is not None and isinstance(question.verb, self.holds):
-                    self.held.append(question.number)
+            select.select([self.link, self._wakeup_read], waits, [], 1)
+            for request in self.link.read():
+                self.requests.append(request.verb)
+                if self.holds is not None and isinstance(request.verb, self.holds):
+                    self.held.append(request.number)
                 else:
-                    self.answer(question.number, self._obey(question.verb))
+                    self.respond(request.number, self._dispatch(request.verb))
             calls, self._calls = self._calls, []
             for call in calls:
                 call()
@@ -158,60 +158,64 @@ class SmallEngine:
                     self.link.flush()
             if self.link.is_open:
                 self.link.flush()
-            if select.select([self._bell], [], [], 0)[0]:
-                self._bell.recv(100)
+            if select.select([self._wakeup_read], [], [], 0)[0]:
+                self._wakeup_read.recv(100)
 
-    def answer(self, number: int, result: verbs.Result) -> None:
-        self.link.put(verbs.Answer(number, result))
+    def respond(self, number: int, result: verbs.Result) -> None:
+        self.link.put(verbs.RpcResponse(number, result))
 
-    def _obey(self, verb: verbs.Verb) -> verbs.Result:
+    def _dispatch(self, operation: verbs.Operation) -> verbs.Result:
         known = self.processes
-        name = getattr(verb, "name", None)
-        is_account = getattr(verb, "is_account", isinstance(verb, verbs.CloseAccount))
+        name = getattr(operation, "name", None)
+        is_account = getattr(operation, "is_account", isinstance(operation, verbs.CloseAccount))
         if name is not None and not is_account and name not in known:
-            return verbs.Refused("MX2002", f"no process {name!r}", "`maxwell ps --all`")
-        match verb:
-            case verbs.Look():
-                return verbs.Processes([p for p in known.values() if verb.all or p.outcome is None])
-            case verbs.Find():
-                return verbs.Processes([known[verb.name]])
+            return verbs.ErrorResult("MX2002", f"no process {name!r}", "`maxwell ps --all`")
+        match operation:
+            case verbs.ListProcesses():
+                return verbs.ProcessList(
+                    [p for p in known.values() if operation.all or p.outcome is None]
+                )
+            case verbs.GetProcess():
+                return verbs.ProcessList([known[operation.name]])
             case verbs.Explain(bill=True):
-                return verbs.Text(f"the bill of {verb.name}\n")
+                return verbs.Text(f"the bill of {operation.name}\n")
             case verbs.Explain():
-                return verbs.Text(f"{verb.name} lives\n")
+                return verbs.Text(f"{operation.name} lives\n")
             case verbs.Submit():
-                taken = [p.name for p in verb.processes if p.name in known]
+                taken = [p.name for p in operation.processes if p.name in known]
                 if taken:
-                    return verbs.Refused("MX2005", f"{taken[0]!r} lives", "take another --name")
-                for config in verb.processes:
+                    return verbs.ErrorResult("MX2005", f"{taken[0]!r} lives", "take another --name")
+                for config in operation.processes:
                     new = process(config.name, next(self._pids), account=config.account)
                     self._change("submitted", new)
-                return verbs.Names([p.name for p in verb.processes])
-            case verbs.End():
-                self._end(verb.name, state="dead", outcome="killed", reason=verb.reason)
+                return verbs.SubmitResult([p.name for p in operation.processes])
+            case verbs.Kill():
+                self._end(operation.name, state="dead", outcome="killed", reason=operation.reason)
             case verbs.Give(is_account=True):
-                account = self.accounts[verb.name]
-                balance = account.balance_credits + verb.credits
-                self.accounts[verb.name] = msgspec.structs.replace(account, balance_credits=balance)
-                return verbs.AccountList([self.accounts[verb.name]])
+                account = self.accounts[operation.name]
+                balance = account.balance_credits + operation.credits
+                self.accounts[operation.name] = msgspec.structs.replace(
+                    account, balance_credits=balance
+                )
+                return verbs.AccountList([self.accounts[operation.name]])
             case verbs.Give():
-                if verb.credits > 10**9:
-                    return verbs.Refused("MX1301", "the account holds less")
-                balance = known[verb.name].balance_credits + verb.credits
-                known[verb.name] = msgspec.structs.replace(
-                    known[verb.name], balance_credits=balance
+                if operation.credits > 10**9:
+                    return verbs.ErrorResult("MX1301", "the account holds less")
+                balance = known[operation.name].balance_credits + operation.credits
+                known[operation.name] = msgspec.structs.replace(
+                    known[operation.name], balance_credits=balance
                 )
             case verbs.Rebid(bid_ppm=int(bid)):
-                known[verb.name] = msgspec.structs.replace(known[verb.name], bid_ppm=bid)
+                known[operation.name] = msgspec.structs.replace(known[operation.name], bid_ppm=bid)
             case verbs.Rebid():
                 pass
-            case verbs.Accounts():
+            case verbs.ListAccounts():
                 return verbs.AccountList(list(self.accounts.values()))
-            case verbs.Count():
-                return verbs.Counted(SUPPLY)
+            case verbs.GetSupply():
+                return verbs.SupplyResult(SUPPLY)
             case verbs.MakeGrant():
                 return verbs.GrantMade(api.MadeGrant(token="grant", grant=GRANT))
-            case verbs.Grants() | verbs.Revoke():
+            case verbs.ListGrants() | verbs.Revoke():
                 return verbs.GrantList([GRANT])
             case verbs.CloseAccount(name=name):
                 return verbs.AccountList([self.accounts[name]])
@@ -223,17 +227,17 @@ class SmallEngine:
                     processes=0,
                 )
                 return verbs.AccountList([self.accounts[account.name]])
-            case verbs.Measure():
+            case verbs.GetMetrics():
                 return self.measured()
-            case verbs.About():
+            case verbs.GetNode():
                 return verbs.NodeInfo(self.node())
             case _:
                 return verbs.Done()
-        return verbs.Processes([known[verb.name]])
+        return verbs.ProcessList([known[operation.name]])
 
-    def measured(self) -> Measured:
-        living = [p for p in self.processes.values() if p.outcome is None]
-        return Measured(
+    def measured(self) -> MetricsSnapshot:
+        active = [p for p in self.processes.values() if p.outcome is None]
+        return MetricsSnapshot(
             node=self.node(),
             parts_uj={"processes": 4_000_000, "idle": 2_000_000, "system": 500_000},
             unattributed_uj=-3,
@@ -243,38 +247,38 @@ class SmallEngine:
             credits=Credits(
                 minted=21, held=1, leased=2, escrowed=3, burned=4, commons=5, expired=6
             ),
-            states={"ready": len(living), "broke": 0},
-            endings={"finished": len(self.processes) - len(living), "bankrupt": 0},
+            states={"ready": len(active), "broke": 0},
+            endings={"finished": len(self.processes) - len(active), "bankrupt": 0},
             cells_lost=1,
             warnings=4,
-            commits=Commits(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
+            commits=CommitMetrics(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
             accounts=[
-                AccountMeasure(
+                AccountMetrics(
                     name=account.name,
                     balance_credits=account.balance_credits,
                     used=Used(energy_uj=1_500_000),
                 )
                 for account in self.accounts.values()
             ],
-            processes=living,
+            processes=active,
         )
 
     def node(self) -> api.Node:
-        living = [p for p in self.processes.values() if p.outcome is None]
+        active = [p for p in self.processes.values() if p.outcome is None]
         return api.Node(
             version="0.1.0",
             started_at="2026-01-01T00:00:00Z",
             uptime_ms=60_000,
             cells=2,
             power_cap_mw=12_000,
-            power_mw=sum(p.power_mw for p in living),
+            power_mw=sum(p.power_mw for p in active),
             price_ppm=1_200_000,
             energy_uj=7_000_000,
             provenance="modelled",
             minted_credits=20_000_000,
             burned_credits=6_000_000,
-            processes=len(living),
-            ended=len(self.processes) - len(living),
+            processes=len(active),
+            ended=len(self.processes) - len(active),
             state="/tmp",
         )
 
@@ -306,22 +310,22 @@ class Client(http.client.HTTPConnection):
         return body if kind is None else msgspec.json.decode(body, type=kind)
 
 
-class Served:
+class ApiFixture:
     """A running API process with its fake engine and its addresses."""
 
-    def __init__(self, engine: SmallEngine, path: Path, port: int, child: subprocess.Popen) -> None:
+    def __init__(self, engine: FakeEngine, path: Path, port: int, child: subprocess.Popen) -> None:
         self.engine = engine
         self.path = path
         self.port = port
         self.child = child
         self.clients: list[Client] = []
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Closes all clients and resets the engine for the next test."""
         for client in self.clients:
             client.close()
         self.clients.clear()
-        self.engine.forget()
+        self.engine.reset()
 
     def client(self) -> Client:
         """Returns a new connection, which is closed at the end of the test."""
@@ -330,34 +334,34 @@ class Served:
 
 
 @contextmanager
-def serving(folder: Path, doors: Doors | None = None) -> Iterator[Served]:
+def serving(folder: Path, doors: Listeners | None = None) -> Iterator[ApiFixture]:
     """Starts an API process. `doors` replaces the default loopback listener."""
     ours, theirs = socket.socketpair()
     path = folder / "node.sock"
-    door = socket.socket(socket.AF_UNIX)
-    door.bind(str(path))
-    door.listen(512)
-    doors = doors or Doors(0)
+    unix_listener = socket.socket(socket.AF_UNIX)
+    unix_listener.bind(str(path))
+    unix_listener.listen(512)
+    doors = doors or Listeners(0)
     doors.open(folder)
-    listeners = [at for at in (doors.page, doors.outside) if at is not None]
+    listeners = [at for at in (doors.loopback, doors.remote) if at is not None]
     port = listeners[0].getsockname()[1]
     setup = {
         "link": theirs.fileno(),
-        "socket": door.fileno(),
-        "tcp": doors.page and doors.page.fileno(),
-        "outside": doors.setup,
+        "socket": unix_listener.fileno(),
+        "tcp": doors.loopback and doors.loopback.fileno(),
+        "outside": doors.remote_config,
         "logs": str(folder / "logs"),
     }
-    engine = SmallEngine(ours, folder / "logs")
+    engine = FakeEngine(ours, folder / "logs")
     child = subprocess.Popen(
         [sys.executable, "-m", "maxwell.serve.web", msgspec.json.encode(setup)],
-        pass_fds=[theirs.fileno(), door.fileno(), *(at.fileno() for at in listeners)],
+        pass_fds=[theirs.fileno(), unix_listener.fileno(), *(at.fileno() for at in listeners)],
         env={**os.environ, "MAXWELL_TOKEN": TOKEN},
     )
-    for descriptor in (theirs, door, doors):
+    for descriptor in (theirs, unix_listener, doors):
         descriptor.close()
     try:
-        yield Served(engine, path, port, child)
+        yield ApiFixture(engine, path, port, child)
     finally:
         engine.close()
         assert child.wait(60) == 0

@@ -11,7 +11,7 @@ from maxwell.config import AccountConfig, FleetConfig, NodeConfig
 from maxwell.errors import NodeError
 from maxwell.node.economy import Economy
 from maxwell.serve import accounts
-from maxwell.serve.accounts import AccountBook
+from maxwell.serve.accounts import AccountManager
 
 J = 1_000_000
 
@@ -22,17 +22,17 @@ class Rows(dict[str, Any]):
 
 
 @dataclass
-class Book:
+class AccountFixture:
     """An account manager with a fake clock and no processes."""
 
-    book: AccountBook
+    book: AccountManager
     economy: Economy
     rows: Rows
     now: list[float]
 
 
 @pytest.fixture
-def made(monkeypatch: pytest.MonkeyPatch) -> Book:
+def made(monkeypatch: pytest.MonkeyPatch) -> AccountFixture:
     default = AccountConfig(name="default", funds_uj=100 * J, income_share_ppm=1_000_000)
     node = NodeConfig(power_mw=50_000, idle_power_mw=1_000)
     fleet = FleetConfig(node=node, accounts=(default,), processes=(), base_dir=Path("/"))
@@ -42,14 +42,14 @@ def made(monkeypatch: pytest.MonkeyPatch) -> Book:
     rows = Rows()
     living = SimpleNamespace(current={})
     engine = cast("Any", SimpleNamespace(economy=economy, living=living))
-    book = AccountBook(engine, cast("Any", SimpleNamespace(accounts=rows)))
-    return Book(book, economy, rows, now)
+    book = AccountManager(engine, cast("Any", SimpleNamespace(accounts=rows)))
+    return AccountFixture(book, economy, rows, now)
 
 
-def test_an_account_goes_when_nobody_has_used_it_for_a_day(made: Book) -> None:
+def test_idle_submission_account_is_closed_after_a_day(made: AccountFixture) -> None:
     book, economy, rows, now = made.book, made.economy, made.rows, made.now
     book.open([AccountConfig(name="kept", funds_uj=J, income_share_ppm=100_000)])
-    book.bring(
+    book.open_or_top_up(
         [AccountConfig(name=n, funds_uj=J, income_share_ppm=50_000) for n in "ab"], escrows_uj=0
     )
     number = economy.account_number("a")
@@ -64,12 +64,12 @@ def test_an_account_goes_when_nobody_has_used_it_for_a_day(made: Book) -> None:
     }
     assert {a.name: a.share_ppm for a in book.records()}["default"] == 850_000
     assert rows.keys() == {"kept", "b"}
-    book.bring([AccountConfig(name="c", funds_uj=0)], escrows_uj=0)
+    book.open_or_top_up([AccountConfig(name="c", funds_uj=0)], escrows_uj=0)
     assert economy.account_number("c") == number, "cells remember numbers"
     economy.check({})
 
 
-def test_an_account_is_closed_once_nothing_needs_it(made: Book) -> None:
+def test_only_unused_account_can_be_closed(made: AccountFixture) -> None:
     made.book.open([AccountConfig(name="a", funds_uj=J, income_share_ppm=100_000)])
     worker = cast("Any", SimpleNamespace(account="a", name="w"))
     for name, users, why in (

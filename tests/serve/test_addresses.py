@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
 from maxwell.serve.address import Address, find_node
-from maxwell.serve.listen import Place, is_loopback, parse_place
+from maxwell.serve.listen import BindAddress, is_loopback, parse_bind_address
 
 hosts = st.one_of(
     st.ip_addresses().map(str),
@@ -31,8 +31,8 @@ tokens = st.from_regex(r"[A-Za-z0-9._~+/-]{16,40}={0,2}", fullmatch=True)
         ("localhost:0", "127.0.0.1", 0),
     ],
 )
-def test_where_to_listen(text: str, host: str, port: int) -> None:
-    assert parse_place(text) == Place(host, port)
+def test_bind_address_is_parsed(text: str, host: str, port: int) -> None:
+    assert parse_bind_address(text) == BindAddress(host, port)
 
 
 @pytest.mark.parametrize(
@@ -48,45 +48,45 @@ def test_where_to_listen(text: str, host: str, port: int) -> None:
         ("a b:1", "such as"),
     ],
 )
-def test_where_not_to(text: str, hint: str) -> None:
+def test_invalid_bind_address_is_rejected(text: str, hint: str) -> None:
     with pytest.raises(ConfigError) as refused:
-        parse_place(text)
+        parse_bind_address(text)
     assert hint in str(refused.value.hint)
 
 
 @seed(15)
 @given(st.one_of(st.text(), st.text("[]:0123456789abcdefx.%-/ "), hosts))
-def test_any_text_is_a_place_or_refused(text: str) -> None:
+def test_bind_address_round_trips_or_is_rejected(text: str) -> None:
     try:
-        place = parse_place(text)
+        place = parse_bind_address(text)
     except ConfigError:
         pass
     else:
-        assert parse_place(str(place)) == place
+        assert parse_bind_address(str(place)) == place
 
 
 @seed(15)
 @given(hosts, ports, tokens, st.binary(min_size=32, max_size=32) | st.just(b""))
-def test_an_address_is_read_as_it_was_written(
-    host: str, port: int, token: str, fingerprint: bytes
-) -> None:
-    there = Address(host=host, port=port, token=token, is_away=True, fingerprint=fingerprint.hex())
-    assert find_node(there.whole, {}) == there
-    assert token not in str(there)
+def test_node_url_round_trips(host: str, port: int, token: str, fingerprint: bytes) -> None:
+    address = Address(
+        host=host, port=port, token=token, is_remote=True, fingerprint=fingerprint.hex()
+    )
+    assert find_node(address.full_url, {}) == address
+    assert token not in str(address)
 
 
 @seed(15)
 @given(st.text(), st.sampled_from(["http://", "https://", "https://x/", "https://x#", "ftp://"]))
-def test_any_address_is_understood_or_refused_without_its_token(text: str, start: str) -> None:
+def test_accepted_url_is_https_or_loopback(text: str, start: str) -> None:
     try:
-        there = find_node(f"{start}{text}", {})
+        address = find_node(f"{start}{text}", {})
     except ConfigError:
         pass
     else:
-        assert there.is_away or is_loopback(there.host)
+        assert address.is_remote or is_loopback(address.host)
 
 
-def test_a_token_does_not_travel_in_the_clear() -> None:
+def test_remote_plain_http_url_is_rejected() -> None:
     for text in ("http://192.0.2.1:7654", "http://box.example", "http://127.0.0.1.example"):
         with pytest.raises(ConfigError, match="readable on its way") as refused:
             find_node(f"{text}/?token=secret", {})

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.serve.admitting import Admitting
+from maxwell.serve.admitting import CompileQueue
 
 
 class Panic(BaseException):
@@ -21,9 +21,9 @@ def test_unexpected_error_rejects_the_submission(tmp_path, monkeypatch, target, 
 
     monkeypatch.setattr(f"maxwell.serve.admitting.{target}", fail)
     process = SimpleNamespace(name="one", module="samples:hello.wasm", command=())
-    with Admitting(tmp_path) as admitting:
-        result = admitting.ask(1, [process], tmp_path)
+    with CompileQueue(tmp_path) as admitting:
+        result = admitting.submit(1, [process], tmp_path)
         if result is None:
             select.select([admitting], [], [], 60)
-            (result,) = admitting.take()
+            (result,) = admitting.take_results()
     assert b"injected" in result.error.message.encode()

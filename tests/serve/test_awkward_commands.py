@@ -27,7 +27,7 @@ def node() -> Iterator[SyncNode]:
 
 @pytest.mark.parametrize("start_after", ["0 s", "100 ms"])
 @pytest.mark.parametrize("confine", [False, True])
-def test_a_missing_program_ends_as_in_a_shell(
+def test_missing_program_exits_127(
     node: SyncNode, tmp_path: Path, *, confine: bool, start_after: str
 ) -> None:
     process = {"command": ["no-such-program"], "confine": confine, "start_after": start_after}
@@ -39,45 +39,45 @@ def test_a_missing_program_ends_as_in_a_shell(
     assert node.processes() == []
 
 
-def test_a_file_that_is_no_program_ends_as_in_a_shell(node: SyncNode) -> None:
+def test_non_executable_file_exits_126(node: SyncNode) -> None:
     refused = node.submit(["/etc/passwd"])
     assert refused.wait().outcome == "trapped"
     assert refused.returncode == 126
 
 
 @pytest.mark.parametrize(("signal", "code"), [("TERM", 143), ("KILL", 137), ("SEGV", 139)])
-def test_a_signal_is_shown_as_a_shell_shows_it(node: SyncNode, signal: str, code: int) -> None:
+def test_signal_exit_code_follows_shell_convention(node: SyncNode, signal: str, code: int) -> None:
     ended = node.submit(["sh", "-c", f"kill -{signal} $$"])
     assert ended.wait().reason == f"it was ended by SIG{signal}"
     assert ended.returncode == code
 
 
-def test_many_that_fail_at_once_do_not_disturb_each_other(node: SyncNode) -> None:
+def test_concurrent_start_failures_are_isolated(node: SyncNode) -> None:
     process = {"command": ["/no/such/program"], "count": 100, "funds": "1 J"}
     endings = [one.wait() for one in node.send(Submission(process=process))]
     assert {ending.outcome for ending in endings} == {"trapped"}
 
 
-def test_who_fails_again_and_again_says_why(node: SyncNode) -> None:
+def test_crash_loop_reports_its_cause(node: SyncNode) -> None:
     failing = node.submit(["no-such-program"], restart="always", funds="1 J")
     await_true("it was started again", lambda: failing.info().restarts > 1)
     assert "could not start: No such file or directory" in failing.why()
     failing.kill()
 
 
-def test_more_than_an_account_can_ever_hold_is_refused(node: SyncNode) -> None:
+def test_funds_above_account_cap_are_rejected(node: SyncNode) -> None:
     with pytest.raises(InsufficientEnergy, match=r"'default' never holds .* asks for 1 GJ"):
         node.submit(["true"], funds="1 GJ")
 
 
-def test_a_bid_is_shown_though_the_process_sleeps(node: SyncNode) -> None:
+def test_sleeping_process_reports_new_bid(node: SyncNode) -> None:
     sleeping = node.submit(["sleep", "1000"], funds="5 J")
     await_true("it lives", lambda: sleeping.info().state == "blocked")
     assert sleeping.bid(7.5).bid_ppm == 7_500_000
     sleeping.kill()
 
 
-def test_who_bids_too_little_waits_though_it_hardly_works(node: SyncNode, tmp_path: Path) -> None:
+def test_low_bid_pauses_mostly_idle_command(node: SyncNode, tmp_path: Path) -> None:
     """A mostly sleeping command must be paused too, or it would run between sleeps."""
     file = tmp_path / "ticks"
     file.touch()
@@ -94,14 +94,14 @@ def test_who_bids_too_little_waits_though_it_hardly_works(node: SyncNode, tmp_pa
     ticking.kill()
 
 
-def test_a_start_is_put_off_from_the_submission_on(node: SyncNode) -> None:
+def test_start_delay_is_relative_to_submission(node: SyncNode) -> None:
     await_true("the node is older than that", lambda: node.info().uptime_ms > 1_000)
     (late,) = node.send(Submission(process={"command": ["true"], "start_after": "1 s"}))
     assert "starts in" in late.why()
     assert late.wait().age_ms >= 1_000
 
 
-def test_who_is_started_again_is_never_out_of_sight(node: SyncNode) -> None:
+def test_restarting_process_is_always_listed(node: SyncNode) -> None:
     node.open_account("poor", funds="0.1 J")
     again = node.submit("samples:spin.wasm", account="poor", restart="always", funds="0.1 J")
     restarts = 0
@@ -111,9 +111,7 @@ def test_who_is_started_again_is_never_out_of_sight(node: SyncNode) -> None:
     again.kill()
 
 
-def test_work_that_is_sent_again_while_it_compiles_counts_once(
-    node: SyncNode, tmp_path: Path
-) -> None:
+def test_resubmission_during_compilation_is_idempotent(node: SyncNode, tmp_path: Path) -> None:
     # A random custom section forces a compile cache miss.
     name = os.urandom(16)
     section = b"\0" + bytes([len(name) + 1, len(name)]) + name.hex()[: len(name)].encode()
@@ -121,8 +119,8 @@ def test_work_that_is_sent_again_while_it_compiles_counts_once(
     (tmp_path / "new.wasm").write_bytes(module)
     process = {"module": "new.wasm", "args": ["cat"], "name": "once"}
     work = Submission(id=name.hex(), process=process, folder=str(tmp_path))
-    with ThreadPoolExecutor(4) as beside:
-        sent = [beside.submit(node.send, work) for _ in range(4)]
+    with ThreadPoolExecutor(4) as executor:
+        sent = [executor.submit(node.send, work) for _ in range(4)]
         assert {one.name for each in sent for one in each.result()} == {"once"}
     node.process("once").wait()
     assert len([p for p in node.processes(ended=True) if p.name.startswith("once")]) == 1

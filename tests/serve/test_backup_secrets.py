@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.errors import MaxwellError
-from maxwell.records.segments import Piece
+from maxwell.records.segments import LogChunk
 from maxwell.serve.backups import back_up, restore
 from maxwell.serve.store import Store
 from maxwell.token.key import key_path, node_key
-from serve.test_backups import call, node_on
+from serve.test_backups import call, running_daemon
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def original(tmp_path_factory):
     state, backup = root / "node", root / "backup.db"
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MAXWELL_DATA_DIR", str(root / "data"))
-        with node_on(state) as node:
+        with running_daemon(state) as node:
             node.submit(["true"], env={**os.environ, "API_KEY": "finished-secret"}).wait()
             node.submit(["sleep", "999"], env={**os.environ, "API_KEY": "running-secret"})
             grant = call("grant", "new", "10J", "--for", "alice", "--node", state)
@@ -113,18 +113,18 @@ def test_truncated_backup_changes_nothing(original, tmp_path, size):
 
 
 @pytest.mark.slow
-@pytest.mark.whole
+@pytest.mark.full_url
 @pytest.mark.parametrize("case", ["fresh machine", "used machine", "lost key"])
 def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monkeypatch, case):
     state, key = tmp_path / "node", tmp_path / "copy.pem"
     key.write_bytes(codecs.BOM_UTF8 + original.key.read_bytes().replace(b"\n", b"\r\n"))
     if case == "used machine":
-        with node_on(state):
+        with running_daemon(state):
             key_path().rename(tmp_path / "previous.key")
     options = ["--new-key"] if case == "lost key" else ["--key", key]
     restored = call("restore", original.backup, "--node", state, *options)
     assert restored.returncode == 0, restored.stderr
-    with node_on(state), monkeypatch.context() as patch:
+    with running_daemon(state), monkeypatch.context() as patch:
         patch.setenv("MAXWELL_GRANT", original.grant)
         job = call("submit", "--node", state, "--wait", "--funds", "1J", "samples:hello.wasm")
     assert "MX1620" in job.stderr if case == "lost key" else job.returncode == 0, job.stderr
@@ -133,17 +133,17 @@ def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monke
 
 
 @pytest.mark.slow
-@pytest.mark.whole
+@pytest.mark.full_url
 def test_backup_without_buffered_records_passes_audit_elsewhere(original, tmp_path):
     state, backup = tmp_path / "node", tmp_path / "synced.db"
     backup.write_bytes(original.backup.read_bytes())
     with closing(Store(backup)) as store:  # Syncing the record files drops the signed pieces.
-        outbox = store.table("outbox", Piece)
+        outbox = store.table("outbox", LogChunk)
         for number in [number for number, piece in outbox.load().items() if piece.is_signed]:
             del outbox[number]
         store.commit()
     restore(state, backup, key_file=original.key)
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         node.submit("samples:hello.wasm").wait()
     audit = call("audit", state)
     assert audit.returncode == 0, audit.stderr

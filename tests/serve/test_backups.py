@@ -12,24 +12,27 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from support.program import await_true
 
 
-def words(*given: object) -> list[str]:
+def cli_argv(*given: object) -> list[str]:
     return [sys.executable, "-m", "maxwell", *map(str, given)]
 
 
 def call(*given: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(words(*given), capture_output=True, text=True, check=False)
+    return subprocess.run(cli_argv(*given), capture_output=True, text=True, check=False)
 
 
 @contextmanager
-def node_on(folder: Path) -> Iterator[SyncNode]:
+def running_daemon(folder: Path) -> Iterator[SyncNode]:
     options = ("--no-page", "--budget", "1kJ", "--cells", 1, "--quiet")
-    process = subprocess.Popen(words("up", "--state", folder, *options))
+    process = subprocess.Popen(cli_argv("up", "--state", folder, *options))
     try:
-        await_true("it is ready", lambda: (card := read_card(folder)) and card.pid == process.pid)
+        await_true(
+            "it is ready",
+            lambda: (card := read_connection_info(folder)) and card.pid == process.pid,
+        )
         with connect_sync(folder) as node:
             yield node
     finally:
@@ -41,9 +44,9 @@ def balances(node: SyncNode) -> dict[str, int]:
     return {account.name: account.balance_credits for account in node.accounts()}
 
 
-def test_a_backup_is_refused_until_its_loss_is_accepted(tmp_path: Path) -> None:
+def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
     state, copy = tmp_path / "node", tmp_path / "copy.db"
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         node.open_account("alice", funds="100 J")
         assert call("backup", copy, "--node", state).returncode == 0
         node.open_account("bob", funds="1 J")
@@ -58,19 +61,19 @@ def test_a_backup_is_refused_until_its_loss_is_accepted(tmp_path: Path) -> None:
     accepted = call("restore", "--node", state)
     assert accepted.returncode == 0, accepted.stderr
     assert "is forgotten" in accepted.stderr
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         assert balances(node) == {"default": 900_000_000, "alice": 100_000_000}
 
 
-def test_books_that_were_copied_by_hand_are_refused_and_a_backup_takes_their_place(
+def test_rolled_back_database_is_rejected_until_restored(
     tmp_path: Path,
 ) -> None:
     state, copy, old = tmp_path / "node", tmp_path / "copy.db", tmp_path / "old.db"
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         node.open_account("alice", funds="100 J")
     shutil.copy(state / "node.db", old)
     time.sleep(1)  # The fence has a resolution of one second.
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         node.open_account("bob", funds="1 J")
         assert call("backup", copy, "--node", state).returncode == 0
         assert call("restore", copy, "--node", state).returncode == 1, "it runs"
@@ -78,11 +81,11 @@ def test_books_that_were_copied_by_hand_are_refused_and_a_backup_takes_their_pla
     assert "[MX2010]" in call("up", "--state", state, "--no-page").stderr
     assert call("restore", copy, "--node", state).returncode == 0
     assert (state / "node.db.replaced").exists()
-    with node_on(state) as node:
+    with running_daemon(state) as node:
         assert balances(node).keys() == {"default", "alice", "bob"}
 
 
-def test_a_backup_of_nothing_says_so(tmp_path: Path) -> None:
+def test_missing_or_invalid_database_is_reported(tmp_path: Path) -> None:
     missing = call("backup", tmp_path / "copy.db", "--node", tmp_path)
     assert missing.returncode == 2
     assert "no state database" in missing.stderr

@@ -13,56 +13,56 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.serve.child import HttpChild
+from maxwell.serve.child import ApiProcess
 from maxwell.serve.client import connect_sync
-from maxwell.serve.state import StateFolder, read_card
-from maxwell.serve.verbs import Answer, Look, Names, Processes
+from maxwell.serve.state import StateDirectory, read_connection_info
+from maxwell.serve.verbs import ListProcesses, ProcessList, RpcResponse, SubmitResult
 from support.program import await_true
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Iterator[StateFolder]:
-    folder = StateFolder(tmp_path / "node")
+def folder(tmp_path: Path) -> Iterator[StateDirectory]:
+    folder = StateDirectory(tmp_path / "node")
     yield folder
     folder.close()
 
 
-def test_nobody_reads_the_token_in_the_list_of_processes(folder: StateFolder) -> None:
-    child = HttpChild(folder, 0)
+def test_token_is_not_in_any_command_line(folder: StateDirectory) -> None:
+    child = ApiProcess(folder, 0)
     try:
-        url = child.begin()
-        card = read_card(folder.path)
-        assert card is not None
+        url = child.announce_ready()
+        info = read_connection_info(folder.path)
+        assert info is not None
         assert url is not None
-        assert url.endswith(card.token)
-        assert card.pid == os.getpid()  # The engine's PID, so that signalling it stops the daemon.
-        assert not [line for line in command_lines() if card.token.encode() in line]
+        assert url.endswith(info.token)
+        assert info.pid == os.getpid()  # The engine's PID, so that signalling it stops the daemon.
+        assert not [line for line in command_lines() if info.token.encode() in line]
     finally:
         child.close()
 
 
-def test_what_a_dead_child_asked_is_not_answered_to_the_next(folder: StateFolder) -> None:
-    child = HttpChild(folder, None)
+def test_restarted_api_process_ignores_stale_responses(folder: StateDirectory) -> None:
+    child = ApiProcess(folder, None)
     try:
-        child.begin()
-        old = asked(child, folder)
-        os.kill(child_of(folder), signal.SIGKILL)
-        await_true("it is missed", lambda: child.link.read() == [] and child.is_lost)
-        child.revive()
-        with connect_sync(folder.path) as node, ThreadPoolExecutor(1) as beside:
-            listing = beside.submit(node.processes)
-            new = next_question(child)
-            child.link.put(Answer(old, Names(["not for this one"])))
-            child.link.put(Answer(new, Processes([])))
-            child.link.release()
+        child.announce_ready()
+        old = send_list_request(child, folder)
+        os.kill(api_process_pid(folder), signal.SIGKILL)
+        await_true("it is missed", lambda: child.channel.read() == [] and child.needs_restart)
+        child.restart()
+        with connect_sync(folder.path) as node, ThreadPoolExecutor(1) as executor:
+            listing = executor.submit(node.processes)
+            new = next_request_id(child)
+            child.channel.put(RpcResponse(old, SubmitResult(["not for this one"])))
+            child.channel.put(RpcResponse(new, ProcessList([])))
+            child.channel.release()
             child.flush()
             assert listing.result() == []
     finally:
         child.close()
 
 
-def test_uploads_go_when_no_process_needs_them(folder: StateFolder) -> None:
-    child = HttpChild(folder, None)
+def test_unused_uploads_are_swept(folder: StateDirectory) -> None:
+    child = ApiProcess(folder, None)
     try:
         needed, other = (f"{number:064x}" for number in range(2))
         for digest in (needed, other):
@@ -71,35 +71,35 @@ def test_uploads_go_when_no_process_needs_them(folder: StateFolder) -> None:
             (home / "data").write_bytes(b"x")
             os.utime(home, (0, 0))
         module = str(child.uploads.folder / needed / "data")
-        child.keep([ProcessConfig(name="a", account="a", module=module)])
+        child.sweep_uploads([ProcessConfig(name="a", account="a", module=module)])
         await_true("one goes", lambda: os.listdir(child.uploads.folder) == [needed])
-        child.keep(iter(lambda: pytest.fail("it is looked at later"), None))
+        child.sweep_uploads(iter(lambda: pytest.fail("it is looked at later"), None))
     finally:
         child.close()
 
 
-def asked(child: HttpChild, folder: StateFolder) -> int:
+def send_list_request(child: ApiProcess, folder: StateDirectory) -> int:
     """Requests the process list, disconnects, and returns the RPC request ID."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(folder.socket))
         client.sendall(b"GET /v1/processes HTTP/1.1\r\nHost: node\r\n\r\n")
-        return next_question(child)
+        return next_request_id(child)
 
 
-def next_question(child: HttpChild) -> int:
+def next_request_id(child: ApiProcess) -> int:
     """Waits for a process list request, skipping the API process's own polling."""
     found: list[int] = []
 
     def look() -> list[int]:
         child.flush()
-        found.extend(q.number for q in child.link.read() if isinstance(q.verb, Look))
+        found.extend(q.number for q in child.channel.read() if isinstance(q.verb, ListProcesses))
         return found
 
     await_true("a question", look)
     return found[0]
 
 
-def child_of(folder: StateFolder) -> int:
+def api_process_pid(folder: StateDirectory) -> int:
     """Returns the PID of a state directory's API process."""
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):

@@ -19,21 +19,21 @@ from maxwell.serve import api, verbs
 from maxwell.serve.address import find_node
 from maxwell.serve.client import SyncNode
 from maxwell.serve.logs import STDERR
-from serve.small_engine import TOKEN, Served
+from serve.small_engine import TOKEN, ApiFixture
 
 
-def later(do: Callable[[], object]) -> threading.Thread:
+def in_background(do: Callable[[], object]) -> threading.Thread:
     """Runs a function in a background thread."""
     thread = threading.Thread(target=do, daemon=True)
     thread.start()
     return thread
 
 
-def last(served: Served, kind: type) -> verbs.Verb:
-    return next(verb for verb in reversed(served.engine.verbs) if isinstance(verb, kind))
+def last(served: ApiFixture, kind: type) -> verbs.Operation:
+    return next(verb for verb in reversed(served.engine.requests) if isinstance(verb, kind))
 
 
-def test_work_is_handed_in_followed_and_paid(served: Served) -> None:
+def test_sync_job_lifecycle(served: ApiFixture) -> None:
     with maxwell.connect_sync(served.path) as node:
         process = node.submit("agent.wasm", funds="5 J", args=["--task", "7"], bid=1.5)
         assert process.name == "agent"
@@ -58,7 +58,7 @@ def test_work_is_handed_in_followed_and_paid(served: Served) -> None:
         assert (ending.outcome, ending.exit_code, process.returncode) == ("finished", 3, 3)
 
 
-def test_the_same_with_asyncio(served: Served) -> None:
+def test_async_job_lifecycle(served: ApiFixture) -> None:
     async def use() -> None:
         async with maxwell.connect(served.path) as node:
             process = await node.submit("agent.wasm", funds="5 J", urgency=0.7)
@@ -85,7 +85,7 @@ def test_the_same_with_asyncio(served: Served) -> None:
     asyncio.run(use())
 
 
-def test_many_wait_at_once(served: Served) -> None:
+def test_concurrent_waits_are_not_limited_by_pool(served: ApiFixture) -> None:
     """Concurrent waits are not limited by the default connection pool size."""
     count = 150
 
@@ -103,7 +103,7 @@ def test_many_wait_at_once(served: Served) -> None:
     asyncio.run(use())
 
 
-def test_a_command_takes_its_callers_folder_and_environment(
+def test_command_inherits_cwd_and_environment(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     from maxwell.serve.work import submission
@@ -127,11 +127,13 @@ def test_a_command_takes_its_callers_folder_and_environment(
         submission([], {})
 
 
-def test_input_is_written_and_output_collected(served: Served) -> None:
+def test_communicate_writes_stdin_and_collects_output(served: ApiFixture) -> None:
     sent = b"x" * 200_000
 
     def answer() -> None:
-        while not any(isinstance(v, verbs.Input) and v.is_last for v in served.engine.verbs):
+        while not any(
+            isinstance(v, verbs.WriteStdin) and v.is_last for v in served.engine.requests
+        ):
             served.client().get("/v1/node")
         served.engine.write("cat", b"out")
         served.engine.write("cat", b"err", STDERR)
@@ -140,24 +142,24 @@ def test_input_is_written_and_output_collected(served: Served) -> None:
     with maxwell.connect_sync(served.path) as node:
         process = node.submit("cat.wasm", stdin=PIPE)
         assert last(served, verbs.Submit).attach
-        helper = later(answer)
+        helper = in_background(answer)
         assert process.communicate(sent) == (b"out", b"err")
         helper.join()
-    pieces = [verb.data for verb in served.engine.verbs if isinstance(verb, verbs.Input)]
+    pieces = [verb.data for verb in served.engine.requests if isinstance(verb, verbs.WriteStdin)]
     assert b"".join(pieces) == sent
 
     async def use() -> None:
-        served.engine.verbs.clear()
+        served.engine.requests.clear()
         async with maxwell.connect(served.path) as node:
             process = await node.submit("cat.wasm", name="cat", stdin=PIPE)
-            later(answer)
+            in_background(answer)
             assert await process.communicate(sent) == (b"out", b"err")
 
     served.engine.processes.clear()
     asyncio.run(use())
 
 
-def test_refusals_are_the_errors_that_they_are(served: Served, tmp_path: Path) -> None:
+def test_error_responses_raise_typed_exceptions(served: ApiFixture, tmp_path: Path) -> None:
     with maxwell.connect_sync(served.path) as node:
         node.submit("a.wasm", name="a")
         with pytest.raises(InsufficientEnergy) as broke:
@@ -178,19 +180,19 @@ def test_refusals_are_the_errors_that_they_are(served: Served, tmp_path: Path) -
         assert node.info().processes == 1
 
 
-def test_accounts_are_opened_listed_and_funded(served: Served) -> None:
+def test_accounts_are_opened_listed_and_funded(served: ApiFixture) -> None:
     with maxwell.connect_sync(served.path) as node:
         assert node.open_account("alice", share="20 %").share_ppm == 200_000
         assert node.fund_account("alice", "2 J").balance_credits == 2_000_000
         assert [account.name for account in node.accounts()] == ["default", "alice"]
 
 
-def test_events_tell_what_happens(served: Served) -> None:
+def test_event_stream_yields_changes_and_samples(served: ApiFixture) -> None:
     with maxwell.connect_sync(served.path) as node:
         stop = threading.Event()
 
         def happen() -> None:
-            while not any(isinstance(v, verbs.Follow) for v in served.engine.verbs):
+            while not any(isinstance(v, verbs.SetSampling) for v in served.engine.requests):
                 served.client().get("/v1/node")
             served.engine.add("a")
             served.engine.end("a")
@@ -198,16 +200,16 @@ def test_events_tell_what_happens(served: Served) -> None:
             served.engine.do(lambda: served.engine.link.put(verbs.Sampled(sample)))
             stop.wait(60)
 
-        later(happen)
+        in_background(happen)
         events = node.events(samples=True)
-        came = [next(events) for _ in range(3)]
+        received = [next(events) for _ in range(3)]
         stop.set()
         events.close()
-        assert [e.change for e in came if isinstance(e, api.Change)] == ["submitted", "ended"]
-        assert isinstance(came[2], api.Sample)
+        assert [e.change for e in received if isinstance(e, api.Change)] == ["submitted", "ended"]
+        assert isinstance(received[2], api.Sample)
 
 
-def test_an_address_needs_its_token(served: Served) -> None:
+def test_tcp_connection_requires_token(served: ApiFixture) -> None:
     url = f"http://127.0.0.1:{served.port}"
     for wrong in ("", "?token=guess"):
         with maxwell.connect_sync(url + wrong) as node, pytest.raises(NodeError) as refused:
@@ -225,7 +227,7 @@ def test_an_address_needs_its_token(served: Served) -> None:
     asyncio.run(use())
 
 
-def test_a_node_that_is_not_there_is_said_with_a_remedy(tmp_path: Path) -> None:
+def test_unreachable_node_error_has_hint(tmp_path: Path) -> None:
     async def ask() -> None:
         async with maxwell.connect(tmp_path) as node:
             await node.info()
@@ -237,7 +239,7 @@ def test_a_node_that_is_not_there_is_said_with_a_remedy(tmp_path: Path) -> None:
         assert "maxwell up" in str(missing.value.hint)
 
 
-def test_where_a_node_is_looked_for(tmp_path: Path) -> None:
+def test_node_address_resolution(tmp_path: Path) -> None:
     socket_file = tmp_path / "other"
     listening = socket.socket(socket.AF_UNIX)
     listening.bind(str(socket_file))
@@ -247,8 +249,13 @@ def test_where_a_node_is_looked_for(tmp_path: Path) -> None:
     assert find_node(None, {"MAXWELL_NODE": str(tmp_path)}).socket == str(tmp_path / "node.sock")
     home = {"XDG_STATE_HOME": str(tmp_path)}
     assert find_node(None, home).socket == str(tmp_path / "maxwell/node/node.sock")
-    there = find_node("http://[::1]:8080/?token=a", {"MAXWELL_TOKEN": "b"})
-    assert (there.host, there.port, there.token, there.netloc) == ("::1", 8080, "a", "[::1]:8080")
+    address = find_node("http://[::1]:8080/?token=a", {"MAXWELL_TOKEN": "b"})
+    assert (address.host, address.port, address.token, address.netloc) == (
+        "::1",
+        8080,
+        "a",
+        "[::1]:8080",
+    )
     assert find_node("http://localhost", {"MAXWELL_TOKEN": "b"}).token == "b"
     for wrong in ("https://x:0", "http://", "http://x:port", "unix:///x"):
         with pytest.raises(ConfigError):
@@ -257,7 +264,7 @@ def test_where_a_node_is_looked_for(tmp_path: Path) -> None:
         find_node("/" + "x" * 200, {})
 
 
-def test_a_closed_connection_is_opened_again(served: Served) -> None:
+def test_closed_connection_is_reopened(served: ApiFixture) -> None:
     """The API process may have restarted since the client's last request."""
     with SyncNode(find_node(served.path)) as node:
         node.info()
@@ -267,12 +274,12 @@ def test_a_closed_connection_is_opened_again(served: Served) -> None:
         assert node.info().cells == 2
 
 
-def test_a_submission_counts_once_when_its_answer_is_lost(tmp_path: Path) -> None:
+def test_submit_retry_reuses_idempotency_key(tmp_path: Path) -> None:
     """A stub server drops the first response; the retry has the same idempotency key."""
     listening = socket.socket(socket.AF_UNIX)
     listening.bind(str(tmp_path / "node.sock"))
     listening.listen()
-    asked: list[bytes] = []
+    bodies: list[bytes] = []
 
     def serve() -> None:
         for answer in (
@@ -283,7 +290,7 @@ def test_a_submission_counts_once_when_its_answer_is_lost(tmp_path: Path) -> Non
             request = b""
             while not request.endswith(b"}"):
                 request += connection.recv(1 << 16)
-            asked.append(request.split(b"\r\n\r\n")[1])
+            bodies.append(request.split(b"\r\n\r\n")[1])
             connection.sendall(answer)
             connection.close()
 
@@ -292,16 +299,16 @@ def test_a_submission_counts_once_when_its_answer_is_lost(tmp_path: Path) -> Non
             assert (await node.submit("a.wasm")).name == "a"
 
     with listening:
-        later(serve)
+        in_background(serve)
         with maxwell.connect_sync(tmp_path) as node:
             assert node.submit("a.wasm").name == "a"
-        later(serve)
+        in_background(serve)
         asyncio.run(submit())
-    assert asked[0] == asked[1] != asked[2] == asked[3]
-    assert b'"id":"' in asked[0]
+    assert bodies[0] == bodies[1] != bodies[2] == bodies[3]
+    assert b'"id":"' in bodies[0]
 
 
-def test_a_node_of_another_version_is_told_by_it(tmp_path: Path) -> None:
+def test_version_mismatch_is_reported(tmp_path: Path) -> None:
     """A stub server responds like a daemon with a different API schema."""
     listening = socket.socket(socket.AF_UNIX)
     listening.bind(str(tmp_path / "node.sock"))
@@ -325,14 +332,14 @@ def test_a_node_of_another_version_is_told_by_it(tmp_path: Path) -> None:
             node.info()
 
     with listening:
-        later(serve)
+        in_background(serve)
         for attempt in (ask_sync, ask_sync, lambda: asyncio.run(ask()), lambda: asyncio.run(ask())):
             with pytest.raises(MaxwellError) as strange:
                 attempt()
             assert "Maxwell 99.1" in str(strange.value.hint)
 
 
-def test_a_signal_is_shown_as_shells_show_it() -> None:
+def test_signal_exit_code_follows_shell_convention() -> None:
     from maxwell.serve.calls import returncode
     from serve.small_engine import process
 

@@ -18,7 +18,7 @@ from support.program import await_true, children_of, environment, is_running
 pytestmark = pytest.mark.native
 
 
-def test_a_private_node_runs_what_it_is_given_and_is_gone() -> None:
+def test_local_node_runs_jobs_and_cleans_up() -> None:
     with maxwell.local_node(cells=1) as node:
         folder = Path(node.info().state)
         hello = node.submit("samples:hello.wasm", funds="1 J")
@@ -34,7 +34,7 @@ def test_a_private_node_runs_what_it_is_given_and_is_gone() -> None:
         node.info()
 
 
-def test_the_same_with_asyncio() -> None:
+def test_local_node_supports_asyncio() -> None:
     async def use() -> None:
         async with maxwell.local_node(cells=1) as node:
             together = [node.submit("samples:hello.wasm", funds="1 J") for _ in range(5)]
@@ -45,12 +45,12 @@ def test_the_same_with_asyncio() -> None:
     asyncio.run(use())
 
 
-def test_a_node_that_cannot_start_says_why() -> None:
+def test_startup_failure_reports_its_cause() -> None:
     with pytest.raises(NodeError, match="MX1005"), maxwell.local_node(power="12"):
         pass
 
 
-def test_a_private_node_ends_with_its_program() -> None:
+def test_local_node_exits_with_its_parent() -> None:
     program = (
         "import maxwell, time\n"
         "with maxwell.local_node(cells=1) as node:\n"

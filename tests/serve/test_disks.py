@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import MaxwellError, NodeError
-from serve.lone_node import LoneNode
+from serve.lone_node import DaemonProcess
 from support.program import await_true
 
 
@@ -35,8 +35,8 @@ def mounted(*words: object) -> bool:
     return done.returncode == 0
 
 
-def test_a_node_with_a_full_disk_waits_for_room_and_loses_nothing(small: Path) -> None:
-    with LoneNode(small / "node") as node:
+def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
+    with DaemonProcess(small / "node") as node:
         steady = node.client.submit("samples:leech.wasm", funds="300 J")
         before = node.balances()
         fill(small / "filler")
@@ -49,7 +49,7 @@ def test_a_node_with_a_full_disk_waits_for_room_and_loses_nothing(small: Path) -
         await_true("it takes work again", lambda: can_open(node))
         assert node.balances()["default"] >= before["default"], "it has a basic income"
         steady.kill()
-    assert node.ended == 0
+    assert node.returncode == 0
     assert node.credits() == node.minted
 
 
@@ -59,13 +59,13 @@ def fill(path: Path) -> None:
             file.write(b"x" * 4_096)
 
 
-def open_accounts(node: LoneNode) -> None:
+def open_accounts(node: DaemonProcess) -> None:
     """Opens accounts until the free space inside the database files runs out."""
     for number in range(10_000):
         node.client.open_account(f"account-{number}")
 
 
-def can_open(node: LoneNode) -> bool:
+def can_open(node: DaemonProcess) -> bool:
     try:
         node.client.open_account("afterwards")
     except MaxwellError as error:
@@ -73,8 +73,8 @@ def can_open(node: LoneNode) -> bool:
     return True
 
 
-def test_a_node_whose_disk_fails_ends_and_the_next_one_goes_on(tmp_path: Path) -> None:
-    with LoneNode(tmp_path / "node") as node:
+def test_disk_error_stops_daemon_and_restart_recovers(tmp_path: Path) -> None:
+    with DaemonProcess(tmp_path / "node") as node:
         node.client.open_account("alice", funds="10 J")
         limits = resource.prlimit(node.pid, resource.RLIMIT_FSIZE)
         # This limit is above the log's size and below the database's.
@@ -83,14 +83,17 @@ def test_a_node_whose_disk_fails_ends_and_the_next_one_goes_on(tmp_path: Path) -
             node.client.open_account("bob", funds="10 J")
         assert node.wait() == 1
         assert "[MX2008]" in node.log
-    with LoneNode(tmp_path / "node") as again:
+    with DaemonProcess(tmp_path / "node") as again:
         assert again.balances()["alice"] == 10_000_000
         assert sum(again.balances().values()) == again.minted
 
 
-def test_a_node_on_a_read_only_disk_does_not_start(small: Path) -> None:
-    with LoneNode(small / "node"):
+def test_read_only_disk_prevents_startup(small: Path) -> None:
+    with DaemonProcess(small / "node"):
         pass
     assert mounted("-o", "remount,ro", small)
-    with pytest.raises(AssertionError, match="Read-only file system"), LoneNode(small / "node"):
+    with (
+        pytest.raises(AssertionError, match="Read-only file system"),
+        DaemonProcess(small / "node"),
+    ):
         pass

@@ -26,7 +26,7 @@ from grants.test_attenuation import EXPENSIVE
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellError, NodeError
 from maxwell.serve.api import Grant, NewGrant
 from maxwell.serve.client import SyncNode
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from maxwell.token.audit import audit_folder
 from maxwell.token.grant import Terms, narrow, read_grant
 from receipts.node_oracle import verify_records
@@ -58,12 +58,12 @@ def advance_clock(state: Path, seconds: int) -> None:
 def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The state directory of a running daemon."""
     folder = tmp_path_factory.mktemp("node")
-    words = ["up", "--state", str(folder), "--port", "0", "--cells", "1", "--power", "3000 W"]
+    argv = ["up", "--state", str(folder), "--port", "0", "--cells", "1", "--power", "3000 W"]
     (folder / "clock").touch()
     code = DAEMON.format(clock=str(folder / "clock")) + CODE
-    process = subprocess.Popen([sys.executable, "-c", code, *words], env=environment())
+    process = subprocess.Popen([sys.executable, "-c", code, *argv], env=environment())
     try:
-        await_true("the node is ready", lambda: read_card(folder) is not None)
+        await_true("the node is ready", lambda: read_connection_info(folder) is not None)
         yield folder
     finally:
         process.terminate()
@@ -84,24 +84,24 @@ def holder(state: Path, token: str) -> SyncNode:
     return maxwell.connect_sync(state, grant=token)
 
 
-def standing(owner: SyncNode, id_: str) -> Grant:
+def grant_status(owner: SyncNode, id_: str) -> Grant:
     return next(grant for grant in owner.grants() if grant.id == id_)
 
 
-def test_what_a_process_leaves_goes_back_to_its_grant(owner: SyncNode, state: Path) -> None:
-    made = owner.make_grant(NewGrant(energy="50 J", holder="alice"))
-    assert (made.grant.left_uj, made.grant.holder) == (50_000_000, "alice")
-    with holder(state, made.token) as alice:
+def test_unspent_funds_return_to_grant(owner: SyncNode, state: Path) -> None:
+    issued = owner.make_grant(NewGrant(energy="50 J", holder="alice"))
+    assert (issued.grant.left_uj, issued.grant.holder) == (50_000_000, "alice")
+    with holder(state, issued.token) as alice:
         done = alice.submit("samples:hello.wasm").wait()
         assert done.outcome == "finished"
         assert alice.grants()[0].left_uj == 50_000_000 - done.paid_credits
         assert [process.name for process in alice.processes(ended=True)] == [done.name]
 
 
-def test_a_grant_does_nothing_else(owner: SyncNode, state: Path) -> None:
+def test_grant_cannot_access_other_resources(owner: SyncNode, state: Path) -> None:
     other = owner.submit(["sleep", "60"], funds="1 J")
-    made = owner.make_grant(NewGrant(energy="5 J"))
-    with holder(state, made.token) as alice:
+    issued = owner.make_grant(NewGrant(energy="5 J"))
+    with holder(state, issued.token) as alice:
         more = partial(alice.make_grant, NewGrant(energy="1 J"))
         for refused in (alice.accounts, alice.info, more):
             with pytest.raises(GrantError, match="does nothing else"):
@@ -117,28 +117,28 @@ def test_a_grant_does_nothing_else(owner: SyncNode, state: Path) -> None:
         with pytest.raises(ConfigError, match="a grant pays"):
             alice.submit("samples:hello.wasm", account="lab")
         with pytest.raises(NodeError, match="no grant"):
-            alice.revoke_grant(made.grant.id)
+            alice.revoke_grant(issued.grant.id)
     assert other.info().outcome is None
     other.kill()
 
 
-def test_from_elsewhere_a_grant_runs_what_is_sent_along(
+def test_remote_holder_can_run_only_uploaded_modules(
     owner: SyncNode, state: Path, tmp_path: Path
 ) -> None:
     """Running a native command would give a remote holder the owner's privileges."""
-    card = read_card(state)
+    card = read_connection_info(state)
     assert card is not None
-    made = owner.make_grant(NewGrant(energy="20 J"))
+    issued = owner.make_grant(NewGrant(energy="20 J"))
     module = tmp_path / "own.wasm"
     module.write_bytes(
         Path(maxwell.__file__).with_name("samples").joinpath("hello.wasm").read_bytes()
     )
-    with maxwell.connect_sync(card.url, token="", grant=made.token) as guest:
+    with maxwell.connect_sync(card.url, token="", grant=issued.token) as guest:
         assert list(guest.submit(module).logs()) == ["hello, world"]
         with pytest.raises(ConfigError, match="no command, env_only, folder"):
             guest.submit(["id"], env={})
         work = {"process": {"module": "/etc/hostname"}}
-        headers = {"Authorization": f"Bearer {made.token}"}
+        headers = {"Authorization": f"Bearer {issued.token}"}
         from serve.small_engine import Client
 
         client = Client(port=guest.address.port)
@@ -148,19 +148,19 @@ def test_from_elsewhere_a_grant_runs_what_is_sent_along(
             assert client.ask("GET", path, None, **headers)[0] == 401
         client.close()
     with (
-        maxwell.connect_sync(card.url, token="", grant=made.token[:-9]) as stranger,
+        maxwell.connect_sync(card.url, token="", grant=issued.token[:-9]) as stranger,
         pytest.raises(GrantError),
     ):
         stranger.grants()
 
 
-def test_copies_and_children_spend_the_grant_once(owner: SyncNode, state: Path) -> None:
+def test_copies_and_sub_grants_share_one_balance(owner: SyncNode, state: Path) -> None:
     """Forty competing jobs, each allowed the full amount, share one balance."""
-    made = owner.make_grant(NewGrant(energy="2 J"))
+    issued = owner.make_grant(NewGrant(energy="2 J"))
     before = {account.name: account.balance_credits for account in owner.accounts()}
 
     def spend(number: int) -> int:
-        token = narrow(made.token, Terms(energy_uj=2_000_000)) if number % 2 else made.token
+        token = narrow(issued.token, Terms(energy_uj=2_000_000)) if number % 2 else issued.token
         with holder(state, token) as child:
             try:
                 process = child.submit("samples:spin.wasm", funds="0.3 J")
@@ -170,72 +170,72 @@ def test_copies_and_children_spend_the_grant_once(owner: SyncNode, state: Path) 
 
     with ThreadPoolExecutor(8) as pool:
         paid = sum(pool.map(spend, range(40)))
-    left = standing(owner, made.grant.id).left_uj
+    left = grant_status(owner, issued.grant.id).left_uj
     assert paid + left == 2_000_000
     assert left < 300_000
     assert before.keys() == {account.name for account in owner.accounts()}
 
 
-def test_a_revoked_grant_ends_what_runs_on_it(owner: SyncNode, state: Path) -> None:
-    made = owner.make_grant(NewGrant(energy="30 J"))
-    part = narrow(made.token, Terms(energy_uj=10_000_000))
-    with holder(state, made.token) as alice, holder(state, part) as bob:
+def test_revocation_kills_grant_processes(owner: SyncNode, state: Path) -> None:
+    issued = owner.make_grant(NewGrant(energy="30 J"))
+    part = narrow(issued.token, Terms(energy_uj=10_000_000))
+    with holder(state, issued.token) as alice, holder(state, part) as bob:
         ours = alice.submit(["sleep", "60"], funds="10 J", restart="always")
         theirs = bob.submit(["sleep", "60"], funds="5 J")
         with pytest.raises(GrantError, match="not made of yours"):
-            bob.revoke_grant(made.token)
+            bob.revoke_grant(issued.token)
         assert alice.revoke_grant(part).energy_uj == 10_000_000
         assert "its grant was revoked" in str(theirs.wait().reason)
         with pytest.raises(GrantError, match="was revoked"):
             bob.grants()
         assert ours.info().outcome is None
-        owner.revoke_grant(made.grant.id)
+        owner.revoke_grant(issued.grant.id)
         with pytest.raises(GrantError, match="was revoked"):
             alice.submit("samples:hello.wasm")
-    await_true("the rest is back", lambda: made.grant.id not in {g.id for g in owner.grants()})
+    await_true("the rest is back", lambda: issued.grant.id not in {g.id for g in owner.grants()})
     ending = owner.process(ours.name).wait()
     assert (ending.outcome, ending.reason) == ("killed", "its grant was revoked")
 
 
-def test_who_only_looks_leaves_nothing_behind(owner: SyncNode, state: Path) -> None:
+def test_query_does_not_register_sub_grants(owner: SyncNode, state: Path) -> None:
     """Queries must not register sub-grants, or a child job could exhaust their limit."""
-    made = owner.make_grant(NewGrant(energy="5 J"))
-    part = narrow(narrow(made.token, Terms(energy_uj=9)), Terms(energy_uj=8))
+    issued = owner.make_grant(NewGrant(energy="5 J"))
+    part = narrow(narrow(issued.token, Terms(energy_uj=9)), Terms(energy_uj=8))
     with holder(state, part) as helper:
         assert [helper.grants()[0].energy_uj for _ in range(2)] == [8, 8]
     owner.make_grant(NewGrant(energy="5 J"))  # Forces a commit of all earlier changes.
-    with sqlite3.connect(f"file:{state}/node.db?mode=ro", uri=True) as books:
+    with sqlite3.connect(f"file:{state}/node.db?mode=ro", uri=True) as database:
         query = "SELECT count(*) FROM allowances WHERE key LIKE ?"
-        found = books.execute(query, (f"grant:{made.grant.id}%",)).fetchone()
-    books.close()
+        found = database.execute(query, (f"grant:{issued.grant.id}%",)).fetchone()
+    database.close()
     assert found == (1,)
 
 
-def test_a_grant_that_ends_while_a_module_is_admitted(
+def test_grant_revoked_during_compilation_is_closed(
     owner: SyncNode, state: Path, tmp_path: Path
 ) -> None:
     """The grant stays open until every pending submission has been answered."""
-    made = owner.make_grant(NewGrant(energy="5 J"))
+    issued = owner.make_grant(NewGrant(energy="5 J"))
     functions = "(func (param i32) (result i32) local.get 0 i32.const 3 i32.mul)" * 60_000
     module = write(tmp_path, "large", wasm(f'(module {functions} (func (export "_start")))'))
-    with holder(state, made.token) as alice, ThreadPoolExecutor(1) as pool:
-        coming = pool.submit(alice.submit, module, funds="4 J")
-        while not coming.done() and made.grant.id in {grant.id for grant in owner.grants()}:
-            owner.revoke_grant(made.grant.id)
+    with holder(state, issued.token) as alice, ThreadPoolExecutor(1) as pool:
+        future = pool.submit(alice.submit, module, funds="4 J")
+        while not future.done() and issued.grant.id in {grant.id for grant in owner.grants()}:
+            owner.revoke_grant(issued.grant.id)
         with suppress(GrantError):
-            coming.result().wait()
-    await_true("the rest is back", lambda: made.grant.id not in {g.id for g in owner.grants()})
+            future.result().wait()
+    await_true("the rest is back", lambda: issued.grant.id not in {g.id for g in owner.grants()})
 
 
-def test_a_grant_expires_to_who_has_paid(owner: SyncNode, state: Path) -> None:
+def test_expired_grant_refunds_payer(owner: SyncNode, state: Path) -> None:
     owner.open_account("lab", funds="100 J")
 
     def lab() -> int:
         return next(a.balance_credits for a in owner.accounts() if a.name == "lab")
 
-    made = owner.make_grant(NewGrant(energy="40 J", account="lab", expires="300 s"))
+    issued = owner.make_grant(NewGrant(energy="40 J", account="lab", expires="300 s"))
     assert lab() == 60_000_000
-    with holder(state, made.token) as alice:
+    with holder(state, issued.token) as alice:
         process = alice.submit(["sleep", "60"], funds="10 J")
         advance_clock(state, 301)
         ending = process.wait()
@@ -252,9 +252,9 @@ def attenuate(token: str, block: str) -> str:
 
 
 def test_third_party_expiry_ends_processes_and_rejects_requests(owner, state):
-    made = owner.make_grant(NewGrant(energy="40 J", expires="1 h"))
-    end = datetime.fromtimestamp(read_grant(made.token).expires_s - 3_300, UTC).isoformat()
-    with holder(state, attenuate(made.token, f"reject if time($t), {end} < $t")) as alice:
+    issued = owner.make_grant(NewGrant(energy="40 J", expires="1 h"))
+    end = datetime.fromtimestamp(read_grant(issued.token).expires_s - 3_300, UTC).isoformat()
+    with holder(state, attenuate(issued.token, f"reject if time($t), {end} < $t")) as alice:
         process = alice.submit(["sleep", "600"], funds="10 J")
         process.fund("1 J")
         advance_clock(state, 301)
@@ -287,21 +287,21 @@ def test_unusable_block_is_rejected(owner, state, block, why):
                 request()
 
 
-def test_a_module_that_is_not_named_does_not_run(owner: SyncNode, state: Path) -> None:
+def test_module_allowlist_is_enforced(owner: SyncNode, state: Path) -> None:
     digest = f"sha256:{'0' * 64}"
-    made = owner.make_grant(NewGrant(energy="5 J", modules=[digest]))
-    with holder(state, made.token) as alice:
+    issued = owner.make_grant(NewGrant(energy="5 J", modules=[digest]))
+    with holder(state, issued.token) as alice:
         for work in ("samples:hello.wasm", ["true"]):
             with pytest.raises(GrantError, match="not good for"):
                 alice.submit(work)
         assert alice.grants()[0].left_uj == 5_000_000
 
 
-def test_another_node_has_set_nothing_apart(owner: SyncNode, state: Path) -> None:
+def test_grant_from_another_node_is_rejected(owner: SyncNode, state: Path) -> None:
     """A user's nodes share a signing key, so only the database identifies the issuer."""
-    made = owner.make_grant(NewGrant(energy="5 J"))
+    issued = owner.make_grant(NewGrant(energy="5 J"))
     with maxwell.local_node(cells=1) as other:
-        there = SyncNode(other.address._replace(grant=made.token))
+        there = SyncNode(other.address._replace(grant=issued.token))
         with there, pytest.raises(GrantError, match="set no energy apart"):
             there.submit("samples:hello.wasm")
 
@@ -318,9 +318,7 @@ def test_another_node_has_set_nothing_apart(owner: SyncNode, state: Path) -> Non
         (NewGrant(energy="5 J", modules=["x.wasm"]), "not the digest"),
     ],
 )
-def test_grants_that_make_no_sense_are_refused(
-    owner: SyncNode, terms: NewGrant, message: str
-) -> None:
+def test_invalid_grant_terms_are_rejected(owner: SyncNode, terms: NewGrant, message: str) -> None:
     with pytest.raises(MaxwellError, match=message):
         owner.make_grant(terms)
 
@@ -347,15 +345,15 @@ sys.exit(sum(helper.wait() for helper in helpers))
 """
 
 
-def test_an_agent_hands_parts_to_its_helpers(
+def test_agent_delegates_sub_grants(
     owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
 ) -> None:
     """Each model call is charged once to its sub-grant, and the daemon keeps the API key."""
-    made = owner.make_grant(NewGrant(energy="10 kJ", spend_max="1 USD"))
+    issued = owner.make_grant(NewGrant(energy="10 kJ", spend_max="1 USD"))
     helper = tmp_path / "helper.py"
     helper.write_text(HELPER)
     calls = len(provider.seen)
-    with holder(state, made.token) as alice:
+    with holder(state, issued.token) as alice:
         environ = {**os.environ, **provider.environ, "PYTHONPATH": environment()["PYTHONPATH"]}
         agent = alice.submit([sys.executable, "-c", AGENT, str(helper)], env=environ, funds="200 J")
         lines = list(agent.logs())
@@ -363,7 +361,7 @@ def test_an_agent_hands_parts_to_its_helpers(
         assert len(provider.seen) == calls + 3
         everyone = alice.processes(ended=True)
     assert len({process.account for process in everyone}) == 4
-    now = standing(owner, made.grant.id)
+    now = grant_status(owner, issued.grant.id)
     paid = sum(process.paid_credits for process in everyone)
     drawn = 10_000_000_000 - now.left_uj
     usage = [json.loads(line) for line in events(state) if '"model_call"' in line]
@@ -389,22 +387,22 @@ def events(state: Path) -> list[str]:
     return found
 
 
-def test_dollars_are_one_limit_for_all(
+def test_spend_limit_covers_child_jobs(
     owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
 ) -> None:
     """A command's spending limit also covers the jobs that it submits."""
-    made = owner.make_grant(NewGrant(energy="10 kJ"))
+    issued = owner.make_grant(NewGrant(energy="10 kJ"))
     helper = tmp_path / "helper.py"
     helper.write_text(HELPER)
     calls = len(provider.seen)
     environ = {**os.environ, **provider.environ, "PYTHONPATH": environment()["PYTHONPATH"]}
-    with holder(state, made.token) as alice:
-        words = [sys.executable, "-c", AGENT, str(helper)]
-        agent = alice.submit(words, env=environ, funds="200 J", spend_max="0.000001 USD")
+    with holder(state, issued.token) as alice:
+        argv = [sys.executable, "-c", AGENT, str(helper)]
+        agent = alice.submit(argv, env=environ, funds="200 J", spend_max="0.000001 USD")
         lines = "\n".join(agent.logs())
         assert agent.wait().outcome != "finished" or agent.returncode, lines
     assert len(provider.seen) == calls
-    assert standing(owner, made.grant.id).spent_microusd == 0
+    assert grant_status(owner, issued.grant.id).spent_microusd == 0
 
 
 def test_all_credits_are_accounted_for(owner: SyncNode) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from gateway.provider import Provider, serving
-from serve.killed import KilledNode
+from serve.killed import CrashHarness
 from support.program import await_true
 
 
@@ -27,10 +27,10 @@ def provider() -> Iterator[Provider]:
 @pytest.mark.parametrize(
     "kills", [pytest.param(10, id="few"), pytest.param(500, id="many", marks=pytest.mark.slow)]
 )
-def test_no_credit_is_lost_or_paid_twice_by_kills(
+def test_crashes_never_lose_or_duplicate_credits(
     tmp_path: Path, provider: Provider, kills: int
 ) -> None:
-    node = KilledNode(tmp_path, provider, seed=kills)
+    node = CrashHarness(tmp_path, provider, seed=kills)
     try:
         node.start()
         node.await_ready()
@@ -45,6 +45,6 @@ def test_no_credit_is_lost_or_paid_twice_by_kills(
         node.start()
         node.await_ready()
         node.stop()
-        assert node.judge() > 0
+        assert node.verify() > 0
     finally:
         node.close()

@@ -14,9 +14,9 @@ import maxwell
 from maxwell.errors import ConfigError
 from maxwell.serve.api import Process
 from maxwell.serve.client import SyncNode
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from support.guests import REPOSITORY
-from support.program import await_true, children_of, words_of
+from support.program import await_true, children_of, read_cmdline
 
 pytestmark = pytest.mark.native
 
@@ -30,17 +30,17 @@ def node(request: pytest.FixtureRequest) -> Iterator[SyncNode]:
             yield node
 
 
-def lives(node: SyncNode, what: str) -> list[Process]:
+def attempts(node: SyncNode, what: str) -> list[Process]:
     return [p for p in node.processes(ended=True) if p.what == what]
 
 
-def test_a_command_passes_its_folder_and_its_exit_code(node: SyncNode, tmp_path: Path) -> None:
+def test_command_uses_cwd_and_reports_exit_code(node: SyncNode, tmp_path: Path) -> None:
     done = node.submit(["sh", "-c", "pwd; exit 7"], cwd=str(tmp_path), funds="5 J")
     assert list(done.logs()) == [str(tmp_path)]
     assert (done.wait().outcome, done.returncode) == ("finished", 7)
 
 
-def test_a_command_and_a_module_share_a_core_and_the_spinner_dies(node: SyncNode) -> None:
+def test_spinning_command_and_module_both_go_bankrupt(node: SyncNode) -> None:
     spinner = node.submit(["sh", "-c", "(while :; do :; done) & wait"], funds="0.5 J")
     module = node.submit("samples:spin.wasm", funds="0.5 J")
     endings = [spinner.wait(), module.wait()]
@@ -50,7 +50,7 @@ def test_a_command_and_a_module_share_a_core_and_the_spinner_dies(node: SyncNode
         assert 250_000 < ending.energy_uj <= 600_000, ending
 
 
-def test_who_bids_more_gets_more_though_one_account_pays(node: SyncNode) -> None:
+def test_higher_bid_gets_more_cpu_within_one_account(node: SyncNode) -> None:
     pair = [node.submit("samples:spin.wasm", funds="20 J", bid=bid) for bid in (8.0, 2.0)]
 
     def burned() -> list[int]:
@@ -63,21 +63,21 @@ def test_who_bids_more_gets_more_though_one_account_pays(node: SyncNode) -> None
         process.kill()
 
 
-def test_who_is_always_started_again_is_until_somebody_ends_it(node: SyncNode) -> None:
+def test_restart_always_continues_until_killed(node: SyncNode) -> None:
     what = "sh -c exit 3"
     again = node.submit(["sh", "-c", "exit 3"], name="again", restart="always", funds="1 J")
-    await_true("three lives", lambda: len(lives(node, what)) >= 3)
+    await_true("three lives", lambda: len(attempts(node, what)) >= 3)
     again.kill()
-    restarts = [life.restarts for life in lives(node, what)]
+    restarts = [attempt.restarts for attempt in attempts(node, what)]
     assert restarts == sorted(set(restarts))
     assert not [p for p in node.processes() if p.name == "again"]
     count = len(restarts)
     # Wait long enough that another restart would have happened.
     node.submit(["sleep", "0.5"], funds="1 J").wait()
-    assert len(lives(node, what)) == count
+    assert len(attempts(node, what)) == count
 
 
-def test_who_is_lost_with_its_cell_is_started_again_if_it_is_to_be(node: SyncNode) -> None:
+def test_cell_crash_honours_restart_policy(node: SyncNode) -> None:
     node.submit("samples:spin.wasm", name="kept", restart="lost", funds="20 J")
     node.submit("samples:spin.wasm", name="let-go", funds="20 J")
 
@@ -102,19 +102,19 @@ def descendants(pid: int) -> list[int]:
 
 
 def engine_of(node: SyncNode) -> int:
-    card = read_card(Path(node.info().state))
+    card = read_connection_info(Path(node.info().state))
     assert card is not None
     return card.pid
 
 
 def cell_of(node: SyncNode) -> int:
     """Returns the PID of the node's only cell."""
-    (cell,) = [p for p in descendants(engine_of(node)) if b"maxwell.node.cell" in words_of(p)]
+    (cell,) = [p for p in descendants(engine_of(node)) if b"maxwell.node.cell" in read_cmdline(p)]
     return cell
 
 
 @pytest.mark.parametrize("is_module", [True, False])
-def test_input_reaches_whom_it_is_for(node: SyncNode, *, is_module: bool) -> None:
+def test_stdin_reaches_the_process(node: SyncNode, *, is_module: bool) -> None:
     given = b"".join(b"line %d\n" % n for n in range(30_000))
     target = str(REPOSITORY / "build/guests/streamer.wasm") if is_module else ["cat"]
     reader = node.submit(target, args=["cat"] if is_module else [], stdin=subprocess.PIPE)
@@ -150,7 +150,7 @@ rewards = ["primes"]
 
 
 @pytest.mark.parametrize("pays", ["20 mJ", "2x"])
-def test_a_fleet_brings_its_accounts_and_sponsors_and_they_outlive_nobody(
+def test_fleet_shares_accounts_but_has_own_sponsors(
     node: SyncNode, tmp_path: Path, pays: str
 ) -> None:
     file = tmp_path / "fleet.toml"
@@ -169,9 +169,7 @@ def test_a_fleet_brings_its_accounts_and_sponsors_and_they_outlive_nobody(
     assert names == ["default", "laboratory"]
 
 
-def test_a_fleet_with_what_a_node_does_not_take_is_refused_by_name(
-    node: SyncNode, tmp_path: Path
-) -> None:
+def test_unsupported_fleet_resolver_is_rejected(node: SyncNode, tmp_path: Path) -> None:
     file = tmp_path / "fleet.toml"
     text = FLEET.replace("PAYS", "20 mJ").replace('"prime"', '"python:judge:judge"')
     file.write_text(text.replace("from = 2_000_000_000_000\nto = 2_000_000_000_300\n", ""))
@@ -179,7 +177,7 @@ def test_a_fleet_with_what_a_node_does_not_take_is_refused_by_name(
         node.submit_fleet(file)
 
 
-def test_each_process_without_a_name_is_remembered_by_its_own(node: SyncNode) -> None:
+def test_unnamed_processes_get_unique_names(node: SyncNode) -> None:
     done = []
     for number in range(3):
         process = node.submit("samples:hello.wasm", args=[str(number)], funds="10 mJ")
@@ -188,28 +186,28 @@ def test_each_process_without_a_name_is_remembered_by_its_own(node: SyncNode) ->
     assert [list(process.logs()) for process in done] == [[f"hello, {n}"] for n in range(3)]
 
 
-def test_a_short_command_pays_for_what_it_used(node: SyncNode) -> None:
+def test_short_command_is_charged(node: SyncNode) -> None:
     loop = "i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done"
     ending = node.submit(["sh", "-c", loop], funds="20 J").wait()
     assert (ending.outcome, ending.energy_uj > 10_000) == ("finished", True)
 
 
-def test_a_keeper_that_stands_still_holds_nobody_up(node: SyncNode) -> None:
+def test_stopped_supervisor_does_not_block_daemon(node: SyncNode) -> None:
     process = node.submit(["sleep", "60"], funds="5 J")
     await_true("it runs", lambda: process.info().state in ("blocked", "running"))
-    keepers = [pid for pid in descendants(engine_of(node)) if b"keeper" in words_of(pid)]
-    assert keepers
-    for keeper in keepers:
-        os.kill(keeper, signal.SIGSTOP)
+    supervisors = [pid for pid in descendants(engine_of(node)) if b"keeper" in read_cmdline(pid)]
+    assert supervisors
+    for supervisor in supervisors:
+        os.kill(supervisor, signal.SIGSTOP)
     try:
         process.kill()
         assert node.submit("samples:hello.wasm", funds="10 mJ").wait().outcome == "finished"
     finally:
-        for keeper in keepers:
-            os.kill(keeper, signal.SIGCONT)
+        for supervisor in supervisors:
+            os.kill(supervisor, signal.SIGCONT)
 
 
-def test_who_bids_too_little_is_told_why_it_stands_still(node: SyncNode) -> None:
+def test_why_explains_bid_below_reserve(node: SyncNode) -> None:
     process = node.submit("samples:spin.wasm", funds="5 J", bid=0.5)
     await_true("it waits", lambda: process.info().state == "broke")
     assert f"maxwell bid {process.name} 1" in process.why()
@@ -218,13 +216,13 @@ def test_who_bids_too_little_is_told_why_it_stands_still(node: SyncNode) -> None
     process.kill()
 
 
-def test_a_client_with_the_input_has_all_of_the_output(node: SyncNode) -> None:
+def test_attached_client_receives_all_output(node: SyncNode) -> None:
     size = 20_000_000
     writer = node.submit(["head", "-c", str(size), "/dev/zero"], stdin=subprocess.PIPE)
     assert len(writer.communicate()[0]) == size
 
 
-def test_a_command_that_is_killed_saves_what_it_has(node: SyncNode) -> None:
+def test_killed_command_gets_grace_period(node: SyncNode) -> None:
     script = "trap 'echo saved; exit 3' TERM; echo works; while :; do sleep 0.01; done"
     process = node.submit(["sh", "-c", script], funds="20 J")
     lines = process.logs()
@@ -235,7 +233,7 @@ def test_a_command_that_is_killed_saves_what_it_has(node: SyncNode) -> None:
     assert (ending.outcome, ending.reason, ending.exit_code) == ("killed", "enough", None)
 
 
-def test_who_is_killed_twice_has_no_time_left(node: SyncNode) -> None:
+def test_second_kill_skips_grace_period(node: SyncNode) -> None:
     script = "trap '' TERM; echo works; while :; do sleep 0.01; done"
     process = node.submit(["sh", "-c", script], funds="20 J")
     assert next(process.logs()) == "works"

@@ -6,12 +6,12 @@ import os
 import resource
 from pathlib import Path
 
-from maxwell.records.segments import Keep
-from maxwell.serve.logs import NOTE, STDERR, STDOUT, Frames, Logs, log_path
+from maxwell.records.segments import RetentionPolicy
+from maxwell.serve.logs import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, log_path
 
 
-def test_a_full_disk_loses_output_and_nothing_that_comes_later(tmp_path: Path) -> None:
-    logs = Logs(tmp_path)
+def test_log_stays_readable_after_full_disk(tmp_path: Path) -> None:
+    logs = LogWriter(tmp_path)
     assert logs.write(1, STDOUT, b"before") is not None
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (20, limits[1]))
@@ -23,21 +23,21 @@ def test_a_full_disk_loses_output_and_nothing_that_comes_later(tmp_path: Path) -
     size = logs.write(1, STDERR, b"after")
     data = log_path(tmp_path, 1).read_bytes()
     assert size == len(data)
-    before, note, after = Frames().feed(data)
+    before, note, after = FrameDecoder().feed(data)
     assert (before, after) == ((STDOUT, b"before"), (STDERR, b"after"))
     assert note[0] == NOTE
     assert note[1].startswith(b"some of what it printed is lost: ")
 
 
-def test_logs_outlive_the_node_and_go_the_oldest_first(tmp_path: Path) -> None:
+def test_logs_survive_restart_and_expire_oldest_first(tmp_path: Path) -> None:
     clock = [1_000_000_000.0]
-    keep = Keep(total_bytes=40_000, age_ns=100 * 10**9)
+    keep = RetentionPolicy(total_bytes=40_000, age_ns=100 * 10**9)
 
     def there() -> list[int]:
         return sorted(int(path.stem) for path in tmp_path.glob("*.log"))
 
     for start in (1, 11, 21):
-        logs = Logs(tmp_path, keep, now=lambda: clock[0])
+        logs = LogWriter(tmp_path, keep, now=lambda: clock[0])
         for pid in range(start, start + 10):
             clock[0] += 1
             logs.write(pid, STDOUT, b"x" * 9_000)

@@ -17,51 +17,51 @@ from typing import Any, cast
 import pytest
 
 from maxwell.market.rewards import RewardBook
-from maxwell.node.living import Living
-from maxwell.serve.backups import Fence
-from maxwell.serve.books import Books, Life
+from maxwell.node.living import ProcessTable
+from maxwell.serve.backups import RollbackFence
+from maxwell.serve.books import BootRecord, PersistentState
 from maxwell.serve.store import Store
-from maxwell.serve.usage import Usage
-from receipts.a_node import ANode
+from maxwell.serve.usage import UsageTracker
+from receipts.a_node import SimulatedNode
 
 DAY_S = 86_400
 
 
-class LongNode(ANode):
+class LongNode(SimulatedNode):
     """A simulated node that also persists its ledger and daily usage."""
 
     def __init__(self, state: Path, **options: Any) -> None:
         super().__init__(state, lambda: Store(state / "node.db"), **options)
-        self.books = Books(self.store, Fence(state, self.store))
-        self.usage = Usage(self.store, now_s=lambda: self.now_ns / 1e9)
+        self.books = PersistentState(self.store, RollbackFence(state, self.store))
+        self.usage = UsageTracker(self.store, now_s=lambda: self.now_ns / 1e9)
         self.living = SimpleNamespace(known=self.entries, last_pid=0)
         self.ledger.track()
-        self.books.begin(Life(boot=1), self.ledger)
-        self.books.open(cast("Living", self.living), RewardBook((), self.ledger))
+        self.books.commit_boot(BootRecord(boot=1), self.ledger)
+        self.books.track(cast("ProcessTable", self.living), RewardBook((), self.ledger))
 
     def spawn(self, funds: int = 100_000) -> int:
         pid = self.living.last_pid = super().spawn(funds)
-        self.books.take_in(self.entries[pid], now_ns=0)
+        self.books.save_process(self.entries[pid], now_ns=0)
         return pid
 
     def end(self, pid: int, outcome: str = "finished") -> None:
         entry = self.entries[pid]
         super().end(pid, outcome)
-        self.usage.end(pid, entry.record())
-        self.books.forget(entry)
+        self.usage.record_exit(pid, entry.record())
+        self.books.delete_process(entry)
 
     def commit(self) -> None:
         if hasattr(self, "books"):
-            self.books.keep(at_once=True)
+            self.books.commit_if_due(at_once=True)
 
 
 @pytest.mark.parametrize(
     "lives",
     [pytest.param(3_000, id="few"), pytest.param(100_000, id="many", marks=pytest.mark.slow)],
 )
-def test_thirty_days_leave_no_more_than_one(tmp_path: Path, lives: int) -> None:
+def test_state_stays_bounded_over_thirty_days(tmp_path: Path, lives: int) -> None:
     node = LongNode(tmp_path, segment_bytes=1 << 20)
-    draw = random.Random(lives)
+    rng = random.Random(lives)
     sizes: list[int] = []
     tracemalloc.start()
     try:
@@ -70,9 +70,9 @@ def test_thirty_days_leave_no_more_than_one(tmp_path: Path, lives: int) -> None:
                 for _ in range(20):
                     node.spawn(5_000)
                 for pid in list(node.entries)[:-5]:
-                    node.spend(pid, draw.randrange(5_000))
+                    node.spend(pid, rng.randrange(5_000))
                     node.end(pid)
-                node.turn(30 * DAY_S * 20 / lives)
+                node.run_epoch(30 * DAY_S * 20 / lives)
             gc.collect()
             sizes.append(tracemalloc.get_traced_memory()[0])
     finally:
@@ -82,12 +82,14 @@ def test_thirty_days_leave_no_more_than_one(tmp_path: Path, lives: int) -> None:
     node.store.close()
     assert sizes[1] < sizes[0] * 1.1 + 200_000, "memory is flat"
     assert (tmp_path / "node.db").stat().st_size < 1 << 20
-    with sqlite3.connect(tmp_path / "node.db") as books:
+    with sqlite3.connect(tmp_path / "node.db") as database:
         rows = {
-            table: [json.loads(value) for (value,) in books.execute(f"SELECT value FROM {table}")]
+            table: [
+                json.loads(value) for (value,) in database.execute(f"SELECT value FROM {table}")
+            ]
             for table in ("balances", "leases", "processes", "usage")
         }
-    books.close()
+    database.close()
     assert sum(rows["balances"]) == 10**9
     assert rows["leases"] == rows["processes"] == []
     assert len(rows["usage"]) in (30, 31)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from serve.lone_node import LoneNode
+from serve.lone_node import DaemonProcess
 from support.program import await_true
 
 SLEEPER = ("samples:sleeper.wasm", "1000000")
 
 
-def test_who_was_to_live_on_is_there_again(tmp_path: Path) -> None:
+def test_daemon_restart_resumes_restartable_processes(tmp_path: Path) -> None:
     folder = tmp_path / "here"
     folder.mkdir()
     wait = ["sh", "-c", "trap 'echo saved; exit' TERM; echo here; while :; do sleep 0.05; done"]
-    with LoneNode(folder / "node") as node:
+    with DaemonProcess(folder / "node") as node:
         for name, policy in (("always", "always"), ("lost", "lost"), ("never", "never")):
             node.client.submit(SLEEPER[0], args=[SLEEPER[1]], name=name, restart=policy)
         unwanted = node.client.submit(SLEEPER[0], args=[SLEEPER[1]], name="x", restart="always")
@@ -22,8 +22,8 @@ def test_who_was_to_live_on_is_there_again(tmp_path: Path) -> None:
         await_true("it is there", lambda: list(command.logs(follow=False)) == ["here"])
         unwanted.kill()
         unwanted.wait()
-    assert node.ended == 0
-    with LoneNode(folder / "node") as again:
+    assert node.returncode == 0
+    with DaemonProcess(folder / "node") as again:
         await_true(
             "they are back",
             lambda: {p.name for p in again.client.processes()} == {"always", "lost", "command"},

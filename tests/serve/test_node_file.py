@@ -19,7 +19,7 @@ from inference.fleet import MLP, guest, inputs
 from maxwell.errors import ConfigError
 from maxwell.serve.api import Submission
 from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 from outbound.conftest import Server, server
 from support.guests import REPOSITORY, write
 from support.program import assert_refused, await_true, maxwell, started
@@ -32,7 +32,7 @@ FETCH = REPOSITORY / "build/guests/fetch.wasm"
 
 
 @contextmanager
-def node_of(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]:
+def running_daemon(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]:
     """Runs a daemon with a configuration file, reusing the state directory under `folder`."""
     file = folder / "node.toml"
     if isinstance(text, Path):
@@ -44,7 +44,7 @@ def node_of(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]
     with started(*words, cwd=folder) as process:
         await_true(
             (folder / "stderr").read_text() or "it takes work",
-            lambda: (card := read_card(state)) is not None and card.pid == process.pid,
+            lambda: (card := read_connection_info(state)) is not None and card.pid == process.pid,
             while_runs=process,
         )
         with connect_sync(state) as node:
@@ -53,8 +53,8 @@ def node_of(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]
         assert process.wait(60) in {0, -signal.SIGKILL}, "unless the test killed it"
 
 
-def test_without_power_and_budget_its_cap_is_what_its_cells_draw(tmp_path: Path) -> None:
-    with node_of(tmp_path, "[node]\ncells = 1\n") as node:
+def test_power_cap_has_a_default(tmp_path: Path) -> None:
+    with running_daemon(tmp_path, "[node]\ncells = 1\n") as node:
         assert node.info().power_cap_mw is not None
         assert node.submit("samples:hello.wasm", funds="10 mJ").wait().outcome == "finished"
 
@@ -83,9 +83,9 @@ requests = ["{request}"]
 '''
 
 
-def test_processes_make_the_requests_of_their_node(tmp_path: Path, server: Server) -> None:
+def test_process_uses_configured_request_rule(tmp_path: Path, server: Server) -> None:
     fleet = tmp_path / "fleet.toml"
-    with node_of(tmp_path, requests_to(server.url)) as node:
+    with running_daemon(tmp_path, requests_to(server.url)) as node:
         fleet.write_text(process(server.url))
         for _ in range(2):
             (agent,) = node.submit_fleet(fleet)
@@ -117,18 +117,18 @@ def test_processes_make_the_requests_of_their_node(tmp_path: Path, server: Serve
     assert len(server.seen) == 3
 
 
-def test_a_request_that_a_kill_cuts_off_is_charged_whole(tmp_path: Path, server: Server) -> None:
+def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: Server) -> None:
     """The charge is committed before sending, since the server may have acted on the request."""
     fleet = tmp_path / "fleet.toml"
     fleet.write_text(process(server.url, where="hang"))
     text = requests_to(server.url).replace('"1 mJ"', '"2 J"')
-    with node_of(tmp_path, text) as node:
+    with running_daemon(tmp_path, text) as node:
         node.submit_fleet(fleet)
         await_true("the server is asked", lambda: server.seen)
-        card = read_card(tmp_path / "state")
+        card = read_connection_info(tmp_path / "state")
         assert card is not None
         os.kill(card.pid, signal.SIGKILL)
-    with node_of(tmp_path, text) as node:
+    with running_daemon(tmp_path, text) as node:
         ending = node.process("agent").wait()
         assert ending.outcome == "lost"
         assert 2_000_000 <= ending.paid_credits < 3_000_000
@@ -136,10 +136,10 @@ def test_a_request_that_a_kill_cuts_off_is_charged_whole(tmp_path: Path, server:
         assert account.balance_credits <= 998_000_000
 
 
-def test_who_names_what_the_next_file_lacks_does_not_go_on(tmp_path: Path) -> None:
+def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
     (tmp_path / "judge.py").write_text(JUDGE)
     text = requests_to("http://127.0.0.1:9") + SCIENCE.partition("\n\n")[2]
-    with node_of(tmp_path, text) as node:
+    with running_daemon(tmp_path, text) as node:
         for name, requests, rewards in (("stranded", ["search"], []), ("kept", [], ["primes"])):
             node.submit(
                 "samples:sleeper.wasm",
@@ -148,7 +148,7 @@ def test_who_names_what_the_next_file_lacks_does_not_go_on(tmp_path: Path) -> No
                 rewards=rewards,
                 restart="always",
             )
-    with node_of(tmp_path, text.replace("search", "other")) as node:
+    with running_daemon(tmp_path, text.replace("search", "other")) as node:
         await_true("one goes on", lambda: [p.name for p in node.processes()] == ["kept"])
         assert "stranded does not go on" in (tmp_path / "stderr").read_text()
 
@@ -165,9 +165,7 @@ def test_who_names_what_the_next_file_lacks_does_not_go_on(tmp_path: Path) -> No
         ),
     ],
 )
-def test_a_file_that_makes_no_sense_is_refused(
-    tmp_path: Path, text: str, words: tuple[str, ...]
-) -> None:
+def test_invalid_config_is_rejected(tmp_path: Path, text: str, words: tuple[str, ...]) -> None:
     (tmp_path / "node.toml").write_text(text)
     done = maxwell("up", "node.toml", "--state", "state", "--no-page", cwd=tmp_path)
     assert_refused(done, 2, "node.toml:" if "NO_KEY" not in text else "request 'x'", *words)
@@ -185,9 +183,9 @@ ASK = """(call $check (call $infer (i32.const 0) (i32.const 6) (i32.const TIER) 
   (i32.const 4096) (i32.const 128) (i32.const 65536) (i32.const 400000)))"""
 
 
-def test_processes_have_the_models_of_their_node_run(tmp_path: Path) -> None:
+def test_process_uses_configured_model(tmp_path: Path) -> None:
     module = write(tmp_path, "thinker", guest(ASK.replace("TIER", "3")))
-    with node_of(tmp_path, MODEL) as node:
+    with running_daemon(tmp_path, MODEL) as node:
         for _ in range(2):
             thinker = node.submit(module, models=["digits"], funds="5 J")
             ending = thinker.wait()
@@ -223,12 +221,12 @@ JUDGE = "def is_long(line):\n    return len(line) > 8\n"
 SCIENTIST = ["2000000000000", "2000000000300"]
 
 
-def test_rewards_of_a_node_pay_each_result_once_over_its_lives(tmp_path: Path) -> None:
+def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     """A daemon restart neither pays a result again nor refills an escrow."""
     (tmp_path / "judge.py").write_text(JUDGE)
     earned: list[int] = []
     for _ in range(2):
-        with node_of(tmp_path, SCIENCE) as node:
+        with running_daemon(tmp_path, SCIENCE) as node:
             for rewards in (["primes"], ["long"]):
                 scientist = node.submit(
                     "samples:scientist.wasm", args=SCIENTIST, rewards=rewards, funds="3 J"
@@ -244,15 +242,15 @@ def test_rewards_of_a_node_pay_each_result_once_over_its_lives(tmp_path: Path) -
         found = books.execute("SELECT value FROM balances WHERE key = 'sponsor:node:theory'")
         assert int(found.fetchone()[0]) == 1_000_000 - sum(earned)
     books.close()
-    with node_of(tmp_path, '[node]\nbudget = "1 kJ"\n') as node:
+    with running_daemon(tmp_path, '[node]\nbudget = "1 kJ"\n') as node:
         (account,) = node.accounts()
         assert account.balance_credits > 999_000_000, "the escrow went back"
-    with node_of(tmp_path, SCIENCE) as node:
+    with running_daemon(tmp_path, SCIENCE) as node:
         (account,) = node.accounts()
         assert account.balance_credits <= 999_000_000 + sum(earned), "and came again, less its pays"
 
 
-def questions(folder: Path) -> str:
+def reward_config(folder: Path) -> str:
     np.save(folder / "x.npy", inputs(8))
     (folder / "text").write_bytes((REPOSITORY / "examples/information/devil.txt").read_bytes())
     return f"""{MODEL}
@@ -285,8 +283,8 @@ pays = "20 J"
 """
 
 
-def test_bits_and_inferences_are_bought_once_over_the_lives_of_a_node(tmp_path: Path) -> None:
-    text = questions(tmp_path)
+def test_information_and_inference_are_paid_once_across_restarts(tmp_path: Path) -> None:
+    text = reward_config(tmp_path)
     workers = {
         "text": ("learner", []),
         "sieve": ("scientist", SCIENTIST),
@@ -294,7 +292,7 @@ def test_bits_and_inferences_are_bought_once_over_the_lives_of_a_node(tmp_path: 
     }
     earned: list[dict[str, bool]] = []
     for _ in range(2):
-        with node_of(tmp_path, text) as node:
+        with running_daemon(tmp_path, text) as node:
             endings = {
                 reward: node.submit(
                     f"samples:{name}.wasm", args=args, rewards=[reward], funds="4 J"
@@ -306,8 +304,8 @@ def test_bits_and_inferences_are_bought_once_over_the_lives_of_a_node(tmp_path: 
     assert earned == [dict.fromkeys(workers, True), dict.fromkeys(workers, False)]
 
 
-def test_the_example_works_as_it_is(tmp_path: Path) -> None:
-    with node_of(tmp_path, REPOSITORY / "examples/node.toml") as node:
+def test_example_config_works(tmp_path: Path) -> None:
+    with running_daemon(tmp_path, REPOSITORY / "examples/node.toml") as node:
         assert node.info().power_cap_mw == 12_000
         scientist = node.submit("samples:scientist.wasm", args=SCIENTIST, rewards=["primes"])
         assert scientist.wait().results > 0
@@ -316,11 +314,11 @@ def test_the_example_works_as_it_is(tmp_path: Path) -> None:
         assert thinker.wait().exit_code == 0
 
 
-def test_prices_of_a_hot_node_rise_and_low_bidders_wait(tmp_path: Path) -> None:
+def test_high_temperature_raises_price_and_pauses_low_bids(tmp_path: Path) -> None:
     sensor = tmp_path / "temp1_input"
     sensor.write_text("50000")
     text = f'[node]\nbudget = "1 kJ"\n[heat]\nsensor = "{sensor}"\ntrip = 90\n'
-    with node_of(tmp_path, text) as node:
+    with running_daemon(tmp_path, text) as node:
         low, high = (node.submit("samples:spin.wasm", bid=bid, funds="50 J") for bid in (1.1, 50.0))
         await_true("both work", lambda: min(p.energy_uj for p in node.processes()) > 0)
         sensor.write_text("88000")

@@ -29,26 +29,26 @@ import maxwell
 from maxwell.errors import MaxwellError
 from maxwell.serve import aio, client
 from maxwell.serve.address import Address, find_node
-from maxwell.serve.certificate import Shown, given_certificate, own_certificate
-from maxwell.serve.doors import Doors
-from maxwell.serve.http.guard import Guard
-from maxwell.serve.listen import Place, listen
-from maxwell.serve.tokens import Token, own_token
-from serve.small_engine import TOKEN, Client, Served, serving
+from maxwell.serve.certificate import ReloadingTlsContext, load_certificate, self_signed_certificate
+from maxwell.serve.doors import Listeners
+from maxwell.serve.http.guard import TokenAuthMiddleware
+from maxwell.serve.listen import BindAddress, listen
+from maxwell.serve.tokens import ReloadingToken, load_or_create_token
+from serve.small_engine import TOKEN, ApiFixture, Client, serving
 
-HERE = Place("127.0.0.1", 0)
+HERE = BindAddress("127.0.0.1", 0)
 
 
 @pytest.fixture(scope="module")
-def outside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Served, Address]]:
-    doors = Doors(None, HERE)
-    with serving(tmp_path_factory.mktemp("node"), doors) as served:
-        address = doors.address(TOKEN)
+def outside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, Address]]:
+    listeners = Listeners(None, HERE)
+    with serving(tmp_path_factory.mktemp("node"), listeners) as served:
+        address = listeners.address(TOKEN)
         assert address is not None
         yield served, address._replace(port=served.port)
 
 
-def outcome(address: str) -> MaxwellError | None:
+def connection_error(address: str) -> MaxwellError | None:
     """Connects with both clients, checks that they agree, and returns the error, if any."""
 
     async def ask() -> None:
@@ -59,14 +59,14 @@ def outcome(address: str) -> MaxwellError | None:
         with maxwell.connect_sync(address, token="") as node:
             node.info()
 
-    said: list[MaxwellError | None] = []
+    errors: list[MaxwellError | None] = []
     for attempt in (ask_sync, lambda: asyncio.run(ask())):
         try:
             attempt()
-            said.append(None)
+            errors.append(None)
         except MaxwellError as error:
-            said.append(error)
-    one, other = said
+            errors.append(error)
+    one, other = errors
     assert type(one) is type(other)
     if one is not None and other is not None:
         assert (one.code, one.hint) == (other.code, other.hint)
@@ -74,13 +74,13 @@ def outcome(address: str) -> MaxwellError | None:
     return one
 
 
-def test_one_address_is_all_that_a_client_needs(outside: tuple[Served, Address]) -> None:
+def test_full_url_is_sufficient_to_connect(outside: tuple[ApiFixture, Address]) -> None:
     served, address = outside
-    assert outcome(address.whole) is None
+    assert connection_error(address.full_url) is None
     served.engine.add("a")
     served.engine.write("a", b"one\ntwo\n")
     served.engine.end("a")
-    with maxwell.connect_sync(address.whole) as node:
+    with maxwell.connect_sync(address.full_url) as node:
         process = node.process("a")
         assert list(process.logs()) == ["one", "two"]
         assert process.wait().outcome == "finished"
@@ -89,14 +89,14 @@ def test_one_address_is_all_that_a_client_needs(outside: tuple[Served, Address])
         assert node._idle == connections  # The TLS connection is reused.
 
     async def read() -> list[str]:
-        async with maxwell.connect(address.whole) as node:
+        async with maxwell.connect(address.full_url) as node:
             return [line async for line in node.process("a").logs()]
 
     assert asyncio.run(read()) == ["one", "two"]
 
 
-def test_what_is_wrong_is_said_in_plain_words(
-    outside: tuple[Served, Address], tmp_path: Path
+def test_connection_errors_name_their_cause(
+    outside: tuple[ApiFixture, Address], tmp_path: Path
 ) -> None:
     _, address = outside
     free = socket.socket()
@@ -104,16 +104,16 @@ def test_what_is_wrong_is_said_in_plain_words(
     nowhere = free.getsockname()[1]
     with serving(tmp_path) as plain:
         wrong: dict[str, tuple[str, str]] = {
-            address._replace(token="x").whole: ("MX2004", "wants its token"),
-            address._replace(token="").whole: ("MX2004", "wants its token"),
-            address._replace(fingerprint="0" * 64).whole: ("MX2021", "another fingerprint"),
-            address._replace(fingerprint="").whole: ("MX2021", "vouches for its certificate"),
-            address._replace(port=nowhere).whole: ("MX2001", "no node runs at"),
-            address._replace(port=plain.port).whole: ("MX2021", "does not speak HTTPS"),
-            address._replace(is_away=False, fingerprint="").whole: ("MX2021", "speaks HTTPS"),
+            address._replace(token="x").full_url: ("MX2004", "wants its token"),
+            address._replace(token="").full_url: ("MX2004", "wants its token"),
+            address._replace(fingerprint="0" * 64).full_url: ("MX2021", "another fingerprint"),
+            address._replace(fingerprint="").full_url: ("MX2021", "vouches for its certificate"),
+            address._replace(port=nowhere).full_url: ("MX2001", "no node runs at"),
+            address._replace(port=plain.port).full_url: ("MX2021", "does not speak HTTPS"),
+            address._replace(is_remote=False, fingerprint="").full_url: ("MX2021", "speaks HTTPS"),
         }
         for text, (code, words) in wrong.items():
-            error = outcome(text)
+            error = connection_error(text)
             assert error is not None, words
             assert (error.code, words in error.message) == (code, True), error.message
             assert error.hint
@@ -121,41 +121,41 @@ def test_what_is_wrong_is_said_in_plain_words(
     free.close()
 
 
-def test_who_says_nothing_keeps_nobody_out(outside: tuple[Served, Address]) -> None:
+def test_stalled_clients_do_not_block_others(outside: tuple[ApiFixture, Address]) -> None:
     """Clients that send nothing or stall during the handshake do not block others."""
     served, address = outside
     silent = [socket.create_connection(("127.0.0.1", served.port), 60) for _ in range(50)]
-    chance = random.Random(15)
+    rng = random.Random(15)
     for connection in silent[::2]:
-        start = chance.choice([b"\x16\x03\x01", b"\x16", b"", b"GET ", b"\x80"])
-        connection.sendall(start + chance.randbytes(chance.randrange(200)))
-    assert outcome(address.whole) is None
+        start = rng.choice([b"\x16\x03\x01", b"\x16", b"", b"GET ", b"\x80"])
+        connection.sendall(start + rng.randbytes(rng.randrange(200)))
+    assert connection_error(address.full_url) is None
     for connection in silent:
         connection.close()
-    assert outcome(address.whole) is None
+    assert connection_error(address.full_url) is None
 
 
-def test_by_ipv6(tmp_path: Path) -> None:
+def test_ipv6_connection(tmp_path: Path) -> None:
     try:
-        doors = Doors(None, Place("::1", 0))
-        doors.open(tmp_path)
+        listeners = Listeners(None, BindAddress("::1", 0))
+        listeners.open(tmp_path)
     except MaxwellError:
         pytest.skip("this machine has no IPv6")
-    doors.close()
-    with serving(tmp_path, Doors(None, Place("::1", 0))) as served:
-        fingerprint = own_certificate(tmp_path, []).fingerprint
+    listeners.close()
+    with serving(tmp_path, Listeners(None, BindAddress("::1", 0))) as served:
+        fingerprint = self_signed_certificate(tmp_path, []).fingerprint
         there = f"https://[::1]:{served.port}/?token={TOKEN}#sha256={fingerprint}"
-        assert outcome(there) is None
+        assert connection_error(there) is None
 
 
-def test_a_port_that_is_taken_is_said() -> None:
+def test_port_in_use_is_reported() -> None:
     with listen(HERE) as taken:
         with pytest.raises(MaxwellError, match="cannot listen there") as refused:
             listen(HERE._replace(port=taken.getsockname()[1]))
         assert "take another one" in str(refused.value.hint)
 
 
-def test_a_machine_that_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Connecting times out because the listener never accepts and its backlog is full."""
     monkeypatch.setattr(client, "CONNECT_S", 0.2)
     monkeypatch.setattr(aio, "ANSWER", aiohttp.ClientTimeout(sock_connect=0.2))
@@ -167,7 +167,7 @@ def test_a_machine_that_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPa
             waiting = stack.enter_context(socket.socket())
             waiting.setblocking(False)
             waiting.connect_ex(full.getsockname())
-        error = outcome(f"https://127.0.0.1:{full.getsockname()[1]}#sha256={'0' * 64}")
+        error = connection_error(f"https://127.0.0.1:{full.getsockname()[1]}#sha256={'0' * 64}")
         assert error is not None
         assert (error.code, "timed out" in error.message) == ("MX2001", True), error.message
 
@@ -232,41 +232,41 @@ class Authority:
         ("other.example", 9, "for another name than localhost"),
     ],
 )
-def test_a_certificate_of_an_authority(
+def test_ca_signed_certificate_is_verified(
     host: str, days: int, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authority = Authority(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
-    with serving(tmp_path, Doors(None, HERE, authority.sign(host, days=days))) as served:
-        error = outcome(f"https://localhost:{served.port}/?token={TOKEN}")
+    with serving(tmp_path, Listeners(None, HERE, authority.sign(host, days=days))) as served:
+        error = connection_error(f"https://localhost:{served.port}/?token={TOKEN}")
         assert (error is None) == (not words)
         if error is not None:
             assert (error.code, words in error.message) == ("MX2021", True), error.message
 
 
-def test_a_renewed_certificate_is_shown(tmp_path: Path) -> None:
+def test_renewed_certificate_is_reloaded(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     files = authority.sign("localhost")
-    shown = Shown(given_certificate(*files))
-    first = serial(shown)
-    assert shown.renew() is None
-    assert serial(shown) == first
+    tls = ReloadingTlsContext(load_certificate(*files))
+    first = served_certificate(tls)
+    assert tls.reload() is None
+    assert served_certificate(tls) == first
     files[0].write_text("half")
-    assert "cannot be used" in str(shown.renew())
-    assert serial(shown) == first
+    assert "cannot be used" in str(tls.reload())
+    assert served_certificate(tls) == first
     authority.sign("localhost")
-    assert shown.renew() is None
-    assert serial(shown) != first
+    assert tls.reload() is None
+    assert served_certificate(tls) != first
 
 
-def serial(shown: Shown) -> bytes:
+def served_certificate(tls: ReloadingTlsContext) -> bytes:
     """Returns the server's certificate from an in-memory TLS handshake."""
     theirs, ours = ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname = False
     trusting.verify_mode = ssl.CERT_NONE
     client = trusting.wrap_bio(theirs, ours)
-    server = shown.context.wrap_bio(ours, theirs, server_side=True)
+    server = tls.context.wrap_bio(ours, theirs, server_side=True)
     for side in (client, server, client, server):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -275,21 +275,21 @@ def serial(shown: Shown) -> bytes:
     return certificate
 
 
-def test_the_nodes_own_certificate_is_made_once_and_its_key_is_private(tmp_path: Path) -> None:
-    made = own_certificate(tmp_path, ["localhost", "127.0.0.1"])
+def test_self_signed_certificate_is_reused_and_key_is_private(tmp_path: Path) -> None:
+    made = self_signed_certificate(tmp_path, ["localhost", "127.0.0.1"])
     assert len(made.fingerprint) == 64
-    assert own_certificate(tmp_path, ["another"]) == made
+    assert self_signed_certificate(tmp_path, ["another"]) == made
     assert stat.S_IMODE(Path(made.key).stat().st_mode) == 0o600
     # Clients can also load the certificate as a CA file.
     context = ssl.create_default_context(cafile=made.path)
     assert context.get_ca_certs() is not None
     Path(made.path).write_text("-----BEGIN CERTIFICATE-----\nx")
     with pytest.raises(MaxwellError, match="cannot be used") as damaged:
-        own_certificate(tmp_path, [])
+        self_signed_certificate(tmp_path, [])
     assert "remove" in str(damaged.value.hint)
 
 
-def test_a_given_certificate_that_cannot_be_used_is_refused_by_name(tmp_path: Path) -> None:
+def test_unusable_certificate_is_rejected(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     certificate, key = authority.sign("localhost")
     locked = tmp_path / "locked.key"
@@ -301,7 +301,7 @@ def test_a_given_certificate_that_cannot_be_used_is_refused_by_name(tmp_path: Pa
             serialization.BestAvailableEncryption(b"password"),
         )
     )
-    other = own_certificate(tmp_path, ["localhost"])
+    other = self_signed_certificate(tmp_path, ["localhost"])
     for files, words in (
         ((tmp_path / "none", key), "No such file"),
         ((certificate, Path(other.key)), "belongs to another certificate"),
@@ -309,11 +309,11 @@ def test_a_given_certificate_that_cannot_be_used_is_refused_by_name(tmp_path: Pa
         ((certificate, locked), "locked with a password"),
     ):
         with pytest.raises(MaxwellError) as refused:
-            given_certificate(*files)
+            load_certificate(*files)
         assert words in refused.value.message, refused.value.message
 
 
-def test_the_page_works_by_tls(outside: tuple[Served, Address]) -> None:
+def test_web_ui_works_over_tls(outside: tuple[ApiFixture, Address]) -> None:
     served, address = outside
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -340,7 +340,7 @@ def test_the_page_works_by_tls(outside: tuple[Served, Address]) -> None:
     del address
 
 
-def test_who_forgets_the_s_is_led_there(outside: tuple[Served, Address]) -> None:
+def test_plain_http_redirects_to_https(outside: tuple[ApiFixture, Address]) -> None:
     served, _ = outside
     web = Client(port=served.port)
     web.request("GET", f"/?token={TOKEN}")
@@ -353,7 +353,7 @@ def test_who_forgets_the_s_is_led_there(outside: tuple[Served, Address]) -> None
     web.close()
 
 
-def judged(guard: Guard, client: str, **scope: object) -> int:
+def response_status(guard: TokenAuthMiddleware, client: str, **scope: object) -> int:
     """Returns the middleware's HTTP status for a request; 200 if it is allowed."""
     request = {
         "type": "http",
@@ -376,61 +376,61 @@ def judged(guard: Guard, client: str, **scope: object) -> int:
     return int(str(sent[0]["status"]))
 
 
-async def let_in(scope: object, receive: object, send: Callable[[object], object]) -> None:
+async def ok_app(scope: object, receive: object, send: Callable[[object], object]) -> None:
     del scope, receive
     await send({"type": "http.response.start", "status": 200})  # type: ignore[misc]
 
 
-def test_plain_http_is_for_this_machine_alone() -> None:
-    shared = Guard(let_in, Token(TOKEN), "localhost")
+def test_plain_http_is_loopback_only() -> None:
+    shared = TokenAuthMiddleware(ok_app, ReloadingToken(TOKEN), "localhost")
     for peer in ("127.0.0.1", "127.8.8.8", "::1", "::ffff:127.0.0.1"):
-        assert judged(shared, peer) == 200, peer
+        assert response_status(shared, peer) == 200, peer
     for peer in ("192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1", "", "x"):
-        assert judged(shared, peer) == 400, peer
-        assert judged(shared, peer, scheme="https") == 200
-    closed = Guard(let_in, Token(TOKEN), "localhost", is_plain=False)
-    assert judged(closed, "127.0.0.1") == 400
+        assert response_status(shared, peer) == 400, peer
+        assert response_status(shared, peer, scheme="https") == 200
+    closed = TokenAuthMiddleware(ok_app, ReloadingToken(TOKEN), "localhost", is_plain=False)
+    assert response_status(closed, "127.0.0.1") == 400
 
 
-def test_the_page_keeps_its_plain_address_beside_https(tmp_path: Path) -> None:
+def test_one_port_serves_http_and_https(tmp_path: Path) -> None:
     """With `--http 7654`, one port serves both HTTPS and the local plain HTTP web UI."""
     free = socket.create_server(("127.0.0.1", 0))
     port = free.getsockname()[1]
     free.close()
-    doors = Doors(port, Place("127.0.0.1", port))
-    with serving(tmp_path, doors) as served:
+    listeners = Listeners(port, BindAddress("127.0.0.1", port))
+    with serving(tmp_path, listeners) as served:
         assert served.port == port
-        assert outcome(f"http://127.0.0.1:{port}/?token={TOKEN}") is None
-        away = Address(host="127.0.0.1", port=port, token=TOKEN, is_away=True)
-        known = own_certificate(tmp_path, []).fingerprint
-        assert outcome(away._replace(fingerprint=known).whole) is None
+        assert connection_error(f"http://127.0.0.1:{port}/?token={TOKEN}") is None
+        away = Address(host="127.0.0.1", port=port, token=TOKEN, is_remote=True)
+        known = self_signed_certificate(tmp_path, []).fingerprint
+        assert connection_error(away._replace(fingerprint=known).full_url) is None
 
 
-def test_a_token_is_kept_and_may_be_replaced(tmp_path: Path) -> None:
+def test_token_is_persisted_and_can_be_rotated(tmp_path: Path) -> None:
     path = tmp_path / "token"
-    first = own_token(path)
-    assert own_token(path) == first
+    first = load_or_create_token(path)
+    assert load_or_create_token(path) == first
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    now = Token(first, path)
+    now = ReloadingToken(first, path)
     assert str(now) == first
     path.write_text("another-token-of-mine\n")
     path.chmod(0o644)
     assert str(now) == "another-token-of-mine"
     # As after a restart of the API process.
-    assert str(Token(first, path)) == "another-token-of-mine"
-    assert own_token(path) == "another-token-of-mine"
+    assert str(ReloadingToken(first, path)) == "another-token-of-mine"
+    assert load_or_create_token(path) == "another-token-of-mine"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     for wrong in ("", "short", "with space in the middle", "x" * 300, "ü" * 20):
         path.write_text(wrong)
         with pytest.raises(MaxwellError, match="no token is in"):
-            own_token(path)
+            load_or_create_token(path)
         assert str(now) == "another-token-of-mine"
     path.unlink()
     assert str(now) == "another-token-of-mine"
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="takes root to become somebody else")
-def test_another_user_is_refused_at_the_socket_even_if_its_mode_lets_him(tmp_path: Path) -> None:
+def test_unix_socket_rejects_other_users_regardless_of_mode(tmp_path: Path) -> None:
     ask = (
         "import os, socket, sys\n"
         "connection = socket.socket(socket.AF_UNIX)\n"
@@ -449,7 +449,7 @@ def test_another_user_is_refused_at_the_socket_even_if_its_mode_lets_him(tmp_pat
         assert "owner alone" in done.stdout
 
 
-def test_a_fingerprint_is_read_as_openssl_writes_it() -> None:
+def test_fingerprint_accepts_openssl_format() -> None:
     digits = "AB" * 32
     for text in (digits, digits.lower(), ":".join(["AB"] * 32)):
         assert find_node(f"https://x#sha256={text}", {}).fingerprint == digits.lower()

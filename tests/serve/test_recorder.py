@@ -10,10 +10,10 @@ from pathlib import Path
 
 from maxwell.serve.store import Store
 from maxwell.token.audit import audit_folder
-from receipts.a_node import ANode
+from receipts.a_node import SimulatedNode
 
 
-def test_records_go_on_from_the_database(tmp_path: Path) -> None:
+def test_audit_log_resumes_from_database_after_crash(tmp_path: Path) -> None:
     opened: list[Store] = []
 
     def open_store() -> Store:
@@ -22,12 +22,12 @@ def test_records_go_on_from_the_database(tmp_path: Path) -> None:
         opened[:] = [Store(tmp_path / "node.db")]
         return opened[0]
 
-    node = ANode(tmp_path, open_store)
+    node = SimulatedNode(tmp_path, open_store)
     draw = random.Random(2)
     for _ in range(3):
-        node.live(draw, 10)
+        node.run_random_workload(draw, 10)
         node.kill()
-    node.live(draw, 5)
+    node.run_random_workload(draw, 5)
     node.stop()
     found = audit_folder(tmp_path)
     assert found.violation is None, found.violation

@@ -18,7 +18,7 @@ class Row(msgspec.Struct):
     place: Path | None = None
 
 
-def test_what_is_committed_is_there_again_and_the_rest_is_not(tmp_path):
+def test_only_committed_changes_persist(tmp_path):
     store = Store(tmp_path / "node.db")
     table = store.table("rows", Row)
     table["a"], table["b"] = Row(1), Row(2**62, Path(os.fsdecode(b"/tmp/\xff")))
@@ -33,20 +33,20 @@ def test_what_is_committed_is_there_again_and_the_rest_is_not(tmp_path):
     }
 
 
-def test_a_row_is_written_as_it_is_when_it_is_committed(tmp_path):
+def test_rows_are_serialized_at_commit_time(tmp_path):
     store = Store(tmp_path / "node.db")
     table = store.table("rows", Row)
     row = table[7] = Row(1)
     row.credits = 5
-    told = []
-    store.after_commit(lambda: told.append(store.rows("rows")))
+    snapshots = []
+    store.after_commit(lambda: snapshots.append(store.rows("rows")))
     store.commit()
     store.commit()
-    assert told == [[(7, b'{"credits":5,"place":null}')]], "once, when it is on disk"
-    assert store.figures.commits == store.figures.rows == 1
+    assert snapshots == [[(7, b'{"credits":5,"place":null}')]], "once, when it is on disk"
+    assert store.stats.commits == store.stats.rows == 1
 
 
-def test_a_killed_writer_leaves_what_it_committed(tmp_path):
+def test_commit_survives_sigkill(tmp_path):
     code = (
         "import os, sys; from pathlib import Path; from maxwell.serve.store import Store\n"
         "store = Store(Path(sys.argv[1])); table = store.table('rows', int)\n"
@@ -57,7 +57,7 @@ def test_a_killed_writer_leaves_what_it_committed(tmp_path):
     assert Store(tmp_path / "node.db").table("rows", int).load() == {1: 10}
 
 
-def test_books_of_a_newer_version_are_refused_and_older_ones_are_brought_up(tmp_path):
+def test_older_schema_is_migrated_and_newer_is_rejected(tmp_path):
     first = Store(tmp_path / "node.db")
     first.table("rows", int)["a"] = 1
     first.commit()
@@ -78,7 +78,7 @@ def test_books_of_a_newer_version_are_refused_and_older_ones_are_brought_up(tmp_
 
 
 @pytest.mark.parametrize("content", [b"no database at all, but a text\n" * 99, None])
-def test_somebody_elses_file_is_refused_and_left_alone(tmp_path, content):
+def test_unrelated_file_is_rejected_and_unchanged(tmp_path, content):
     path = tmp_path / "node.db"
     if content is None:
         with sqlite3.connect(path) as other:
@@ -93,7 +93,7 @@ def test_somebody_elses_file_is_refused_and_left_alone(tmp_path, content):
     assert path.read_bytes() == before
 
 
-def test_a_full_disk_loses_nothing_and_the_next_commit_has_it_all(tmp_path):
+def test_commit_can_be_retried_after_full_disk(tmp_path):
     store = Store(tmp_path / "node.db")
     table = store.table("rows", str)
     table[0] = "small"
@@ -109,7 +109,7 @@ def test_a_full_disk_loses_nothing_and_the_next_commit_has_it_all(tmp_path):
     assert table.load() == {0: "small", 1: "x" * 500_000, 2: "after it"}
 
 
-def test_a_copy_is_whole_while_the_store_is_written(tmp_path):
+def test_copy_contains_only_committed_rows(tmp_path):
     store = Store(tmp_path / "node.db")
     table = store.table("rows", int)
     table[1] = 1

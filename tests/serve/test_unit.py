@@ -22,7 +22,7 @@ def fields(text: str) -> dict[str, str]:
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
 @pytest.mark.parametrize("system", [False, True])
 @pytest.mark.parametrize("options", [[], OPTIONS])
-def test_systemd_has_nothing_to_say(tmp_path: Path, system: bool, options: list[str]) -> None:
+def test_unit_passes_systemd_analyze(tmp_path: Path, system: bool, options: list[str]) -> None:
     unit = tmp_path / "maxwell.service"
     unit.write_text(unit_text(options, system=system, has_state=bool(options)))
     manager = "--system" if system else "--user"
@@ -36,7 +36,7 @@ def test_systemd_has_nothing_to_say(tmp_path: Path, system: bool, options: list[
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, "", "")
 
 
-def test_a_unit_of_the_machine_has_a_folder_and_a_user() -> None:
+def test_system_unit_sets_state_directory_and_user() -> None:
     unit = fields(unit_text([], system=True))
     assert unit["ExecStart"].endswith(" up --state /var/lib/maxwell")
     assert (unit["StateDirectory"], unit["WantedBy"]) == ("maxwell", "multi-user.target")
@@ -45,7 +45,7 @@ def test_a_unit_of_the_machine_has_a_folder_and_a_user() -> None:
     assert "StateDirectory" not in named
 
 
-def test_words_reach_the_node_as_they_were_typed() -> None:
+def test_arguments_are_quoted() -> None:
     line = fields(unit_text(OPTIONS, system=False))["ExecStart"]
     assert line.endswith(' up --power 12W --state "/srv/a \\"b\\" 100%% $$HOME;é"')
     assert quoted("a\nb") == '"a\\x0ab"'

@@ -16,11 +16,11 @@ from hypothesis import strategies as st
 
 from maxwell._native import Slot
 from maxwell.config.records import ProcessConfig
-from maxwell.node.entry import Entry
+from maxwell.node.entry import ProcessEntry
 from maxwell.serve import usage
-from maxwell.serve.days import Used, read_days
+from maxwell.serve.days import Used, read_daily_usage
 from maxwell.serve.store import Store
-from maxwell.serve.usage import Usage
+from maxwell.serve.usage import UsageTracker
 
 DAY_S = 86_400
 pytestmark = pytest.mark.native
@@ -33,30 +33,30 @@ def at_each_settlement(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage, "EVERY_NS", 0)
 
 
-class Node:
+class SimulatedNode:
     """A simulated node that reopens the same database after each crash."""
 
     def __init__(self, path: Path, *, kept_days: int = 400) -> None:
         self.path = path
         self.kept_days = kept_days
         self.now_s = BEGAN_S
-        self.all: list[Entry] = []
+        self.all: list[ProcessEntry] = []
         self.start()
 
     def start(self) -> None:
-        self.living: list[Entry] = []
+        self.living: list[ProcessEntry] = []
         self.store = Store(self.path)
-        self.usage = Usage(self.store, kept_days=self.kept_days, now_s=lambda: self.now_s)
+        self.usage = UsageTracker(self.store, kept_days=self.kept_days, now_s=lambda: self.now_s)
 
     def commit(self) -> None:
         self.store.commit()
         self.leased = list(self.living)
 
-    def add(self, account: str) -> Entry:
+    def add(self, account: str) -> ProcessEntry:
         """Adds a process and commits, as the daemon does before starting it on a cell."""
         number = len(self.all)
         config = ProcessConfig(name=f"p{number}", account=account)
-        entry = Entry(number, config, SimpleNamespace(admission_credits=3, digest=""))
+        entry = ProcessEntry(number, config, SimpleNamespace(admission_credits=3, digest=""))
         entry.placed = True
         entry.slot = SimpleNamespace(**dict.fromkeys(METER, 0))
         self.living.append(entry)
@@ -64,14 +64,14 @@ class Node:
         self.commit()
         return entry
 
-    def work(self, entry: Entry, uj: int) -> None:
+    def work(self, entry: ProcessEntry, uj: int) -> None:
         entry.slot.energy_uj += uj
         entry.slot.burned += uj
         entry.slot.rent += 1
         entry.slot.cpu_ns += 1_000 * uj
 
-    def end(self, entry: Entry) -> None:
-        self.usage.end(entry.number, entry.record())
+    def end(self, entry: ProcessEntry) -> None:
+        self.usage.record_exit(entry.number, entry.record())
         self.living.remove(entry)
 
     def kill(self) -> None:
@@ -84,21 +84,21 @@ class Node:
 
     def total(self, account: str) -> Used:
         total = Used()
-        for day in read_days(self.path):
+        for day in read_daily_usage(self.path):
             if day.account == account:
-                total.add(day.figures)
+                total.add(day.counters)
         return total
 
     def expected(self, account: str) -> Used:
         total = Used()
         for entry in self.all:
             if entry.config.account == account:
-                total.add(figures(entry).figures)
+                total.add(entry_usage(entry).counters)
                 total.ended += 1
         return total
 
 
-def figures(entry: Entry) -> Used:
+def entry_usage(entry: ProcessEntry) -> Used:
     return Used(
         energy_uj=entry.energy_uj, paid_credits=entry.paid_credits, cpu_ns=entry.slot.cpu_ns
     )
@@ -112,10 +112,10 @@ STEPS = st.tuples(
 
 @settings(max_examples=50, deadline=None)
 @given(steps=st.lists(STEPS, max_size=60))
-def test_every_joule_counts_once(
+def test_usage_is_counted_exactly_once(
     tmp_path_factory: pytest.TempPathFactory, steps: list[tuple[str, int]]
 ) -> None:
-    node = Node(tmp_path_factory.mktemp("node") / "node.db")
+    node = SimulatedNode(tmp_path_factory.mktemp("node") / "node.db")
     node.add("a")
     for what, which in steps:
         entry = node.living[which % len(node.living)] if node.living else None
@@ -126,7 +126,7 @@ def test_every_joule_counts_once(
         elif what == "end" and entry is not None:
             node.end(entry)
         elif what == "settle":
-            node.usage.look(node.living)
+            node.usage.sample(node.living)
         elif what == "commit":
             node.commit()
         elif what == "kill":
@@ -140,28 +140,28 @@ def test_every_joule_counts_once(
     node.store.close()
 
 
-def test_each_day_gets_its_part(tmp_path: Path) -> None:
-    node = Node(tmp_path / "node.db")
+def test_usage_is_split_by_day(tmp_path: Path) -> None:
+    node = SimulatedNode(tmp_path / "node.db")
     entry = node.add("ada the 1st")
     node.work(entry, 5)
-    node.usage.look(node.living)
+    node.usage.sample(node.living)
     node.now_s += 120
     node.work(entry, 7)
     node.end(entry)
     node.commit()
-    days = read_days(node.path)
+    days = read_daily_usage(node.path)
     assert [(d.day, d.account, d.energy_uj, d.ended) for d in days] == [
         ("2026-11-02", "ada the 1st", 5, 0),
         ("2026-11-03", "ada the 1st", 7, 1),
     ]
-    assert read_days(node.path, date(2026, 11, 3)) == days[1:]
-    assert read_days(node.path, until=date(2026, 11, 2)) == days[:1]
-    assert read_days(node.path, date(2026, 11, 4)) == []
+    assert read_daily_usage(node.path, date(2026, 11, 3)) == days[1:]
+    assert read_daily_usage(node.path, until=date(2026, 11, 2)) == days[:1]
+    assert read_daily_usage(node.path, date(2026, 11, 4)) == []
     # A small backward clock step stays on the current day.
     node.now_s -= 120
     node.end(node.add("ada the 1st"))
     node.commit()
-    assert [d.ended for d in read_days(node.path)] == [0, 2]
+    assert [d.ended for d in read_daily_usage(node.path)] == [0, 2]
     # After a jump of weeks, counting resumes on the day that the clock returns to.
     node.now_s -= 30 * DAY_S
     node.end(node.add("ada the 1st"))
@@ -169,7 +169,7 @@ def test_each_day_gets_its_part(tmp_path: Path) -> None:
     node.now_s += 30 * DAY_S
     node.end(node.add("ada the 1st"))
     node.commit()
-    assert [(d.day[5:], d.ended) for d in read_days(node.path)] == [
+    assert [(d.day[5:], d.ended) for d in read_daily_usage(node.path)] == [
         ("10-03", 1),
         ("11-02", 1),
         ("11-03", 2),
@@ -177,31 +177,31 @@ def test_each_day_gets_its_part(tmp_path: Path) -> None:
     node.store.close()
 
 
-def test_old_days_are_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    node = Node(tmp_path / "node.db", kept_days=10)
+def test_old_days_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = SimulatedNode(tmp_path / "node.db", kept_days=10)
     for _ in range(40):
         node.end(node.add("a"))
         node.end(node.add("b"))
         node.commit()
         node.now_s += DAY_S
-    assert len(read_days(node.path)) == 2 * 10
+    assert len(read_daily_usage(node.path)) == 2 * 10
     assert node.usage.since_start.keys() == {"a", "b"}
     monkeypatch.setattr(usage, "ROWS_MAX", 6)
     node.end(node.add("a"))
     node.now_s += DAY_S
     node.end(node.add("a"))
-    assert len(read_days(node.path)) <= 6 + 1
+    assert len(read_daily_usage(node.path)) <= 6 + 1
     node.kill()
-    assert len(read_days(node.path)) <= 6 + 1
+    assert len(read_daily_usage(node.path)) <= 6 + 1
     node.store.close()
 
 
-def test_a_power_cut_takes_back_what_the_books_did_not_have(tmp_path: Path) -> None:
+def test_power_failure_rolls_usage_back_to_ledger(tmp_path: Path) -> None:
     """Without a meter the final CPU time is unknown, so the sampled value is kept."""
-    node = Node(tmp_path / "node.db")
+    node = SimulatedNode(tmp_path / "node.db")
     entry = node.add("a")
     node.work(entry, 500)
-    node.usage.look(node.living)
+    node.usage.sample(node.living)
     node.commit()
     entry.slot.energy_uj = entry.slot.burned = 400
     entry.slot.cpu_ns = 0

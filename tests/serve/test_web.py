@@ -13,11 +13,11 @@ import pytest
 from maxwell.config import AccountConfig
 from maxwell.serve import api, verbs
 from maxwell.serve.http.streams import READ_BYTES
-from maxwell.serve.logs import STDERR, STDOUT, Frames, frame
-from serve.small_engine import Client, Served, serving
+from maxwell.serve.logs import STDERR, STDOUT, FrameDecoder, frame
+from serve.small_engine import ApiFixture, Client, serving
 
 
-def until(served: Served, happens: Callable[[], object]) -> None:
+def until(served: ApiFixture, happens: Callable[[], object]) -> None:
     """Sends requests to the API process until `happens` returns true."""
     client = served.client()
     while not happens():
@@ -27,56 +27,60 @@ def until(served: Served, happens: Callable[[], object]) -> None:
 PROCESS = {"name": "a", "module": "a.wasm", "funds": "3 J"}
 
 
-def refused(answer: tuple[int, bytes], status: int, code: str) -> api.Error:
-    assert answer[0] == status, answer
-    error = msgspec.json.decode(answer[1], type=api.Error)
+def assert_error(response: tuple[int, bytes], status: int, code: str) -> api.Error:
+    assert response[0] == status, response
+    error = msgspec.json.decode(response[1], type=api.Error)
     assert error.code == code, error
     return error
 
 
-def test_a_submission_reaches_the_engine_as_it_was_meant(
-    served: Served, client: Client, tmp_path: Path
+def test_submission_is_forwarded_to_engine(
+    served: ApiFixture, client: Client, tmp_path: Path
 ) -> None:
-    asked = {"id": "1", "process": PROCESS, "folder": str(tmp_path)}
-    assert client.ask("POST", "/v1/processes", asked) == (201, b'{"processes":["a"]}')
-    submit = served.engine.verbs[-1]
+    payload = {"id": "1", "process": PROCESS, "folder": str(tmp_path)}
+    assert client.ask("POST", "/v1/processes", payload) == (201, b'{"processes":["a"]}')
+    submit = served.engine.requests[-1]
     assert isinstance(submit, verbs.Submit)
     assert (submit.id, submit.folder, submit.is_named) == ("1", str(tmp_path), True)
     (config,) = submit.processes
     assert (config.module, config.funds_uj, config.account) == ("a.wasm", 3_000_000, "default")
-    refused(client.ask("POST", "/v1/processes", asked), 409, "MX2005")
+    assert_error(client.ask("POST", "/v1/processes", payload), 409, "MX2005")
 
     nameless = {"process": {"module": "some/agent.wasm", "account": "alice"}}
     assert client.ask("POST", "/v1/processes", nameless)[0] == 201
-    submit = served.engine.verbs[-1]
+    submit = served.engine.requests[-1]
     assert isinstance(submit, verbs.Submit)
     assert (submit.processes[0].name, submit.is_named) == ("agent", False)
     assert submit.processes[0].account == "alice"
 
 
-def test_a_fleet_file_is_submitted_whole(served: Served, client: Client, tmp_path: Path) -> None:
+def test_fleet_file_submits_all_processes(
+    served: ApiFixture, client: Client, tmp_path: Path
+) -> None:
     """The default account pays for processes that specify no account."""
     (tmp_path / "fleet.toml").write_text(
         '[[account]]\nname = "team"\nfunds = "9 J"\n'
         '[[process]]\nname = "x"\nmodule = "x.wasm"\naccount = "team"\n'
         '[[process]]\nname = "y"\nmodule = "y.wasm"\nfunds = "2 J"\ncount = 2\n'
     )
-    asked = {"fleet": "fleet.toml", "folder": str(tmp_path)}
-    status, body = client.ask("POST", "/v1/processes", asked)
+    payload = {"fleet": "fleet.toml", "folder": str(tmp_path)}
+    status, body = client.ask("POST", "/v1/processes", payload)
     assert (status, body) == (201, b'{"processes":["x","y-1","y-2"]}')
-    submit = served.engine.verbs[-1]
+    submit = served.engine.requests[-1]
     assert isinstance(submit, verbs.Submit)
     assert submit.accounts == (AccountConfig(name="team", funds_uj=9_000_000),)
     assert [p.account for p in submit.processes] == ["team", "default", "default"]
 
 
-def test_mistakes_never_reach_the_engine(served: Served, client: Client, tmp_path: Path) -> None:
+def test_invalid_submissions_do_not_reach_engine(
+    served: ApiFixture, client: Client, tmp_path: Path
+) -> None:
     (tmp_path / "bad.toml").write_text('[[process]]\nname = "x"\nmodul = "x"\nfunds = "3"\n')
     (tmp_path / "warm.toml").write_text(
         '[heat]\nsensor = "auto"\n[[process]]\nname = "x"\nmodule = "x.wasm"\n'
     )
     folder = str(tmp_path)
-    for asked, code in (
+    for payload, code in (
         ({}, "MX1003"),
         ({"process": PROCESS, "fleet": "x"}, "MX1003"),
         ({"proces": PROCESS}, "MX1004"),
@@ -91,22 +95,22 @@ def test_mistakes_never_reach_the_engine(served: Served, client: Client, tmp_pat
         (b"{", "MX1004"),
         (b"[]", "MX1004"),
     ):
-        refused(client.ask("POST", "/v1/processes", asked), 400, code)
-    error = refused(
+        assert_error(client.ask("POST", "/v1/processes", payload), 400, code)
+    error = assert_error(
         client.ask("POST", "/v1/processes", {"fleet": "bad.toml", "folder": folder}), 400, "MX1001"
     )
     assert "bad.toml:3" in error.message
     assert error.hint == "did you mean 'module'?"
     assert [other.code for other in error.more] == ["MX1005"]
-    assert served.engine.verbs == []
+    assert served.engine.requests == []
 
 
-def test_a_request_that_is_too_long_is_refused(client: Client) -> None:
-    asked = {"process": {**PROCESS, "args": ["x" * 60_000] * 80}}
-    refused(client.ask("POST", "/v1/processes", asked), 413, "MX1006")
+def test_oversized_request_is_rejected(client: Client) -> None:
+    payload = {"process": {**PROCESS, "args": ["x" * 60_000] * 80}}
+    assert_error(client.ask("POST", "/v1/processes", payload), 413, "MX1006")
 
 
-def test_processes_are_listed_funded_outbid_and_ended(served: Served, client: Client) -> None:
+def test_list_fund_bid_and_kill(served: ApiFixture, client: Client) -> None:
     served.engine.add("a.b-c_1")
     served.engine.add("dead")
     served.engine.end("dead", "bankrupt")
@@ -120,9 +124,9 @@ def test_processes_are_listed_funded_outbid_and_ended(served: Served, client: Cl
         ("kill", {"reason": "<b>"}, "reason", "<b>"),
         ("kill", None, "reason", "ended by its owner"),
     ):
-        status, answer = client.ask("POST", f"{path}/{verb}", body)
-        assert status == 200, answer
-        assert getattr(msgspec.json.decode(answer, type=api.Process), field) == value
+        status, response = client.ask("POST", f"{path}/{verb}", body)
+        assert status == 200, response
+        assert getattr(msgspec.json.decode(response, type=api.Process), field) == value
     assert client.get(f"{path}/why") == b"a.b-c_1 lives\n"
     for verb, body, status, code in (
         ("fund", {"energy": "2"}, 400, "MX1005"),
@@ -135,15 +139,15 @@ def test_processes_are_listed_funded_outbid_and_ended(served: Served, client: Cl
         ("bid", {"urgency": 1.1}, 400, "MX1006"),
         ("kil", {}, 404, "MX1001"),
     ):
-        refused(client.ask("POST", f"{path}/{verb}", body), status, code)
-    refused(client.ask("POST", "/v1/processes/none/kill"), 404, "MX2002")
-    refused(client.ask("GET", "/v1/processes/none/logs"), 404, "MX2002")
-    refused(client.ask("GET", "/v1/processes?all=maybe"), 400, "MX1006")
-    refused(client.ask("PUT", "/v1/processes"), 405, "MX1001")
+        assert_error(client.ask("POST", f"{path}/{verb}", body), status, code)
+    assert_error(client.ask("POST", "/v1/processes/none/kill"), 404, "MX2002")
+    assert_error(client.ask("GET", "/v1/processes/none/logs"), 404, "MX2002")
+    assert_error(client.ask("GET", "/v1/processes?all=maybe"), 400, "MX1006")
+    assert_error(client.ask("PUT", "/v1/processes"), 405, "MX1001")
 
 
 @pytest.mark.parametrize(("share", "ppm"), [("20 %", 200_000), ("0.5", 500_000), ("7.5%", 75_000)])
-def test_an_account_is_opened_and_funded(client: Client, share: str, ppm: int) -> None:
+def test_account_is_opened_and_funded(client: Client, share: str, ppm: int) -> None:
     status, body = client.ask("POST", "/v1/accounts", {"name": "alice", "share": share})
     opened = msgspec.json.decode(body, type=api.Account)
     assert (status, opened.share_ppm) == (201, ppm)
@@ -154,41 +158,41 @@ def test_an_account_is_opened_and_funded(client: Client, share: str, ppm: int) -
         assert client.ask("POST", "/v1/accounts", {"name": "b", **wrong})[0] == 400
 
 
-def test_a_wait_ends_with_its_process(served: Served, client: Client) -> None:
+def test_wait_returns_when_process_exits(served: ApiFixture, client: Client) -> None:
     served.engine.add("a")
     client.request("GET", "/v1/processes/a/wait")
     other = served.client()
     other.request("GET", "/v1/processes/a/wait")
     other.close()  # A disconnected client must not affect other waiters.
-    answer = client.getresponse()
+    response = client.getresponse()
     served.engine.end("a", "trapped", exit_code=3)
-    ended = msgspec.json.decode(answer.read(), type=api.Process)
+    ended = msgspec.json.decode(response.read(), type=api.Process)
     assert (ended.outcome, ended.exit_code) == ("trapped", 3)
     assert client.get("/v1/processes/a/wait", api.Process) == ended
 
 
-def test_logs_are_read_whole_in_part_and_as_text(served: Served, client: Client) -> None:
+def test_logs_support_offset_text_and_stream_filters(served: ApiFixture, client: Client) -> None:
     served.engine.add("a")
     assert client.get("/v1/processes/a/logs") == b""
     written = [(STDOUT, b"one\n"), (STDERR, b"<two>\n"), (STDOUT, b"x" * READ_BYTES), (0, b"!")]
     for stream, data in written:
         served.engine.write("a", data, stream)
-    whole = b"".join(frame(*part) for part in written)
+    full_log = b"".join(frame(*part) for part in written)
     logs = "/v1/processes/a/logs"
-    assert client.get(logs) == whole
-    assert client.get(f"{logs}?from=7") == whole[7:]
+    assert client.get(logs) == full_log
+    assert client.get(f"{logs}?from=7") == full_log[7:]
     assert client.get(f"{logs}?from=999999") == b""
     text = b"".join(data for _, data in written)
     assert client.get(f"{logs}?text=1") == text
     assert client.get(f"{logs}?text=1&from=6") == text[6:]
     assert client.get(f"{logs}?text=1&stream=stderr") == b"<two>\n"
     errors = client.get(f"{logs}?stream=stderr")
-    assert list(Frames().feed(errors)) == [(STDERR, b"<two>\n")]
-    refused(client.ask("GET", f"{logs}?stream=stdin"), 400, "MX1006")
-    refused(client.ask("GET", f"{logs}?from=-1"), 400, "MX1006")
+    assert list(FrameDecoder().feed(errors)) == [(STDERR, b"<two>\n")]
+    assert_error(client.ask("GET", f"{logs}?stream=stdin"), 400, "MX1006")
+    assert_error(client.ask("GET", f"{logs}?from=-1"), 400, "MX1006")
 
 
-def test_who_follows_a_log_reads_all_of_it(served: Served) -> None:
+def test_slow_log_followers_receive_all_output(served: ApiFixture) -> None:
     """Slow readers lose no output, because the log file is their buffer."""
     served.engine.add("a")
     readers = [served.client() for _ in range(20)]
@@ -200,14 +204,14 @@ def test_who_follows_a_log_reads_all_of_it(served: Served) -> None:
         served.engine.write("a", line)
         assert answers[0].readline() == line  # Output arrives before the process exits.
     served.engine.end("a")
-    for answer in answers[1:]:
-        assert answer.read() == b"".join(lines)
+    for response in answers[1:]:
+        assert response.read() == b"".join(lines)
     assert answers[0].read() == b""
 
 
-def test_input_goes_to_a_process_as_fast_as_it_takes_it(served: Served, client: Client) -> None:
+def test_stdin_applies_backpressure(served: ApiFixture, client: Client) -> None:
     served.engine.add("a")
-    served.engine.holds = verbs.Input
+    served.engine.holds = verbs.WriteStdin
     data = bytes(range(256)) * 4096
     client.putrequest("POST", "/v1/processes/a/stdin")
     client.putheader("Transfer-Encoding", "chunked")
@@ -223,31 +227,31 @@ def test_input_goes_to_a_process_as_fast_as_it_takes_it(served: Served, client: 
     assert len(served.engine.held) == 1
 
 
-def test_all_input_arrives_in_order_and_ends(served: Served, client: Client) -> None:
+def test_stdin_arrives_in_order_with_eof(served: ApiFixture, client: Client) -> None:
     served.engine.add("a")
     data = bytes(range(256)) * 4096
     assert client.ask("POST", "/v1/processes/a/stdin", data) == (204, b"")
-    inputs = [verb for verb in served.engine.verbs if isinstance(verb, verbs.Input)]
+    inputs = [verb for verb in served.engine.requests if isinstance(verb, verbs.WriteStdin)]
     assert b"".join(verb.data for verb in inputs) == data
     assert [verb.is_last for verb in inputs] == [False] * (len(inputs) - 1) + [True]
 
 
-def test_input_of_a_client_that_vanishes_ends(served: Served, client: Client) -> None:
+def test_client_disconnect_closes_stdin(served: ApiFixture, client: Client) -> None:
     served.engine.add("a")
     client.putrequest("POST", "/v1/processes/a/stdin")
     client.putheader("Content-Length", "1000")
     client.endheaders(b"half")
     client.close()
-    until(served, lambda: any(getattr(verb, "is_last", False) for verb in served.engine.verbs))
-    data = [verb.data for verb in served.engine.verbs if isinstance(verb, verbs.Input)]
+    until(served, lambda: any(getattr(verb, "is_last", False) for verb in served.engine.requests))
+    data = [verb.data for verb in served.engine.requests if isinstance(verb, verbs.WriteStdin)]
     assert b"".join(data) in (b"half", b"")
 
 
-def test_events_tell_what_happens_and_samples_only_who_asks(served: Served) -> None:
+def test_event_samples_are_opt_in(served: ApiFixture) -> None:
     plain, sampled = served.client(), served.client()
     plain.request("GET", "/v1/events")
     lines = plain.getresponse()
-    assert verbs.Follow(on=True) not in served.engine.verbs
+    assert verbs.SetSampling(on=True) not in served.engine.requests
     sampled.request("GET", "/v1/events?samples=1")
     samples = sampled.getresponse()
     new = served.engine.add("a")
@@ -260,34 +264,34 @@ def test_events_tell_what_happens_and_samples_only_who_asks(served: Served) -> N
     assert msgspec.json.encode(sample) + b"\n" in seen
     sampled.close()
     samples.close()
-    until(served, lambda: verbs.Follow(on=False) in served.engine.verbs)
+    until(served, lambda: verbs.SetSampling(on=False) in served.engine.requests)
 
 
-def test_who_waits_is_told_when_the_node_goes(tmp_path: Path) -> None:
+def test_pending_requests_fail_when_engine_stops(tmp_path: Path) -> None:
     with serving(tmp_path) as served:
-        leave(served)
+        check_engine_disconnect(served)
 
 
-def leave(served: Served) -> None:
+def check_engine_disconnect(served: ApiFixture) -> None:
     served.engine.add("a")
     client = served.client()
     waiting = served.client()
     waiting.request("GET", "/v1/processes/a/logs?follow=1")
-    answer = waiting.getresponse()
+    response = waiting.getresponse()
     served.engine.holds = verbs.Submit
     client.request("POST", "/v1/processes", msgspec.json.encode({"process": PROCESS}))
     until(served, lambda: served.engine.held)
-    served.engine.hang_up()
+    served.engine.disconnect()
     got = client.getresponse()
-    error = refused((got.status, got.read()), 500, "MX2000")
+    error = assert_error((got.status, got.read()), 500, "MX2000")
     assert error.message == "the node has ended"
     with pytest.raises(Exception, match=r"(?i)incomplete|reset"):
-        answer.read()
+        response.read()
     assert served.child.wait(60) == 0
-    served.forget()
+    served.reset()
 
 
-def test_half_a_request_disturbs_nobody(served: Served, client: Client) -> None:
+def test_partial_request_does_not_affect_other_clients(served: ApiFixture, client: Client) -> None:
     for text in (b"GET", b"\0\0\0", b"POST /v1/processes HTTP/1.1\r\nContent-Length: 5\r\n\r\n{"):
         with socket.socket(socket.AF_UNIX) as raw:
             raw.connect(str(served.path))
@@ -303,7 +307,7 @@ def test_half_a_request_disturbs_nobody(served: Served, client: Client) -> None:
         ({"module": "samples:sieve.wasm"}, "sieve"),
     ],
 )
-def test_who_has_no_name_is_known_by_what_it_runs(
+def test_default_name_is_derived_from_program(
     client: Client, keys: dict[str, object], name: str
 ) -> None:
     status, body = client.ask("POST", "/v1/processes", {"process": keys})

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from maxwell.serve import api
 from maxwell.serve.http.routes import ROUTES
 from maxwell.serve.verbs import Sampled
-from serve.small_engine import Client, Served
+from serve.small_engine import ApiFixture, Client
 
 BODIES = {
     "submit": {"process": {"name": "new", "module": "x.wasm"}},
@@ -30,7 +30,7 @@ BODIES = {
 UPLOADED = sha256(b"text").hexdigest()
 
 
-class Description:
+class OpenApiDocument:
     """The daemon's OpenAPI document, with a schema validator."""
 
     def __init__(self, client: Client) -> None:
@@ -42,66 +42,64 @@ class Description:
         Draft202012Validator(whole).validate(json.loads(body))
 
 
-def test_each_route_does_what_its_description_says(served: Served, client: Client) -> None:
-    described = Description(client)
+def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None:
+    spec = OpenApiDocument(client)
     served.engine.add("a")
     served.engine.write("a", b"text\n")
     operations = {
         operation["operationId"]: (method, path, operation)
-        for path, methods in described.document["paths"].items()
+        for path, methods in spec.document["paths"].items()
         for method, operation in methods.items()
     }
-    account = described.document["components"]["schemas"]["Account"]["properties"]
+    account = spec.document["components"]["schemas"]["Account"]["properties"]
     assert account["share_ppm"]["description"] == "The account's share of the node's income."
     assert sorted(operations) == sorted(route.name for route in ROUTES)
     # `wait` blocks until the process exits, so it must follow `kill`.
     last = ("kill", "wait")
     for name in [*(operations.keys() - {*last, "events"}), *last]:
         method, path, operation = operations[name]
-        asked = path.replace(
+        url = path.replace(
             "{name}", "default" if name in {"fund_account", "close_account"} else "a"
         )
-        asked = asked.replace("{digest}", UPLOADED)
+        url = url.replace("{digest}", UPLOADED)
         body = BODIES.get(name)
         assert (body is not None) == ("requestBody" in operation), name
         if isinstance(body, dict):
             form = operation["requestBody"]["content"]["application/json"]["schema"]
-            described.check(form, json.dumps(body).encode())
+            spec.check(form, json.dumps(body).encode())
         data = json.dumps(body).encode() if isinstance(body, dict) else body
-        client.request(method.upper(), asked, data)
-        answer = client.getresponse()
-        content = answer.read()
-        assert str(answer.status) in operation["responses"], (name, content)
-        assert answer.status < 300, (name, content)
-        forms = operation["responses"][str(answer.status)].get("content", {None: {}})
-        kind = answer.headers["content-type"]
+        client.request(method.upper(), url, data)
+        response = client.getresponse()
+        content = response.read()
+        assert str(response.status) in operation["responses"], (name, content)
+        assert response.status < 300, (name, content)
+        forms = operation["responses"][str(response.status)].get("content", {None: {}})
+        kind = response.headers["content-type"]
         assert kind in forms, name
         if "schema" in forms[kind]:
-            described.check(forms[kind]["schema"], content)
+            spec.check(forms[kind]["schema"], content)
 
 
-def test_each_event_is_described(served: Served, client: Client) -> None:
-    described = Description(client)
-    (forms,) = described.document["paths"]["/v1/events"]["get"]["responses"]["200"][
-        "content"
-    ].values()
+def test_events_match_openapi_schema(served: ApiFixture, client: Client) -> None:
+    spec = OpenApiDocument(client)
+    (forms,) = spec.document["paths"]["/v1/events"]["get"]["responses"]["200"]["content"].values()
     client.request("GET", "/v1/events?samples=1")
     lines = client.getresponse()
     sample = api.Sample(node=served.engine.node(), processes=[served.engine.add("a")])
-    described.check(forms["schema"], lines.readline())
+    spec.check(forms["schema"], lines.readline())
     served.engine.do(lambda: served.engine.link.put(Sampled(sample)))
-    described.check(forms["schema"], lines.readline())
+    spec.check(forms["schema"], lines.readline())
 
 
-def test_a_refusal_is_described(client: Client) -> None:
-    described = Description(client)
+def test_error_matches_openapi_schema(client: Client) -> None:
+    spec = OpenApiDocument(client)
     status, body = client.ask("POST", "/v1/processes", {"process": {"modul": 1, "funds": 2}})
-    forms = described.document["paths"]["/v1/processes"]["post"]["responses"][str(status)]
-    described.check(forms["content"]["application/json"]["schema"], body)
+    forms = spec.document["paths"]["/v1/processes"]["post"]["responses"][str(status)]
+    spec.check(forms["content"]["application/json"]["schema"], body)
 
 
 @pytest.mark.parametrize("count", [0, 2])
-def test_collectors_take_the_figures(served: Served, client: Client, count: int) -> None:
+def test_metrics_parse_as_prometheus_text(served: ApiFixture, client: Client, count: int) -> None:
     for number in range(count):
         served.engine.add(f"p{number}", energy_uj=number * 1_500_000)
     served.engine.add("dead")

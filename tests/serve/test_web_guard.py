@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from serve.small_engine import TOKEN, Client, Served
+from serve.small_engine import TOKEN, ApiFixture, Client
 
 
 @pytest.fixture
-def web(served: Served) -> Client:
+def web(served: ApiFixture) -> Client:
     served.clients.append(Client(port=served.port))
     return served.clients[-1]
 
 
-def test_a_program_shows_the_token(web: Client) -> None:
+def test_bearer_token_is_required(web: Client) -> None:
     assert web.ask("GET", "/v1/node", Authorization=f"Bearer {TOKEN}")[0] == 200
     for headers in ({}, {"Authorization": "Bearer x"}, {"Authorization": TOKEN}, {"Cookie": "=;;"}):
         status, body = web.ask("GET", "/v1/node", **headers)
@@ -23,7 +23,7 @@ def test_a_program_shows_the_token(web: Client) -> None:
     assert web.ask("GET", f"/v1/node?token={TOKEN}")[0] == 401
 
 
-def test_a_browser_gets_a_cookie_for_it(web: Client, served: Served) -> None:
+def test_cookie_login_requires_same_origin_writes(web: Client, served: ApiFixture) -> None:
     assert web.ask("GET", "/")[0] == 401
     assert web.ask("GET", "/?token=wrong")[0] == 401
     web.request("GET", f"/?token={TOKEN}")
@@ -58,12 +58,12 @@ def test_a_browser_gets_a_cookie_for_it(web: Client, served: Served) -> None:
         ("", 403),
     ],
 )
-def test_a_foreign_name_leads_nowhere(web: Client, host: str, expected: int) -> None:
+def test_non_local_host_header_is_rejected(web: Client, host: str, expected: int) -> None:
     status, _ = web.ask("GET", "/v1/node", Host=host, Authorization=f"Bearer {TOKEN}")
     assert status == expected
 
 
-def test_the_page_runs_its_own_script_alone(web: Client) -> None:
+def test_web_ui_has_strict_csp(web: Client) -> None:
     web.request("GET", "/", headers={"Authorization": f"Bearer {TOKEN}"})
     answer = web.getresponse()
     answer.read()

@@ -16,14 +16,14 @@ import pytest
 from maxwell.serve import api
 from maxwell.serve.http.routes import ROUTES
 from maxwell.serve.verbs import Sampled
-from serve.browser import opened
-from serve.small_engine import TOKEN, Served
+from serve.browser import open_page
+from serve.small_engine import TOKEN, ApiFixture
 
 PAGE = files("maxwell.serve").joinpath("page.html").read_text("utf-8")
 EVIL = "<img src=x onerror=\"document.title='run'\">"
 
 
-def test_the_page_asks_for_what_is_served_and_needs_nobody_else() -> None:
+def test_web_ui_uses_only_known_routes_and_no_external_resources() -> None:
     patterns = [re.sub(r"{\w+}", "[^/]+", route.path) for route in ROUTES]
     asked = re.findall(r'["`](/v1/[^"`?]*)', PAGE)
     assert len(asked) >= 4
@@ -35,14 +35,14 @@ def test_the_page_asks_for_what_is_served_and_needs_nobody_else() -> None:
 
 
 @pytest.mark.slow
-def test_people_see_and_fund_the_dying(served: Served, tmp_path: Path) -> None:
+def test_web_ui_lists_and_funds_processes(served: ApiFixture, tmp_path: Path) -> None:
     program = shutil.which("chromium")
     if program is None:
         pytest.skip("no chromium")
-    asyncio.run(look(served, program, tmp_path))
+    asyncio.run(exercise_web_ui(served, program, tmp_path))
 
 
-async def look(served: Served, program: str, folder: Path) -> None:
+async def exercise_web_ui(served: ApiFixture, program: str, folder: Path) -> None:
     engine = served.engine
     engine.add("calm", bankrupt_in_ms=None)
     engine.add("dying", bankrupt_in_ms=5_000, balance_credits=1_000_000)
@@ -50,12 +50,12 @@ async def look(served: Served, program: str, folder: Path) -> None:
     engine.write("gone", f"{EVIL}\n".encode())
     engine.end("gone", "bankrupt", reason=EVIL)
     url = f"http://127.0.0.1:{served.port}/?token={TOKEN}"
-    async with opened(program, folder, url) as page:
-        await page.until("document.querySelectorAll('#living tbody tr').length === 2")
+    async with open_page(program, folder, url) as page:
+        await page.wait_until("document.querySelectorAll('#living tbody tr').length === 2")
         living = [p for p in engine.processes.values() if p.outcome is None]
         sample = api.Sample(node=engine.node(), processes=living)
         engine.do(lambda: engine.link.put(Sampled(sample)))
-        await page.until("document.querySelector('#power output').textContent === '5.00 W'")
+        await page.wait_until("document.querySelector('#power output').textContent === '5.00 W'")
         rows = "[...document.querySelectorAll('.dying')].map(row => row.cells[0].textContent)"
         assert await page.run(rows) == ["dying"]
         assert EVIL in await page.run("document.querySelector('#gone tbody').textContent")
@@ -64,17 +64,17 @@ async def look(served: Served, program: str, folder: Path) -> None:
         assert await page.run("document.activeElement.id") == "energy"
         submit = "document.querySelector('#fund form').requestSubmit()"
         await page.run(f"document.getElementById('energy').value = '3'; {submit}")
-        await page.until("document.getElementById('fund-error').textContent.includes('3 J')")
+        await page.wait_until("document.getElementById('fund-error').textContent.includes('3 J')")
         await page.run(f"document.getElementById('energy').value = '3 J'; {submit}")
-        await page.until("!document.getElementById('fund').open")
+        await page.wait_until("!document.getElementById('fund').open")
         assert engine.processes["dying"].balance_credits == 4_000_000
 
         await page.run("document.querySelector('#gone button').click()")
-        await page.until("document.getElementById('log').textContent !== ''")
+        await page.wait_until("document.getElementById('log').textContent !== ''")
         assert await page.run("document.getElementById('log').textContent") == f"{EVIL}\n"
         await page.run("document.querySelector('#gone button').focus()")
         engine.end("dying", "killed", reason="enough")
-        await page.until("document.querySelectorAll('#gone tbody tr').length === 2")
+        await page.wait_until("document.querySelectorAll('#gone tbody tr').length === 2")
         assert await page.run("document.activeElement.textContent") == "gone"
         assert await page.run("document.title") == "Maxwell"
-        assert len(page.complaints) == 1, page.complaints  # The rejected funding request.
+        assert len(page.console_errors) == 1, page.console_errors  # The rejected funding request.

@@ -22,7 +22,7 @@ HANG_S: Final = 240
 
 
 @dataclass(frozen=True)
-class Done:
+class CliResult:
     """Exit code and output of a CLI invocation."""
 
     code: int
@@ -37,7 +37,7 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
 
 def maxwell(
     *arguments: str, cwd: Path, env: Mapping[str, str] | None = None, timeout_s: float = HANG_S
-) -> Done:
+) -> CliResult:
     """Runs a command line to its end."""
     done = subprocess.run(
         [sys.executable, "-c", CODE, *arguments],
@@ -48,21 +48,21 @@ def maxwell(
         timeout=timeout_s,
         check=False,
     )
-    return Done(done.returncode, done.stdout, done.stderr.decode("utf-8", "replace"))
+    return CliResult(done.returncode, done.stdout, done.stderr.decode("utf-8", "replace"))
 
 
-def assert_refused(done: Done, code: int, *words: str) -> None:
+def assert_refused(done: CliResult, code: int, *words: str) -> None:
     """Asserts the exit code, one error message, a hint and no traceback."""
     assert done.code == code, done.err
     # A fleet's header may stand before it.
     assert f"\n{done.err}".count("\nerror: ") == 1, done.err
     assert "\nhint: " in done.err, done.err
-    assert_no_inside_view(done.err)
+    assert_no_traceback(done.err)
     for word in words:
         assert word in done.err, done.err
 
 
-def assert_no_inside_view(text: str) -> None:
+def assert_no_traceback(text: str) -> None:
     """Asserts that output contains no traceback, panic or internal error."""
     for word in ("Traceback", "panicked", "BUG", "RUST_BACKTRACE", "Exception ignored"):
         assert word not in text, text
@@ -111,10 +111,10 @@ def children_of(pid: int, word: bytes = b"") -> list[int]:
     for task in Path(f"/proc/{pid}/task").glob("*"):
         with suppress(OSError):
             found += map(int, (task / "children").read_text().split())
-    return [child for child in found if word in words_of(child)]
+    return [child for child in found if word in read_cmdline(child)]
 
 
-def words_of(pid: int) -> bytes:
+def read_cmdline(pid: int) -> bytes:
     """Returns the command line of a process; nothing when it is gone."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/cmdline").read_bytes()

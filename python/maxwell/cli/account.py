@@ -33,8 +33,8 @@ def command() -> None:
 @common_options
 def new(*, name: str, share: str, funds: str, json: bool, node: str | None) -> int:
     """Open an account."""
-    with connect(node) as there:
-        _show([there.open_account(name, share=share, funds=funds)], json=json)
+    with connect(node) as client:
+        _show([client.open_account(name, share=share, funds=funds)], json=json)
     return 0
 
 
@@ -44,8 +44,8 @@ def new(*, name: str, share: str, funds: str, json: bool, node: str | None) -> i
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
     """List the accounts."""
-    with connect(node) as there:
-        accounts = there.accounts()
+    with connect(node) as client:
+        accounts = client.accounts()
     if json:
         print_json(accounts)
     else:
@@ -61,8 +61,8 @@ def ls(*, json: bool, node: str | None) -> int:
 @common_options
 def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
     """Move energy from the account `default` into another."""
-    with connect(node) as there:
-        _show([there.fund_account(name, energy)], json=json)
+    with connect(node) as client:
+        _show([client.fund_account(name, energy)], json=json)
     return 0
 
 
@@ -73,9 +73,9 @@ def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
 @common_options
 def close(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     """Close accounts on which nothing runs; what they hold goes to the account `default`."""
-    with connect(node) as there:
+    with connect(node) as client:
         for name in names:
-            _show([there.close_account(name)], json=json)
+            _show([client.close_account(name)], json=json)
     return 0
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from maxwell.cli.console import write_any_text
+from maxwell.cli.console import configure_encoding
 from maxwell.cli.settings import Settings, common_options
 from maxwell.cli.standard import drop_output
 from maxwell.errors import MaxwellError, near_miss
@@ -31,54 +31,60 @@ EXHAUSTED: Final = frozenset({errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.EN
 """The errno values that indicate resource exhaustion."""
 
 
-class Verb(NamedTuple):
+class Subcommand(NamedTuple):
     """A subcommand's module path and help summary, available without importing it."""
 
     module: str
     help: str
 
 
-VERBS: Final = {
-    "run": Verb("maxwell.cli.run", "Run a Linux command, a WebAssembly module or a fleet file."),
-    "up": Verb("maxwell.cli.up", "Start a node that stays up and takes work."),
-    "submit": Verb("maxwell.cli.submit", "Hand work to the node that `maxwell up` runs."),
-    "ps": Verb("maxwell.cli.ps", "List the processes of a node."),
-    "top": Verb("maxwell.cli.top", "Watch the processes of a node, and act on them."),
-    "logs": Verb("maxwell.cli.logs", "Print what a process wrote, of a node or a run."),
-    "why": Verb("maxwell.cli.why", "Explain how a process ended, or how it lives."),
-    "wait": Verb("maxwell.cli.wait", "Wait until processes of a node have ended."),
-    "kill": Verb("maxwell.cli.kill", "End processes of a node."),
-    "fund": Verb("maxwell.cli.fund", "Give a process of a node more energy."),
-    "bid": Verb("maxwell.cli.bid", "Change what a process of a node bids."),
-    "node": Verb("maxwell.cli.node", "List and empty the nodes of a cluster."),
-    "account": Verb("maxwell.cli.account", "Open, list, fund and close the accounts of a node."),
-    "grant": Verb("maxwell.cli.grant", "Hand energy over, narrow it, and take it back."),
-    "mint": Verb("maxwell.cli.mint", "Show what a node gave out against its power cap."),
-    "backup": Verb("maxwell.cli.backup", "Copy the books of a node, while it runs."),
-    "restore": Verb("maxwell.cli.restore", "Put a copy in the place of a node's books."),
-    "report": Verb("maxwell.cli.report", "Show what accounts of a node used, day by day."),
-    "events": Verb("maxwell.cli.events", "Tell what happens on a node."),
-    "guest": Verb("maxwell.cli.guest", "Hand results in from a command that a node runs."),
-    "audit": Verb("maxwell.cli.audit", "Check that a run's folder is what its node signed."),
-    "receipt": Verb("maxwell.cli.receipt", "Verify, show and export receipts."),
-    "key": Verb("maxwell.cli.key", "Print the public key that this node signs with."),
-    "demo": Verb("maxwell.cli.demo", "Run the samples against each other for six seconds."),
-    "lab": Verb("maxwell.cli.lab", "Run an experiment: what the market is worth, measured."),
-    "model": Verb("maxwell.cli.model", "Import, inspect and register models for proofs."),
-    "prove": Verb("maxwell.cli.prove", "Run a model on an input and write the proof."),
-    "verify": Verb("maxwell.cli.verify", "Check a proof without running the model."),
-    "doctor": Verb("maxwell.cli.doctor", "Show what this machine offers: cores, sensors, limits."),
-    "heat": Verb("maxwell.cli.heat", "Show what a heat node sees, or be one."),
-    "calibrate": Verb("maxwell.cli.calibrate", "Measure constants of this machine."),
-    "docs": Verb("maxwell.cli.docs", "Show the manual, or a page of it."),
-    "examples": Verb("maxwell.cli.examples", "Write the example fleets into a folder."),
-    "sdk": Verb("maxwell.cli.sdk", "Print the folder of the C headers for guests."),
-    "explain": Verb("maxwell.cli.explain", "Explain an error code."),
-    "completion": Verb("maxwell.cli.completion", "Print a shell's completion script."),
+SUBCOMMANDS: Final = {
+    "run": Subcommand(
+        "maxwell.cli.run", "Run a Linux command, a WebAssembly module or a fleet file."
+    ),
+    "up": Subcommand("maxwell.cli.up", "Start a node that stays up and takes work."),
+    "submit": Subcommand("maxwell.cli.submit", "Hand work to the node that `maxwell up` runs."),
+    "ps": Subcommand("maxwell.cli.ps", "List the processes of a node."),
+    "top": Subcommand("maxwell.cli.top", "Watch the processes of a node, and act on them."),
+    "logs": Subcommand("maxwell.cli.logs", "Print what a process wrote, of a node or a run."),
+    "why": Subcommand("maxwell.cli.why", "Explain how a process ended, or how it lives."),
+    "wait": Subcommand("maxwell.cli.wait", "Wait until processes of a node have ended."),
+    "kill": Subcommand("maxwell.cli.kill", "End processes of a node."),
+    "fund": Subcommand("maxwell.cli.fund", "Give a process of a node more energy."),
+    "bid": Subcommand("maxwell.cli.bid", "Change what a process of a node bids."),
+    "node": Subcommand("maxwell.cli.node", "List and empty the nodes of a cluster."),
+    "account": Subcommand(
+        "maxwell.cli.account", "Open, list, fund and close the accounts of a node."
+    ),
+    "grant": Subcommand("maxwell.cli.grant", "Hand energy over, narrow it, and take it back."),
+    "mint": Subcommand("maxwell.cli.mint", "Show what a node gave out against its power cap."),
+    "backup": Subcommand("maxwell.cli.backup", "Copy the books of a node, while it runs."),
+    "restore": Subcommand("maxwell.cli.restore", "Put a copy in the place of a node's books."),
+    "report": Subcommand("maxwell.cli.report", "Show what accounts of a node used, day by day."),
+    "events": Subcommand("maxwell.cli.events", "Tell what happens on a node."),
+    "guest": Subcommand("maxwell.cli.guest", "Hand results in from a command that a node runs."),
+    "audit": Subcommand("maxwell.cli.audit", "Check that a run's folder is what its node signed."),
+    "receipt": Subcommand("maxwell.cli.receipt", "Verify, show and export receipts."),
+    "key": Subcommand("maxwell.cli.key", "Print the public key that this node signs with."),
+    "demo": Subcommand("maxwell.cli.demo", "Run the samples against each other for six seconds."),
+    "lab": Subcommand("maxwell.cli.lab", "Run an experiment: what the market is worth, measured."),
+    "model": Subcommand("maxwell.cli.model", "Import, inspect and register models for proofs."),
+    "prove": Subcommand("maxwell.cli.prove", "Run a model on an input and write the proof."),
+    "verify": Subcommand("maxwell.cli.verify", "Check a proof without running the model."),
+    "doctor": Subcommand(
+        "maxwell.cli.doctor", "Show what this machine offers: cores, sensors, limits."
+    ),
+    "heat": Subcommand("maxwell.cli.heat", "Show what a heat node sees, or be one."),
+    "calibrate": Subcommand("maxwell.cli.calibrate", "Measure constants of this machine."),
+    "docs": Subcommand("maxwell.cli.docs", "Show the manual, or a page of it."),
+    "examples": Subcommand("maxwell.cli.examples", "Write the example fleets into a folder."),
+    "sdk": Subcommand("maxwell.cli.sdk", "Print the folder of the C headers for guests."),
+    "explain": Subcommand("maxwell.cli.explain", "Explain an error code."),
+    "completion": Subcommand("maxwell.cli.completion", "Print a shell's completion script."),
 }
 """Each module defines `command`."""
 
-ELSEWHERE: Final = {
+SUBCOMMAND_HINTS: Final = {
     "ls": "`maxwell ps` lists the processes of a node; runs are folders: `ls runs`",
     "stop": "`maxwell kill NAME` ends a process of a node; Ctrl-C or SIGTERM ends a run",
     "rm": "`maxwell kill NAME` ends a process of a node; runs are folders: `rm -r runs/DIR`",
@@ -90,17 +96,17 @@ ELSEWHERE: Final = {
 """Hints for subcommands that users know from other tools."""
 
 
-class Program(click.Group):
+class LazyGroup(click.Group):
     """A click group that imports subcommands lazily and suggests fixes for typos."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Returns the subcommand names, most important first."""
         del ctx
-        return list(VERBS)
+        return list(SUBCOMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
-        verb = VERBS.get(cmd_name)
+        verb = SUBCOMMANDS.get(cmd_name)
         if verb is None:
             return None
         command = import_module(verb.module).command
@@ -117,16 +123,18 @@ class Program(click.Group):
                 return self.resolve_command(ctx, [args[1], "--help"])
             click.echo(ctx.get_help())
             ctx.exit()
-        if word in VERBS or word.startswith("-"):
+        if word in SUBCOMMANDS or word.startswith("-"):
             return super().resolve_command(ctx, args)
         if word.endswith((".toml", ".wasm")):
             hint = f"maxwell run {word}"
-        elif word in ELSEWHERE:
-            hint = ELSEWHERE[word]
+        elif word in SUBCOMMAND_HINTS:
+            hint = SUBCOMMAND_HINTS[word]
         else:
-            close = near_miss(word, VERBS)
-            hint = f"did you mean `maxwell {close}`?" if close else f"verbs: {', '.join(VERBS)}"
-        raise UnknownVerb(word, hint)
+            close = near_miss(word, SUBCOMMANDS)
+            hint = (
+                f"did you mean `maxwell {close}`?" if close else f"verbs: {', '.join(SUBCOMMANDS)}"
+            )
+        raise UnknownSubcommand(word, hint)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Completes subcommand names without importing their modules."""
@@ -134,7 +142,7 @@ class Program(click.Group):
 
         verbs = [
             CompletionItem(name, help=verb.help)
-            for name, verb in VERBS.items()
+            for name, verb in SUBCOMMANDS.items()
             if name.startswith(incomplete)
         ]
         return verbs + click.Command.shell_complete(self, ctx, incomplete)
@@ -143,10 +151,10 @@ class Program(click.Group):
         """Lists subcommands in the help without importing their modules."""
         del ctx
         with formatter.section("Verbs"):
-            formatter.write_dl([(name, verb.help) for name, verb in VERBS.items()])
+            formatter.write_dl([(name, verb.help) for name, verb in SUBCOMMANDS.items()])
 
 
-class UnknownVerb(click.UsageError):
+class UnknownSubcommand(click.UsageError):
     """Usage error for an unknown subcommand."""
 
     def __init__(self, word: str, hint: str) -> None:
@@ -155,7 +163,7 @@ class UnknownVerb(click.UsageError):
 
 
 @click.group(
-    cls=Program,
+    cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     invoke_without_command=True,
     subcommand_metavar="VERB ...",
@@ -176,7 +184,7 @@ def program(context: click.Context) -> None:
 def run_command_line(arguments: Sequence[str]) -> int:
     """Runs a command line and turns every failure into a message and an exit code."""
     settings = Settings.from_environment()
-    write_any_text(arguments)
+    configure_encoding(arguments)
     try:
         code: object = program.main(
             args=list(arguments), prog_name="maxwell", standalone_mode=False, obj=settings
@@ -195,9 +203,9 @@ def run_command_line(arguments: Sequence[str]) -> int:
     except click.ClickException as error:
         return _usage(error, arguments)
     except MaxwellError as error:
-        return _ours(error, settings)
+        return _report_error(error, settings)
     except Exception as error:
-        return _report_lack(error, settings) or _bug(error, settings)
+        return _report_resource_error(error, settings) or _bug(error, settings)
     return code if isinstance(code, int) else 0
 
 
@@ -212,13 +220,13 @@ def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
     message = message.rstrip(".")
     hint = getattr(error, "hint", None)
     if hint is None:
-        verb = next((word for word in arguments if word in VERBS), "")
+        verb = next((word for word in arguments if word in SUBCOMMANDS), "")
         hint = f"`{' '.join(filter(None, ('maxwell', verb, '--help')))}` lists the options"
     print_error(message[:1].lower() + message[1:], str(hint), code="MX1019")
     return EXIT_USAGE
 
 
-def _ours(error: MaxwellError, settings: Settings) -> int:
+def _report_error(error: MaxwellError, settings: Settings) -> int:
     """Reports an expected error and returns its exit code."""
     from maxwell.cli.console import print_maxwell_error
 
@@ -230,12 +238,12 @@ def _ours(error: MaxwellError, settings: Settings) -> int:
     return error.exit_code
 
 
-def _report_lack(error: Exception, settings: Settings) -> int | None:
+def _report_resource_error(error: Exception, settings: Settings) -> int | None:
     """Reports a missing system resource; returns None for any other error."""
     from maxwell.cli.console import print_error
 
     words = str(error)
-    if isinstance(error, FileNotFoundError) and not _has_folder():
+    if isinstance(error, FileNotFoundError) and not _cwd_exists():
         code, exit_code = "MX1000", EXIT_USAGE
         text, hint = "the current folder does not exist any more", "go to one that does, with `cd`"
     elif isinstance(error, FileNotFoundError) and "temporary directory" in words:
@@ -258,7 +266,7 @@ def _report_lack(error: Exception, settings: Settings) -> int | None:
     return exit_code
 
 
-def _has_folder() -> bool:
+def _cwd_exists() -> bool:
     """Returns whether the working directory still exists."""
     try:
         os.getcwd()

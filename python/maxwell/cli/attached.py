@@ -34,38 +34,38 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _READ_BYTES: Final = 1 << 16
 
 
-class Interruption:
+class InterruptHandler:
     """Kills submitted processes on the first signal and stops waiting on the second."""
 
     def __init__(self) -> None:
         self._processes: list[SyncProcess] | None = None
-        self.came = False
+        self.interrupted = False
 
     def watch(self, processes: list[SyncProcess]) -> None:
         """Registers the processes to kill; kills them now if a signal already arrived."""
         self._processes = processes
-        if self.came:
+        if self.interrupted:
             self._end()
 
     @contextmanager
-    def heard(self) -> Generator[None]:
+    def installed(self) -> Generator[None]:
         """Installs temporary handlers for SIGINT, SIGTERM and SIGHUP."""
         before = {number: signal.getsignal(number) for number in _SIGNALS}
         # Preserve ignored signals, for example in a background job.
         heard = [number for number, handler in before.items() if handler != signal.SIG_IGN]
         for number in heard:
-            signal.signal(number, self._hear)
+            signal.signal(number, self._on_signal)
         try:
             yield
         finally:
             for number in heard:
                 signal.signal(number, before[number])
 
-    def _hear(self, number: int, frame: FrameType | None) -> None:
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
         del number, frame
-        if self.came:
+        if self.interrupted:
             raise KeyboardInterrupt
-        self.came = True
+        self.interrupted = True
         if self._processes is not None:
             # Use a thread: the signal may have interrupted a response read.
             threading.Thread(target=self._end, daemon=True).start()
@@ -91,8 +91,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 "--carry is ignored because --wait passes standard input through; "
                 "use --input FILE, or redirect from /dev/null"
             )
-    interruption = Interruption()
-    with interruption.heard():
+    interruption = InterruptHandler()
+    with interruption.installed():
         processes = node.send(msgspec.structs.replace(work, attach=reads))
         interruption.watch(processes)
         if not settings.quiet:
@@ -107,7 +107,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         print_bill(node, ending, settings)
     if not is_read:
         return EXIT_PIPE
-    if interruption.came:
+    if interruption.interrupted:
         return EXIT_INTERRUPTED
     return 0 if is_fleet else returncode(endings[0]) or 0
 

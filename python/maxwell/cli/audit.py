@@ -11,7 +11,7 @@ from maxwell.cli.console import print_data, print_error
 from maxwell.cli.running import RUNS_FOLDER
 from maxwell.cli.settings import Settings, common_options
 from maxwell.errors import ConfigError
-from maxwell.records.folder import latest_run_folder
+from maxwell.records.folder import latest_run_directory
 
 if TYPE_CHECKING:
     from maxwell.token.audit import Audit
@@ -58,7 +58,7 @@ def command(
     from maxwell.token.key import read_public_key
 
     public_key = None if key is None else read_public_key(key)
-    path = latest_run_folder(RUNS_FOLDER).path if folder is None else folder
+    path = latest_run_directory(RUNS_FOLDER).path if folder is None else folder
     audit = audit_folder(path, key=public_key, since=None if since is None else _read(since))
     if checkpoint is not None and audit.holds:
         _write(checkpoint, audit)

@@ -45,7 +45,7 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
     FILE defaults to maxwell-DATE-TIME.db in the current directory.
     """
     from maxwell.serve.backups import back_up
-    from maxwell.token.key import text_of
+    from maxwell.token.key import format_public_key
 
     target = file or Path(time.strftime("maxwell-%Y%m%d-%H%M%S.db"))
     public_key = back_up(folder_of(node), target.absolute())
@@ -54,7 +54,7 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
             f"backed up accounts, grants, usage and jobs to {target} (mode 0600)",
             "keep it secret: it holds unfinished jobs' environments, including API keys",
             "not included: signing key, audit records, logs, job files, API token, TLS keys",
-            f"restoring needs the signing key {text_of(public_key)}",
+            f"restoring needs the signing key {format_public_key(public_key)}",
             "back up node.key separately; `maxwell key --json` shows its path",
         ):
             print_note(f"maxwell: {line}")

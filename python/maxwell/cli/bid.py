@@ -33,7 +33,7 @@ def command(
     """Change what a process bids for a slice, such as 1.5 credits a microjoule."""
     if (price is None) == (urgency is None):
         raise click.UsageError("say a PRICE such as 1.5, or an --urgency")
-    with connect(node) as there:
-        process = rebid(there.process(name), price, urgency)
+    with connect(node) as client:
+        process = rebid(client.process(name), price, urgency)
     print_process(process, json=json)
     return 0

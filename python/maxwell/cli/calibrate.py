@@ -67,9 +67,9 @@ def command(
     if not thermal:
         if (seconds, inlet_c, core_w) != (SECONDS, INLET_C, CORE_W):
             raise click.UsageError("--seconds, --inlet and --core-power are for --thermal")
-        from maxwell.node.calibration import calibrate_anew
+        from maxwell.node.calibration import recalibrate
 
-        _show_energy(calibrate_anew(), json=json)
+        _show_energy(recalibrate(), json=json)
         return 0
     import msgspec
 
@@ -129,10 +129,10 @@ def _show_energy(found: Calibration, *, json: bool) -> None:
         click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
         return
     from maxwell.cli.checks import model_text
-    from maxwell.node.calibration import is_kept
+    from maxwell.node.calibration import is_cached
 
     print_data(model_text(found))
-    if found.disturbed and is_kept(found):
+    if found.disturbed and is_cached(found):
         print_warning(
             "others worked on this machine meanwhile: the figures hold for an hour, then a run "
             "measures again"

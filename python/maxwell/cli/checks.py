@@ -105,7 +105,7 @@ def check_cores() -> Check:
 
 def check_rapl(host: HostPaths) -> Check:
     """Checks that RAPL energy counters are readable and advancing."""
-    from maxwell.energy.sources.rapl import STILL_NS, RaplSource
+    from maxwell.energy.sources.rapl import STUCK_TIMEOUT_NS, RaplSource
     from maxwell.errors import EnergyError
 
     try:
@@ -113,7 +113,7 @@ def check_rapl(host: HostPaths) -> Check:
     except EnergyError:
         pass
     else:
-        time.sleep(2 * STILL_NS / 1e9)
+        time.sleep(2 * STUCK_TIMEOUT_NS / 1e9)
         reading = source.read()
         detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
         if reading.energy_uj is None:
@@ -184,14 +184,14 @@ def check_model() -> Check:
 
 def model_text(found: Calibration) -> str:
     """Formats the energy model with its source and calibration time."""
-    from maxwell.cli.running import clock
-    from maxwell.node.calibration import is_kept
+    from maxwell.cli.running import format_timestamp
+    from maxwell.node.calibration import is_cached
 
-    kept = "and kept" if is_kept(found) else "and not kept, as the cache cannot be written to"
+    kept = "and kept" if is_cached(found) else "and not kept, as the cache cannot be written to"
     model = found.model(cells=len(os.sched_getaffinity(0)))
     return (
         f"{model.provenance}, ±{model.relative_interval_ppm / 10_000:.0f} %: {model.source}; "
-        f"measured {clock(found.measured_s * 1_000_000_000)} {kept}: "
+        f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {kept}: "
         f"α {model.alpha_pj_per_fuel} pJ/fuel, β {model.beta_pj_per_ns} pJ/ns, "
         f"{model.picoseconds_per_fuel} ps/fuel, switch {model.switch_pj / 1e6:.2f} µJ"
     )
@@ -274,11 +274,11 @@ def check_cgroup(host: HostPaths) -> Check:
 
 def check_confine() -> Check:
     """Checks sandbox support by starting an empty sandbox."""
-    from maxwell.command.confine_kernel import Attempt
+    from maxwell.command.confine_kernel import SandboxProbe
     from maxwell.errors import ConfigError
 
     try:
-        with Attempt() as attempt:
+        with SandboxProbe() as attempt:
             attempt.check()
     except ConfigError as error:
         return Check(name="--confine", status="note", detail=error.message, hint=error.hint)

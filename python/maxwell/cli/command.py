@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cli.settings import Settings
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.observe.report import Report
-    from maxwell.records.folder import RunFolder
+    from maxwell.records.folder import RunDirectory
 
 EXIT_OURS: Final = 125
 _REFUSED: Final = {
@@ -82,9 +82,9 @@ def _run(
     folder = replaced = None
     if options["out"] is not None:
         from maxwell.cli.running import claim
-        from maxwell.records.folder import RunFolder
+        from maxwell.records.folder import RunDirectory
 
-        folder = RunFolder(cast("Path", options["out"]))
+        folder = RunDirectory(cast("Path", options["out"]))
         replaced = claim(folder, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
     command = Command(
@@ -100,7 +100,7 @@ def _run(
     )
     as_json = bool(options["json"])
 
-    def begin(entry: Entry) -> None:
+    def begin(entry: ProcessEntry) -> None:
         from maxwell.node.call_warnings import budget_notes
 
         if not settings.quiet:
@@ -137,9 +137,11 @@ def _run(
     return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
 
 
-def _show(report: Report, settings: Settings, folder: RunFolder | None, *, as_json: bool) -> bool:
+def _show(
+    report: Report, settings: Settings, folder: RunDirectory | None, *, as_json: bool
+) -> bool:
     """Saves the report and prints the bill; returns whether it could be saved."""
-    from maxwell.observe.ending import ending_lines
+    from maxwell.observe.ending import exit_summary_lines
 
     saved = True
     if folder is not None:
@@ -150,7 +152,7 @@ def _show(report: Report, settings: Settings, folder: RunFolder | None, *, as_js
     if as_json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
-        for line in ending_lines(report):
+        for line in exit_summary_lines(report):
             _say(line)
     for warning in report.warnings:
         print_note(f"warning: {warning}")

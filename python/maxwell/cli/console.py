@@ -21,7 +21,7 @@ _WORD: Final = re.compile(r"\s*(?:`[^`]*`|\S)+")
 """Matches a word and leading spaces. Backticked commands stay whole for copying."""
 
 
-def write_any_text(arguments: Sequence[str]) -> None:
+def configure_encoding(arguments: Sequence[str]) -> None:
     """Makes stdout and stderr replace unencodable characters instead of raising.
 
     With `--json` in `arguments`, stdout uses UTF-8 regardless of the locale.
@@ -91,10 +91,10 @@ def terminal_width(stream: TextIO) -> int | None:
         return None
 
 
-def folded(text: str, width: int | None) -> str:
+def wrap_text(text: str, width: int | None) -> str:
     """Wraps a message at word boundaries.
 
-    >>> print(folded("maxwell: `maxwell why loop` says why it died", 30))
+    >>> print(wrap_text("maxwell: `maxwell why loop` says why it died", 30))
     maxwell: `maxwell why loop`
       says why it died
     """
@@ -144,7 +144,7 @@ def print_note(message: str) -> None:
     """Prints a line to standard error; without colours it needs no console."""
     text = printable(message)
     if sys.stderr.isatty():
-        text = folded(text, terminal_width(sys.stderr))
+        text = wrap_text(text, terminal_width(sys.stderr))
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 
@@ -156,7 +156,7 @@ def _labelled(label: str, style: str, message: str, *, code: str | None = None) 
     ending = "" if code is None else f" [{code}]"
     whole = f"{label}: {printable(message)}{ending}"
     console = stderr_console()
-    text = Text(folded(whole, terminal_width(sys.stderr)) if console.is_terminal else whole)
+    text = Text(wrap_text(whole, terminal_width(sys.stderr)) if console.is_terminal else whole)
     text.stylize(style, 0, len(label))
     if code is not None:
         text.stylize("dim", len(text) - len(ending))

@@ -26,8 +26,8 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
 
     if samples and not json:
         raise click.UsageError("--samples needs --json; `maxwell top` is a table of them")
-    with connect(node) as there:
-        for event in there.events(samples=samples):
+    with connect(node) as client:
+        for event in client.events(samples=samples):
             if json:
                 line = msgspec.json.encode(event).decode()
             elif isinstance(event, Change):

@@ -16,7 +16,7 @@ from maxwell.cli.settings import common_options
 @common_options
 def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
     """Move energy such as 2J from a process's account into its purse."""
-    with connect(node) as there:
-        process = there.process(name).fund(energy)
+    with connect(node) as client:
+        process = client.process(name).fund(energy)
     print_process(process, json=json)
     return 0

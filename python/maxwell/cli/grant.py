@@ -79,8 +79,8 @@ def new(
         spend_max=spend_max,
         modules=list(modules),
     )
-    with connect(node) as there:
-        made = there.make_grant(terms)
+    with connect(node) as client:
+        made = client.make_grant(terms)
     if json:
         print_json(made)
     else:
@@ -140,8 +140,8 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
     grant = read_grant(text)
     standing, refusal = None, ""
     try:
-        with SyncNode(find_node(node)._replace(grant=text)) as there:
-            (standing,) = there.grants()
+        with SyncNode(find_node(node)._replace(grant=text)) as client:
+            (standing,) = client.grants()
     except MaxwellError as error:
         refusal = error.message
     if json:
@@ -157,8 +157,8 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
     """List the grants of a node; with MAXWELL_GRANT, that one."""
-    with connect(node) as there:
-        grants = there.grants()
+    with connect(node) as client:
+        grants = client.grants()
     if json:
         print_json(grants)
         return 0
@@ -178,8 +178,8 @@ def revoke(*, grant: str, json: bool, node: str | None) -> int:
 
     The token of a narrowed one ends that part alone.
     """
-    with connect(node) as there:
-        ended = there.revoke_grant(grant)
+    with connect(node) as client:
+        ended = client.revoke_grant(grant)
     if json:
         print_json(ended)
     else:

@@ -17,11 +17,11 @@ def command(settings: Settings, *, json: bool) -> int:
     Makes the key when there is none yet. Give it to whoever is to audit your runs, by a way that
     they trust: `maxwell audit DIR --key KEY`.
     """
-    from maxwell.token.key import key_path, node_signer, text_of
+    from maxwell.token.key import format_public_key, key_path, node_signer
 
     del settings
     path = key_path()
-    public_key = text_of(node_signer(path).public_key)
+    public_key = format_public_key(node_signer(path).public_key)
     if json:
         import msgspec
 

@@ -23,7 +23,7 @@ from maxwell.cli.settings import common_options
 @common_options
 def command(*, names: tuple[str, ...], reason: str | None, json: bool, node: str | None) -> int:
     """End processes of a node; what is left in their purses goes back to their accounts."""
-    with connect(node) as there:
-        ended, code = for_each(names, lambda name: there.process(name).kill(reason))
+    with connect(node) as client:
+        ended, code = for_each(names, lambda name: client.process(name).kill(reason))
     print_names(ended, json=json)
     return code

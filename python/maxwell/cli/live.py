@@ -123,7 +123,7 @@ class LineObserver(SilentObserver):
         print_note(compiling(module))
 
     def on_trial(self, trial: Trying) -> None:
-        print_note(trying(trial))
+        print_note(trial_message(trial))
 
     def on_view(self, view: NodeView) -> None:
         self._write_title(view.heat)
@@ -147,7 +147,7 @@ class LineObserver(SilentObserver):
 
     def _write_title(self, heat: HeatView | None = None) -> None:
         if self._title:
-            print_note(self._title + followed(heat))
+            print_note(self._title + sensor_suffix(heat))
             self._title = ""
 
     def _note_deaths(
@@ -180,7 +180,7 @@ class TableObserver(SilentObserver):
         self._screen.draw(compiling(module))
 
     def on_trial(self, trial: Trying) -> None:
-        self._screen.draw(trying(trial))
+        self._screen.draw(trial_message(trial))
 
     def on_view(self, view: NodeView) -> None:
         self._prices.append(view.price_ppm)
@@ -221,7 +221,7 @@ class TableObserver(SilentObserver):
     def _write_title(self, heat: HeatView | None = None) -> None:
         if self._title:
             self._screen.clear()
-            print_note(self._title + followed(heat))
+            print_note(self._title + sensor_suffix(heat))
             self._title = ""
 
 
@@ -269,7 +269,7 @@ def compiling(module: Compiling) -> str:
     return f"compiling {module.file} ({module.number} of {module.total}{kept})"
 
 
-def trying(trial: Trying) -> str:
+def trial_message(trial: Trying) -> str:
     """Formats the progress message for a trial run."""
     return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
 
@@ -280,6 +280,6 @@ def header(name: str, processes: int, duration_ns: int | None) -> str:
     return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
 
 
-def followed(heat: HeatView | None) -> str:
+def sensor_suffix(heat: HeatView | None) -> str:
     """Returns a title suffix naming the temperature sensor, if any."""
     return "" if heat is None or heat.sensor is None else f", following {heat.sensor}"

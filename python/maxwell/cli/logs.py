@@ -18,7 +18,7 @@ from maxwell.serve.logs import STDERR, STDOUT
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.records.folder import RunFolder
+    from maxwell.records.folder import RunDirectory
 
 CHUNK_BYTES: Final = 1 << 20
 
@@ -89,7 +89,7 @@ def _copy(file: Path, target: TextIO) -> None:
     writer.finish()
 
 
-def _nothing(folder: RunFolder, process: str) -> ConfigError:
+def _nothing(folder: RunDirectory, process: str) -> ConfigError:
     """Builds the error for a process that has no output or does not exist."""
     from maxwell.observe.report import Report
 

@@ -52,9 +52,9 @@ def error_codes() -> Iterator[str]:
 
 def command_line() -> Iterator[str]:
     """Yields the help text of every subcommand."""
-    from maxwell.cli.app import VERBS, program
+    from maxwell.cli.app import SUBCOMMANDS, program
 
-    for name in VERBS:
+    for name in SUBCOMMANDS:
         context = click.Context(program, info_name="maxwell")
         command = program.get_command(context, name)
         assert command is not None

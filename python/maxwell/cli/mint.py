@@ -20,8 +20,8 @@ def command(*, json: bool, node: str | None) -> int:
     One credit is the right to draw one microjoule. What the operator allows besides the cap, as
     the opening funds and a budget, has a line of its own.
     """
-    with connect(node) as there:
-        supply = there.supply()
+    with connect(node) as client:
+        supply = client.supply()
     if json:
         print_json(supply)
         return 0

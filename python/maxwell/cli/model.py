@@ -10,7 +10,7 @@ import click
 from maxwell.cli.console import print_data, print_hint, print_warning
 from maxwell.cli.settings import Settings, common_options
 from maxwell.cli.stages import Stages
-from maxwell.proofs.profiles import SECURITIES, SECURITY_DEFAULT
+from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,7 +46,7 @@ def security_option(
 ) -> Callable[[Callable[..., object]], Callable[..., object]]:
     """Adds `--security`, the proof security level in bits."""
     return click.option(
-        "--security", type=click.Choice(SECURITIES), default=default,
+        "--security", type=click.Choice(SECURITY_LEVELS), default=default,
         show_default=default is not None,
         help="Bits: a false statement is proved once in 2^BITS at most.",
     )  # fmt: skip

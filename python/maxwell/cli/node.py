@@ -13,7 +13,7 @@ from maxwell.cli.settings import common_options
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from maxwell.serve.calls import Call
+    from maxwell.serve.calls import ApiRequest
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
     return 0
 
 
-def _ask(node: str | None, call: Call[T]) -> T:
+def _ask(node: str | None, call: ApiRequest[T]) -> T:
     """Sends a cluster request; raises `NodeError` if the node is standalone."""
     with connect(node) as there:
         try:

@@ -26,8 +26,8 @@ def command(settings: Settings, *, ended: bool, json: bool, node: str | None) ->
 
     With --quiet their names alone: `maxwell kill $(maxwell ps -q)` ends them all.
     """
-    with connect(node) as there:
-        processes = there.processes(ended=ended)
+    with connect(node) as client:
+        processes = client.processes(ended=ended)
     if json:
         print_json(processes)
     elif settings.quiet:

@@ -10,7 +10,7 @@ import click
 from maxwell.cli.console import print_data, print_note
 from maxwell.cli.settings import Settings, common_options
 from maxwell.files import write_file
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -49,7 +49,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     """
     from maxwell.token.grant import grant_of
     from maxwell.token.grant_audit import spent_by
-    from maxwell.token.key import read_public_key, text_of
+    from maxwell.token.key import format_public_key, read_public_key
     from maxwell.units import format_energy
 
     public_key = None if key is None else read_public_key(key)
@@ -57,28 +57,32 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     path = _files(file)[0]
     single = _read_single(path)
     if single is not None:
-        from maxwell.token.single import verify_single
+        from maxwell.token.single import verify_standalone
 
-        one = verify_single(single, key=public_key, what=str(path))
-        found = {"receipts": 1, "key": text_of(one.opening.public_key), **_plain(one.receipt)}
+        one = verify_standalone(single, key=public_key, what=str(path))
+        found = {
+            "receipts": 1,
+            "key": format_public_key(one.opening.public_key),
+            **_plain(one.receipt),
+        }
         text = f"receipt {one.receipt.number} of {one.receipt.identity.name!r} verifies"
         spent = spent_by([one.receipt])
     else:
-        from maxwell.token.node_audit import time_text
+        from maxwell.token.node_audit import format_timestamp
         from maxwell.token.store import read_file
         from maxwell.token.verify import Verifier
 
         state = Verifier(key=public_key, what=str(path)).read(read_file(path))
         found = {
             "receipts": state.receipts,
-            "key": text_of(state.opening.public_key),
+            "key": format_public_key(state.opening.public_key),
             "batches": state.batches,
             "processes": [*sorted({chain.name for chain in state.chains.values()})],
         }
         spent = spent_by(chain.last for chain in state.chains.values())
         text = (
             f"{state.receipts:,} receipts of {len(state.chains):,} processes verify, until "
-            f"{time_text(state.t_ns)}"
+            f"{format_timestamp(state.t_ns)}"
         )
     found["spent_credits"] = {payer: str(credits) for payer, credits in spent.items()}
     grants: JsonValue = {p: str(credits) for p, credits in spent.items() if grant_of(p)}
@@ -120,7 +124,7 @@ def show(
     takes on its own.
     """
     from maxwell.errors import ConfigError
-    from maxwell.token.single import is_single, read_single, receipts_in
+    from maxwell.token.single import is_standalone, iter_receipts, read_standalone
     from maxwell.token.store import read_file
 
     paths = _files(file)
@@ -129,11 +133,11 @@ def show(
         if number is not None or out is not None:
             raise ConfigError("--number and --out need a process", hint="name it after the file")
         data = read_file(path)
-        if is_single(data):
-            one = read_single(data[:SINGLE_BYTES_MAX], what=str(path))
+        if is_standalone(data):
+            one = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
             _show_all([one], json=True) if json else _show_one(one)
             return 0
-        found = receipts_in(data, what=str(path))
+        found = iter_receipts(data, what=str(path))
         last = {placed.receipt.identity.process: placed.receipt for placed in found}
         _show_all(list(last.values()), json=json)
         return 0
@@ -162,7 +166,7 @@ def _files(path: Path) -> list[Path]:
     from maxwell.token.node_audit import segment_files
 
     records = find_records(path)
-    return [RunFolder(path).receipts] if records is None else segment_files(records)
+    return [RunDirectory(path).receipts] if records is None else segment_files(records)
 
 
 def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt, bytes]:
@@ -189,17 +193,17 @@ def _read_single(path: Path) -> bytes | None:
     Raises:
         ConfigError: MX1002 if the file is unreadable.
     """
-    from maxwell.token.single import is_single
+    from maxwell.token.single import is_standalone
     from maxwell.token.store import read_file
 
     data = read_file(path)
-    return data[:SINGLE_BYTES_MAX] if is_single(data) else None
+    return data[:SINGLE_BYTES_MAX] if is_standalone(data) else None
 
 
 def _show_all(receipts: list[Receipt], *, json: bool) -> None:
     from rich.table import Table
 
-    from maxwell.token.node_audit import time_text
+    from maxwell.token.node_audit import format_timestamp
     from maxwell.units import format_energy
 
     if json:
@@ -213,7 +217,7 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
         table.add_row(
             receipt.identity.name,
             str(receipt.number + 1),
-            time_text(receipt.to_ns // _TENTH_NS * _TENTH_NS),
+            format_timestamp(receipt.to_ns // _TENTH_NS * _TENTH_NS),
             receipt.ending or "",
             format_energy(receipt.energy("energy_uj")),
             format_energy(receipt.credits("burned")),

@@ -26,7 +26,7 @@ node_option = click.option(
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 
 
-def complete_living(
+def complete_node_process(
     context: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
     """Completes process names, including exited ones for `logs`, `why` and `wait`."""
@@ -48,9 +48,9 @@ names_argument = click.argument(
     metavar="NAME...",
     nargs=-1,
     required=True,
-    shell_complete=complete_living,
+    shell_complete=complete_node_process,
 )
-name_argument = click.argument("name", shell_complete=complete_living)
+name_argument = click.argument("name", shell_complete=complete_node_process)
 
 
 def connect(node: str | None) -> SyncNode:

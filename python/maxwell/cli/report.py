@@ -69,16 +69,16 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
 def _days(node: str | None, since: date, until: date) -> list[AccountDay]:
     """Fetches usage from the daemon, or from its database if it is stopped."""
     from maxwell.serve.api import API
-    from maxwell.serve.calls import Call
-    from maxwell.serve.days import AccountDay, read_days
-    from maxwell.serve.state import BOOKS_FILE
+    from maxwell.serve.calls import ApiRequest
+    from maxwell.serve.days import AccountDay, read_daily_usage
+    from maxwell.serve.state import DATABASE_FILE
 
     query = urlencode({"since": since.isoformat(), "until": until.isoformat()})
-    with connect(node) as there:
+    with connect(node) as client:
         try:
-            return there.ask(Call("GET", f"{API}/usage?{query}", list[AccountDay]))
+            return client.ask(ApiRequest("GET", f"{API}/usage?{query}", list[AccountDay]))
         except NodeError as error:
-            database = Path(there.address.socket).parent / BOOKS_FILE
-            if error.code != "MX2001" or not there.address.socket or not database.exists():
+            database = Path(client.address.socket).parent / DATABASE_FILE
+            if error.code != "MX2001" or not client.address.socket or not database.exists():
                 raise
-    return read_days(database, since, until)
+    return read_daily_usage(database, since, until)

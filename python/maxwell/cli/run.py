@@ -29,9 +29,9 @@ from maxwell.cli.running import (
     single_exit_code,
 )
 from maxwell.cli.settings import Settings, common_options
-from maxwell.cli.target import TargetVerb, is_fleet, names_command
+from maxwell.cli.target import TargetCommand, is_fleet, names_command
 from maxwell.cli.variables import parse_variables
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -45,7 +45,7 @@ INTERRUPTED_S: Final = 1.0
 """Timeout for flushing output after an interrupt."""
 
 
-@click.command(cls=TargetVerb)
+@click.command(cls=TargetCommand)
 @click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")
 @click.argument("args", nargs=-1, metavar="[-- ARGS]...")
 @click.option(
@@ -292,7 +292,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     from maxwell.hypervisor import run_fleet
     from maxwell.node.streams import GuestStreams
 
-    folder = None if out is None else RunFolder(out)
+    folder = None if out is None else RunDirectory(out)
     replaced = None if folder is None else claim(folder, settings)
     waiting = WaitingLine(settings)
     # With --json, stdout is reserved for the report.
@@ -340,9 +340,9 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     if json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
-        from maxwell.observe.ending import ending_lines
+        from maxwell.observe.ending import exit_summary_lines
 
-        for line in ending_lines(report):
+        for line in exit_summary_lines(report):
             print_note(f"maxwell: {line}")
         power = power_text(config, report)
         if power is not None:

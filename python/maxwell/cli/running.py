@@ -20,7 +20,7 @@ from maxwell.cli.live import header, observer_for
 from maxwell.errors import MaxwellError
 from maxwell.observe.output import OutputFiles
 from maxwell.observe.text import joules, watts
-from maxwell.records.folder import RunFolder, next_run_folder
+from maxwell.records.folder import RunDirectory, next_run_directory
 from maxwell.records.states import exit_code
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
 """128 + SIGPIPE: the reader closed stdout."""
 
-ASKED_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
+ABNORMAL_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
 """Abnormal outcomes that get a `maxwell why` hint."""
 
 HINTS_MAX: Final = 3
@@ -51,7 +51,7 @@ OnOutput = Callable[[str, str, bytes, int], None]
 def run_and_show(
     config: FleetConfig,
     name: str,
-    folder: RunFolder,
+    folder: RunDirectory,
     settings: Settings,
     *,
     json: bool,
@@ -124,12 +124,12 @@ def run_and_show(
     return fleet_exit_code(report) if saved else EXIT_OURS
 
 
-def fleet_folder(out: Path | None, name: str) -> RunFolder:
+def fleet_folder(out: Path | None, name: str) -> RunDirectory:
     """Returns the folder that was named, or the next number of `runs/NAME-N`."""
-    return RunFolder(out) if out is not None else next_run_folder(RUNS_FOLDER, name)
+    return RunDirectory(out) if out is not None else next_run_directory(RUNS_FOLDER, name)
 
 
-def claim(folder: RunFolder, settings: Settings) -> str | None:
+def claim(folder: RunDirectory, settings: Settings) -> str | None:
     """Creates and locks a run directory; returns a notice if it replaces a run.
 
     Raises:
@@ -139,10 +139,10 @@ def claim(folder: RunFolder, settings: Settings) -> str | None:
     folder.claim()
     if earlier_ns is None or settings.quiet:
         return None
-    return f"{folder.path}: replacing the run of {clock(earlier_ns)}"
+    return f"{folder.path}: replacing the run of {format_timestamp(earlier_ns)}"
 
 
-def clock(time_ns: int) -> str:
+def format_timestamp(time_ns: int) -> str:
     """Formats a timestamp as local HH:MM, adding the date unless it is today."""
     then = datetime.fromtimestamp(time_ns / 1e9).astimezone()
     today = then.date() == datetime.now().astimezone().date()
@@ -218,7 +218,7 @@ def show_report(
     if report.run_dir is None or settings.quiet:
         return
     print_note(f"run folder: {report.run_dir}")
-    failed = [p.name for p in report.record.processes if p.outcome in ASKED_OUTCOMES]
+    failed = [p.name for p in report.record.processes if p.outcome in ABNORMAL_OUTCOMES]
     for name in failed[:HINTS_MAX]:
         print_hint(f"`maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
 

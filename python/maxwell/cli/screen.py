@@ -37,7 +37,7 @@ class Screen:
         """
         from rich.text import Text
 
-        if self._is_anothers():
+        if self._is_background():
             return
         width, height = self._console.size
         with self._console.capture() as capture:
@@ -57,7 +57,7 @@ class Screen:
             self._write(self._home() + ERASE_BELOW + SHOW_CURSOR)
             self._drawn_lines = 0
 
-    def _is_anothers(self) -> bool:
+    def _is_background(self) -> bool:
         try:
             return os.tcgetpgrp(self._console.file.fileno()) != os.getpgrp()
         except OSError:  # Not the controlling terminal.

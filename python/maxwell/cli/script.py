@@ -86,10 +86,10 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
     cache = cache_dir(os.environ).absolute()
     if not all((cache / part).is_file() for part in (_MODULE, _LIBRARY)):
         from maxwell.prepare.cpython import prepare_cpython
-        from maxwell.prepare.steps import Steps
+        from maxwell.prepare.steps import StepCache
 
         make_cache(cache / "fleet")
-        prepare_cpython(Steps(cache / "fleet", force=False), cache)
+        prepare_cpython(StepCache(cache / "fleet", force=False), cache)
     return Sandboxed(
         module=f"cache:{_MODULE}",
         args=("-S", "-B", _argument(script.name), *args),

@@ -27,9 +27,9 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
         context = click.get_current_context()
         asked: set[str] = context.meta.get(_ASKED, set())
         if "board" in asked:
-            from maxwell.observe.board import board_text
+            from maxwell.observe.board import dashboard_json
 
-            sys.stdout.write(board_text())
+            sys.stdout.write(dashboard_json())
         elif "unit" in asked:
             _print_unit(context, system="system" in asked)
         elif "system" in asked:

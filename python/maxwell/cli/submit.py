@@ -20,18 +20,18 @@ from maxwell.cli.job_options import (
 from maxwell.cli.notices import announce
 from maxwell.cli.remote import connect, json_option, node_option, print_json
 from maxwell.cli.settings import Settings, common_options
-from maxwell.cli.target import TargetVerb, is_fleet, names_command
+from maxwell.cli.target import TargetCommand, is_fleet, names_command
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from maxwell.serve.api import Submission
-    from maxwell.serve.packing import Content
+    from maxwell.serve.packing import UploadFile
 
-TOLD_BYTES: Final = 16 << 20
+UPLOAD_NOTICE_BYTES: Final = 16 << 20
 """Minimum upload size that gets a progress message; it often takes over a second."""
 
 
-@click.command(cls=TargetVerb)
+@click.command(cls=TargetCommand)
 @click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")
 @click.argument("args", nargs=-1, metavar="[-- ARGS]...")
 @click.option(
@@ -207,8 +207,8 @@ def command(
         raise click.UsageError("--folder is for a command")
     if carry and not is_command and not is_script:
         raise click.UsageError("--carry is for a command: modules go along by themselves")
-    there = connect(node)
-    is_away = there.address.is_away
+    client = connect(node)
+    is_away = client.address.is_remote
     work: Submission
     if is_command or is_script:
         if dirs:
@@ -228,7 +228,7 @@ def command(
         terms["confine"] = confine or is_script
         terms["env"] = named if terms["confine"] or is_away or carry else environ
         # A remote node may have different programs installed.
-        if there.address.socket:
+        if client.address.socket:
             from maxwell.command.program import check_program
 
             check_program(words[0], environ, folder)
@@ -255,14 +255,14 @@ def command(
         terms["env"] = named
         work = submission(target, terms)
     if settings.progress and not settings.quiet:
-        there.on_send = _tell_sending
-    with there:
+        client.on_send = _report_upload
+    with client:
         if wait:
             from maxwell.cli.attached import run_attached
 
-            return run_attached(there, work, settings)
-        names = [process.name for process in there.send(work)]
-        announce(there, work, names, settings)
+            return run_attached(client, work, settings)
+        names = [process.name for process in client.send(work)]
+        announce(client, work, names, settings)
     if json:
         print_json({"processes": names})
     else:
@@ -281,9 +281,9 @@ def _process_options(context: click.Context) -> list[str]:
     ]
 
 
-def _tell_sending(content: Content) -> None:
+def _report_upload(content: UploadFile) -> None:
     """Prints a progress message for a large upload."""
-    if content.size >= TOLD_BYTES:
+    if content.size >= UPLOAD_NOTICE_BYTES:
         print_note(f"maxwell: sending {content.path}, {content.size >> 20:,} MiB")
 
 

@@ -23,7 +23,7 @@ _HINT_WIDTH: Final = 50
 """Maximum length of a command quoted in a hint."""
 
 
-class TargetVerb(click.Command):
+class TargetCommand(click.Command):
     """A click command that records how many arguments follow `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -75,10 +75,10 @@ def command(*, json: bool, node: str | None) -> int:
     time, purse, time to bankruptcy and name; ? shows them all, q quits. Without a terminal, and
     with --json, it prints the figures of one second.
     """
-    with connect(node) as there:
+    with connect(node) as client:
         if json or not (sys.stdout.isatty() and sys.stdin.isatty()):
             sample = next(
-                event for event in there.events(samples=True) if isinstance(event, Sample)
+                event for event in client.events(samples=True) if isinstance(event, Sample)
             )
             if json:
                 print_json(sample)
@@ -88,7 +88,7 @@ def command(*, json: bool, node: str | None) -> int:
                 lines = process_lines(sample.processes, terminal_width(sys.stdout))
                 sys.stdout.writelines(f"{line}\n" for line in lines)
             return 0
-        Top(there).run()
+        Top(client).run()
     return 0
 
 
@@ -102,14 +102,14 @@ class Top:
         self._view = TopView()
         self._console = stdout_console()
         self._screen = Screen(self._console)
-        self._heard, self._bell = os.pipe()
+        self._wakeup_read_fd, self._wakeup_write_fd = os.pipe()
         self._samples: list[Sample] = []
         self._failure: MaxwellError | None = None
         self._prompt: tuple[str, Callable[[str], object]] | None = None
         self._is_yes_or_no = False
         """Whether the prompt takes a single keypress."""
         self._typed = ""
-        self._said = ""
+        self._status = ""
         """Status message that replaces the footer until the next keypress."""
         self._page = ""
         """Text that replaces the table until the next keypress."""
@@ -120,11 +120,11 @@ class Top:
         with self._terminal():
             while True:
                 self._draw()
-                ready, _, _ = select.select([0, self._heard], [], [])
-                if self._heard in ready:
-                    os.read(self._heard, 1 << 10)
+                ready, _, _ = select.select([0, self._wakeup_read_fd], [], [])
+                if self._wakeup_read_fd in ready:
+                    os.read(self._wakeup_read_fd, 1 << 10)
                     while self._samples:
-                        self._view.take(self._samples.pop(0))
+                        self._view.update(self._samples.pop(0))
                 if self._failure is not None:
                     break
                 if 0 in ready:
@@ -139,22 +139,22 @@ class Top:
             for event in self._node.events(samples=True):
                 if isinstance(event, Sample):
                     self._samples.append(event)
-                    self._ring()
+                    self._wake()
             self._failure = NodeError("the node has ended", hint="`maxwell up` starts one")
         except MaxwellError as error:
             self._failure = error
-        self._ring()
+        self._wake()
 
-    def _ring(self, *_: object) -> None:
+    def _wake(self, *_: object) -> None:
         with suppress(BlockingIOError):  # A wakeup is already pending.
-            os.write(self._bell, b"x")
+            os.write(self._wakeup_write_fd, b"x")
 
     def _draw(self) -> None:
         width, height = self._console.size
         if self._page:
             self._screen.draw(self._page)
             return
-        footer = self._said or KEYS
+        footer = self._status or KEYS
         if self._prompt is not None:
             footer = f"{self._prompt[0]}{self._typed}▏"
         self._screen.draw(self._view.draw(width=width, height=height, footer=printable(footer)))
@@ -163,7 +163,7 @@ class Top:
         """Handles keyboard input; returns False to quit."""
         for sent in _KEY.findall(text):
             key = _NAMED.get(sent) or str(sent)
-            self._said = ""
+            self._status = ""
             if self._page:
                 self._page = ""
             elif self._prompt is not None:
@@ -171,7 +171,7 @@ class Top:
             elif key == "q":
                 return False
             else:
-                self._obey(key)
+                self._handle_key(key)
         return True
 
     def _edit(self, prompt: tuple[str, Callable[[str], object]], key: str) -> None:
@@ -189,9 +189,9 @@ class Top:
         elif len(key) == 1 and key.isprintable():
             self._typed += key
 
-    def _obey(self, key: str) -> None:
+    def _handle_key(self, key: str) -> None:
         view = self._view
-        name = view.chosen
+        name = view.selected
         if key in _MOVES:
             view.move(_MOVES[key])
         elif key == "I":
@@ -210,12 +210,12 @@ class Top:
         elif key == "f":
             self._ask(
                 f"energy for {name}, such as 2J: ",
-                lambda answer: self._tell(self._node.process(name).fund(answer)),
+                lambda answer: self._show_bid(self._node.process(name).fund(answer)),
             )
         elif key == "b":
             self._ask(
                 f"bid of {name} in credits/µJ, such as 1.5: ",
-                lambda answer: self._tell(rebid(self._node.process(name), float(answer))),
+                lambda answer: self._show_bid(rebid(self._node.process(name), float(answer))),
             )
         elif key in ("w", "enter"):
             self._try(lambda: self._explain(name))
@@ -224,20 +224,20 @@ class Top:
         self._prompt = question, then
         self._is_yes_or_no = one_key
 
-    def _tell(self, process: Process) -> None:
+    def _show_bid(self, process: Process) -> None:
         """Shows a process's balance and bid in the status line."""
         from maxwell.observe.processes import bid_text
 
-        self._said = bid_text(process)
+        self._status = bid_text(process)
 
     def _try(self, do: Callable[[], object]) -> None:
         """Runs an action and shows any error in the status line."""
         try:
             do()
         except MaxwellError as error:
-            self._said = f"error: {error.message}" + (f" ({error.hint})" if error.hint else "")
+            self._status = f"error: {error.message}" + (f" ({error.hint})" if error.hint else "")
         except ValueError:
-            self._said = "error: not a number"
+            self._status = "error: not a number"
 
     def _filter(self, text: str) -> None:
         self._view.filter = text
@@ -252,7 +252,7 @@ class Top:
         from maxwell.node.stops import stops
 
         before = termios.tcgetattr(0)
-        os.set_blocking(self._bell, False)
+        os.set_blocking(self._wakeup_write_fd, False)
 
         def enter() -> None:
             tty.setcbreak(0)
@@ -263,7 +263,7 @@ class Top:
             self._write(_LEAVE)
             termios.tcsetattr(0, termios.TCSADRAIN, before)
 
-        resized = signal.signal(signal.SIGWINCH, self._ring)
+        resized = signal.signal(signal.SIGWINCH, self._wake)
         enter()
         try:
             with stops(leave, enter):

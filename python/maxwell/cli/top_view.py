@@ -32,7 +32,7 @@ FRAME_ROWS: Final = 5
 """Terminal rows reserved for the header and footer."""
 
 
-class Order(NamedTuple):
+class SortOrder(NamedTuple):
     """A sort order for the process table."""
 
     key: str
@@ -45,13 +45,13 @@ class Order(NamedTuple):
 
 
 ORDERS: Final = (
-    Order("P", "power", "power_mw"),
-    Order("E", "energy", "energy_uj"),
-    Order("M", "memory", "memory_bytes"),
-    Order("T", "time", "age_ms"),
-    Order("U", "purse", "balance_credits"),
-    Order("B", "broke in", "bankrupt_in_ms", falls=False),
-    Order("N", "name", "name", falls=False),
+    SortOrder("P", "power", "power_mw"),
+    SortOrder("E", "energy", "energy_uj"),
+    SortOrder("M", "memory", "memory_bytes"),
+    SortOrder("T", "time", "age_ms"),
+    SortOrder("U", "purse", "balance_credits"),
+    SortOrder("B", "broke in", "bankrupt_in_ms", falls=False),
+    SortOrder("N", "name", "name", falls=False),
 )
 _NEVER: Final = 1 << 62
 
@@ -61,14 +61,14 @@ class TopView:
 
     Attributes:
         filter: Substring to match in a process's name, account or command.
-        chosen: Name of the selected process, or None if the table is empty.
+        selected: Name of the selected process, or None if the table is empty.
         order: Current sort order.
         inverted: Whether the sort order is reversed.
     """
 
     def __init__(self) -> None:
         self.filter = ""
-        self.chosen: str | None = None
+        self.selected: str | None = None
         self.order = ORDERS[0]
         self.inverted = False
         self._node: Node | None = None
@@ -76,7 +76,7 @@ class TopView:
         self._shown: list[Process] = []
         self._prices: deque[int] = deque(maxlen=PRICES_MAX)
 
-    def take(self, sample: Sample) -> None:
+    def update(self, sample: Sample) -> None:
         """Updates the table from a metrics sample."""
         self._node = sample.node
         self._processes = sample.processes
@@ -97,7 +97,7 @@ class TopView:
             return _NEVER if value is None else value
 
         self._shown.sort(key=rank, reverse=order.falls != self.inverted)
-        if not any(p.name == self.chosen for p in self._shown):
+        if not any(p.name == self.selected for p in self._shown):
             self._choose(row)
 
     def sort_by(self, key: str) -> bool:
@@ -125,7 +125,7 @@ class TopView:
         shown = self._shown[first : first + rows]
         styles = [
             "reverse"
-            if process.name == self.chosen
+            if process.name == self.selected
             else OUTCOME_STYLES.get(process.outcome or "", "")
             or STATE_STYLES.get(process.state, "")
             for process in shown
@@ -149,12 +149,12 @@ class TopView:
         ]
 
     def _row(self) -> int:
-        names = (index for index, p in enumerate(self._shown) if p.name == self.chosen)
+        names = (index for index, p in enumerate(self._shown) if p.name == self.selected)
         return next(names, 0)
 
     def _choose(self, row: int) -> None:
         last = len(self._shown) - 1
-        self.chosen = self._shown[max(0, min(row, last))].name if self._shown else None
+        self.selected = self._shown[max(0, min(row, last))].name if self._shown else None
 
 
 def _columns(shown: Sequence[Process], everyone: Sequence[Process]) -> list[Column]:

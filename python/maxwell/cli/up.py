@@ -129,27 +129,27 @@ def command(
     start_logging(settings)
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget exclude each other")
-    from maxwell.records.segments import DAY_NS, Keep
-    from maxwell.serve.doors import Doors
-    from maxwell.serve.listen import parse_place
-    from maxwell.serve.server import Server
-    from maxwell.serve.state import StateFolder, default_folder
-    from maxwell.serve.tokens import TOKEN_FILE, own_token
+    from maxwell.records.segments import DAY_NS, RetentionPolicy
+    from maxwell.serve.doors import Listeners
+    from maxwell.serve.listen import parse_bind_address
+    from maxwell.serve.server import Daemon
+    from maxwell.serve.state import StateDirectory, default_state_dir
+    from maxwell.serve.tokens import TOKEN_FILE, load_or_create_token
     from maxwell.units import parse_bytes
 
     if (tls_cert is None) != (tls_key is None):
         raise click.UsageError("--tls-cert and --tls-key belong together")
     if tls_cert is not None and place is None:
         raise click.UsageError("--tls-cert is for --http")
-    doors = Doors(
+    doors = Listeners(
         None if no_page else port,
-        None if place is None else parse_place(place),
+        None if place is None else parse_bind_address(place),
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
     )
-    cluster = None if join is None else _cluster(join, name or "", state or default_folder())
+    cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
     given = {"power": power, "budget": budget, "cells": cells}
     fleet = _read_file(file, {key: value for key, value in given.items() if value is not None})
-    folder = StateFolder(state or default_folder())
+    folder = StateDirectory(state or default_state_dir())
     try:
 
         def ready(url: str | None) -> None:
@@ -160,16 +160,18 @@ def command(
                 return  # Keep tokens out of the systemd journal.
             if url is not None:
                 print_note(f"maxwell: its page: {url}")
-            away = doors.address(own_token(folder.path / TOKEN_FILE))
+            away = doors.address(load_or_create_token(folder.path / TOKEN_FILE))
             if away is not None:
                 print_note("maxwell: on other machines, type this line first:")
                 # Do not wrap this line: users copy it.
-                sys.stderr.write(f"export MAXWELL_NODE='{away.whole}'\n")
+                sys.stderr.write(f"export MAXWELL_NODE='{away.full_url}'\n")
             hint = "" if state is None else f" --node {folder.path}"
             print_note(f"maxwell: `maxwell submit{hint} …` hands it work; Ctrl-C ends it")
 
-        kept = Keep(total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS)
-        server = Server(
+        kept = RetentionPolicy(
+            total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS
+        )
+        server = Daemon(
             fleet.node,
             folder,
             given=fleet,

@@ -35,10 +35,10 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     from maxwell.observe.processes import ending_text
     from maxwell.serve.calls import returncode
 
-    with connect(node) as there:
+    with connect(node) as client:
 
         def wait(name: str) -> Process:
-            ending = there.process(name).wait()
+            ending = client.process(name).wait()
             if not json:
                 sys.stdout.write(f"{printable(ending_text(ending))}\n")
                 sys.stdout.flush()

@@ -10,11 +10,11 @@ import click
 from click.shell_completion import CompletionItem
 
 from maxwell.cli.console import print_data, print_note, print_warning, printable, stdout_console
-from maxwell.cli.remote import complete_living, connect, node_option, print_json
-from maxwell.cli.running import RUNS_FOLDER, clock
+from maxwell.cli.remote import complete_node_process, connect, node_option, print_json
+from maxwell.cli.running import RUNS_FOLDER, format_timestamp
 from maxwell.cli.settings import Settings, common_options
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
-from maxwell.records.folder import RunFolder, latest_run_folder
+from maxwell.records.folder import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def complete_process(
     from maxwell.observe.report import Report
 
     run = context.params.get("run")
-    offered = [] if run is not None else complete_living(context, parameter, incomplete)
+    offered = [] if run is not None else complete_node_process(context, parameter, incomplete)
     if context.params.get("node") is not None:
         return offered
     try:
@@ -125,8 +125,8 @@ def process_of_node(
         if node is not None:
             raise click.UsageError("--run and --node exclude each other")
         return None
-    there = click.get_current_context().with_resource(connect(node))
-    process = there.process(name)
+    client = click.get_current_context().with_resource(connect(node))
+    process = client.process(name)
     if node is not None:
         process.info()
         return process
@@ -138,7 +138,7 @@ def process_of_node(
         if folder is None and error.code != "MX2001":
             raise
         if folder is not None and error.code == "MX2002" and not _has(folder, name):
-            known = {p.name for p in there.processes(ended=True)} | set(_names(folder))
+            known = {p.name for p in client.processes(ended=True)} | set(_names(folder))
             raise NodeError(
                 f"no process {name!r}, neither on the node nor in {folder.path}",
                 code="MX2002",
@@ -149,11 +149,11 @@ def process_of_node(
     if folder is not None and (folder.earlier_run_ns() or 0) > submitted_ns and _has(folder, name):
         return None
     if not settings.quiet:
-        print_note(f"node: {name}, submitted at {clock(submitted_ns)}")
+        print_note(f"node: {name}, submitted at {format_timestamp(submitted_ns)}")
     return process
 
 
-def _newest_run() -> RunFolder | None:
+def _newest_run() -> RunDirectory | None:
     try:
         folder = _run_folder(None)
     except ConfigError:
@@ -161,19 +161,19 @@ def _newest_run() -> RunFolder | None:
     return None if folder.earlier_run_ns() is None else folder
 
 
-def _has(folder: RunFolder, name: str) -> bool:
+def _has(folder: RunDirectory, name: str) -> bool:
     """Returns whether a run contains the process; assumes so if it has no report."""
     return not folder.report.is_file() or name in _names(folder)
 
 
-def _names(folder: RunFolder) -> list[str]:
+def _names(folder: RunDirectory) -> list[str]:
     """Returns the processes of a run that has a report."""
     from maxwell.observe.report import Report
 
     return [process.name for process in Report.load(folder.path).record.processes]
 
 
-def chosen_run(run: Path | None, settings: Settings) -> RunFolder:
+def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
     """Returns the run directory, printing its path if it was chosen by default.
 
     Raises:
@@ -184,22 +184,22 @@ def chosen_run(run: Path | None, settings: Settings) -> RunFolder:
         raise _no_run(run)
     written_ns = folder.earlier_run_ns()
     if run is None and written_ns is not None and not settings.quiet:
-        print_note(f"run: {folder.path} ({clock(written_ns)})")
+        print_note(f"run: {folder.path} ({format_timestamp(written_ns)})")
     return folder
 
 
-def _run_folder(run: Path | None) -> RunFolder:
+def _run_folder(run: Path | None) -> RunDirectory:
     """Resolves a run directory from its path, one of its files or the default."""
     if run is not None:
-        named = RunFolder(run.parent)
+        named = RunDirectory(run.parent)
         is_report = run.name == named.report.name
-        return named if is_report or run.is_file() else RunFolder(run)
-    here = RunFolder(Path())
+        return named if is_report or run.is_file() else RunDirectory(run)
+    here = RunDirectory(Path())
     if here.report.is_file():
         return here
     # The working directory may be `runs` itself.
     inside = Path.cwd().name == RUNS_FOLDER.name and not RUNS_FOLDER.is_dir()
-    return latest_run_folder(Path() if inside else RUNS_FOLDER)
+    return latest_run_directory(Path() if inside else RUNS_FOLDER)
 
 
 def _no_run(named: Path) -> ConfigError:
@@ -211,7 +211,7 @@ def _no_run(named: Path) -> ConfigError:
     else:
         what = f"not a file of a run: {named}"
     parent = named.parent
-    beside = [RunFolder(entry) for entry in parent.iterdir()] if parent.is_dir() else []
+    beside = [RunDirectory(entry) for entry in parent.iterdir()] if parent.is_dir() else []
     runs = sorted((written, str(run.path)) for run in beside if (written := run.earlier_run_ns()))
     newest = [name for _, name in runs[-RUNS_NAMED:]]
     hint = choices_hint(str(named), newest) if newest else "name the folder that `--out` named"

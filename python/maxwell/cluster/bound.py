@@ -16,37 +16,37 @@ from maxwell.serve import verbs
 if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.serve.api import Change
-    from maxwell.serve.http.engine import Engine
+    from maxwell.serve.http.engine import EngineClient
 
-BOUND_MAX: Final = 64
+PINNED_NAMES_MAX: Final = 64
 """Maximum names in a node's row. Above this, peers query the node instead."""
-SAID_S: Final = 3.0
+PUBLISH_TIMEOUT_S: Final = 3.0
 
 
-class Bound:
+class PinnedProcesses:
     """Tracks pinned processes and publishes their names to the cluster."""
 
-    def __init__(self, member: Member, engine: Engine) -> None:
+    def __init__(self, member: Member, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
         self._living: set[str] = set()
         """All processes of this node, jobs included."""
-        self._wanted: set[str] = set()
+        self._claimed: set[str] = set()
         """Names claimed by submissions in progress."""
 
-    async def begin(self) -> None:
+    async def start(self) -> None:
         """Loads the engine's live processes and subscribes to changes."""
         early: list[Change] = []
         self._engine.on_change = early.append
         try:
-            known = await self._engine.ask(verbs.Look(), verbs.Processes)
+            known = await self._engine.request(verbs.ListProcesses(), verbs.ProcessList)
         except MaxwellError:
             return  # The node is stopping.
         self._living = {process.name for process in known.processes}
         for change in early:  # Replaying a change already in the snapshot is harmless.
-            self._hear(change)
-        self._engine.on_change = self._hear
-        self._say()
+            self._on_change(change)
+        self._engine.on_change = self._on_change
+        self._publish()
 
     def is_living(self, name: str) -> bool:
         """Returns whether a live local process has this name."""
@@ -54,8 +54,8 @@ class Bound:
 
     async def claim(self, name: str) -> bool:
         """Publishes a name claim and returns whether it won. Always follow with `release`."""
-        self._wanted.add(name)
-        self._say()
+        self._claimed.add(name)
+        self._publish()
         core = self._member.core
 
         def is_said() -> bool:
@@ -63,30 +63,30 @@ class Bound:
             return row is not None and (row.bound is None or name in row.bound)
 
         if core.holds(self._member.now_ms()):  # Without a lease, peers cannot see the claim.
-            await self._member.until(is_said, within_s=SAID_S)
+            await self._member.until(is_said, within_s=PUBLISH_TIMEOUT_S)
         other, job = core.bound.get(name), core.jobs.get(name)
         return (other is None or other.node == core.name) and (job is None or job.state == "ended")
 
     def release(self, name: str) -> None:
         """Drops a name claim once its submission has succeeded or failed."""
-        self._wanted.discard(name)
-        self._say()
+        self._claimed.discard(name)
+        self._publish()
 
-    def _hear(self, change: Change) -> None:
+    def _on_change(self, change: Change) -> None:
         if change.change == "ended":
             self._living.discard(change.process.name)
         else:
             self._living.add(change.process.name)
-        self._say()
+        self._publish()
 
-    def _say(self) -> None:
+    def _publish(self) -> None:
         """Publishes added names immediately, and removals with the next heartbeat."""
         core = self._member.core
-        names = (self._living - core.guests.keys()) | self._wanted
-        bound = tuple(sorted(names)) if len(names) <= BOUND_MAX else None
-        before = core.figures.bound
+        names = (self._living - core.guests.keys()) | self._claimed
+        bound = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
+        before = core.metrics.bound
         if bound != before:
-            core.figures = replace(core.figures, bound=bound)
+            core.metrics = replace(core.metrics, bound=bound)
             if before is not None and (bound is None or not {*bound} <= {*before}):
-                core.say()
+                core.request_heartbeat()
                 self._member.wake()

@@ -13,13 +13,15 @@ from maxwell.serve import verbs
 if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
-    from maxwell.serve.http.engine import Engine
+    from maxwell.serve.http.engine import EngineClient
 
 TIMEOUT_S: Final = 10.0
 """Time to wait for the write. The engine resends a checkpoint that is not confirmed."""
 
 
-async def store_checkpoint(member: Member, engine: Engine, checkpoint: verbs.Checkpoint) -> None:
+async def store_checkpoint(
+    member: Member, engine: EngineClient, checkpoint: verbs.Checkpoint
+) -> None:
     """Stores a checkpoint and confirms it, unless the job has passed to another attempt."""
     core, name = member.core, checkpoint.name
     guest = core.guests.get(name)
@@ -47,4 +49,4 @@ async def store_checkpoint(member: Member, engine: Engine, checkpoint: verbs.Che
     await member.until(is_decided, within_s=TIMEOUT_S)
     if is_stored():
         with suppress(MaxwellError):  # the node is stopping
-            await engine.ask(verbs.Replicated(checkpoint.pid, checkpoint.version), verbs.Done)
+            await engine.request(verbs.Replicated(checkpoint.pid, checkpoint.version), verbs.Done)

@@ -21,7 +21,7 @@ from maxwell.cluster.server import LocalServer
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node.place import child_environment
 from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_card
+from maxwell.serve.state import read_connection_info
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -36,14 +36,14 @@ sensor = "simulated"
 peak = 75
 """
 JOBS_EACH: Final = 3
-BEGIN_S: Final = 300
+STARTUP_TIMEOUT_S: Final = 300
 """Startup timeout, long enough for first-run calibration."""
-CALM_S: Final = 6
-LEAVE_S: Final = 90
-LOOK_S: Final = 1.0
+WARMUP_S: Final = 6
+MIGRATION_TIMEOUT_S: Final = 90
+POLL_INTERVAL_S: Final = 1.0
 
 
-class Shown:
+class ClusterSnapshot:
     """A snapshot of the demo cluster.
 
     Attributes:
@@ -64,12 +64,12 @@ class Shown:
         )
 
 
-def run_demo(count: int, tell: Callable[[str], None]) -> bool:
+def run_demo(count: int, emit: Callable[[str], None]) -> bool:
     """Runs the demo and returns whether jobs migrated off the overheating node.
 
     Args:
         count: the number of nodes.
-        tell: called with each line of output.
+        emit: called with each line of output.
 
     Raises:
         MaxwellError: a node or the server did not start.
@@ -82,31 +82,35 @@ def run_demo(count: int, tell: Callable[[str], None]) -> bool:
         names = [f"node-{number}" for number in range(1, count + 1)]
         clients = [_start(stack, folder, name, file, server.url) for name in names]
         first, hot = clients[0], names[0]
-        _wait(lambda: len(first.ask(nodes())) == count, BEGIN_S, "the nodes do not find each other")
-        card = read_card(folder / hot)
+        _wait(
+            lambda: len(first.ask(nodes())) == count,
+            STARTUP_TIMEOUT_S,
+            "the nodes do not find each other",
+        )
+        card = read_connection_info(folder / hot)
         if card is not None and card.url:
-            tell(f"watch it: {card.url}?token={card.token}")
+            emit(f"watch it: {card.url}?token={card.token}")
         for _ in range(JOBS_EACH * count):
             first.submit("samples:spin.wasm", funds="1 kJ", restart="lost")
-        for shown in _look(first, CALM_S):
-            tell(shown.line)
-        before = max(1, Shown(first).jobs[hot])
+        for shown in _poll(first, WARMUP_S):
+            emit(shown.line)
+        before = max(1, ClusterSnapshot(first).jobs[hot])
         first.ask(lose_fan(hot))
-        tell(f"the fan of {hot} dies")
-        for shown in _look(first, LEAVE_S):
-            tell(shown.line)
+        emit(f"the fan of {hot} dies")
+        for shown in _poll(first, MIGRATION_TIMEOUT_S):
+            emit(shown.line)
             if shown.jobs[hot] * 10 <= before and shown.jobs.total() == JOBS_EACH * count:
-                tell(f"{hot} has handed its load over, and cools down")
+                emit(f"{hot} has handed its load over, and cools down")
                 return True
-        tell(f"{hot} has not handed its load over")
+        emit(f"{hot} has not handed its load over")
         return False
 
 
-def _look(client: SyncNode, lasts_s: float) -> Iterator[Shown]:
+def _poll(client: SyncNode, lasts_s: float) -> Iterator[ClusterSnapshot]:
     end = time.monotonic() + lasts_s
     while time.monotonic() < end:
-        yield Shown(client)
-        time.sleep(LOOK_S)
+        yield ClusterSnapshot(client)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> SyncNode:
@@ -136,20 +140,20 @@ def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> S
         if child.poll() is not None:
             said = log.read_text("utf-8", "replace").strip()
             raise NodeError(f"{name} did not start: {said[-500:]}")
-        if read_card(state) is None:
+        if read_connection_info(state) is None:
             return False
         try:
             return any(node.is_here for node in client.ask(nodes()))
         except MaxwellError:
             return False
 
-    _wait(is_there, BEGIN_S, f"{name} has not joined")
+    _wait(is_there, STARTUP_TIMEOUT_S, f"{name} has not joined")
     return client
 
 
-def _wait(is_so: Callable[[], bool], most_s: float, else_: str) -> None:
-    end = time.monotonic() + most_s
-    while not is_so():
+def _wait(predicate: Callable[[], bool], timeout_s: float, message: str) -> None:
+    end = time.monotonic() + timeout_s
+    while not predicate():
         if time.monotonic() > end:
-            raise NodeError(else_)
+            raise NodeError(message)
         time.sleep(0.1)

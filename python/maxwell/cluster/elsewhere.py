@@ -14,13 +14,13 @@ from maxwell.serve.calls import process_path
 if TYPE_CHECKING:
     from maxwell.cluster.member import Member
 
-LOOK_S: Final = 3.0
+PEER_TIMEOUT_S: Final = 3.0
 """Timeout after which an unresponsive peer is skipped."""
 
 _process: Final = msgspec.json.Decoder(api.Process)
 
 
-class Elsewhere:
+class PeerProcesses:
     """Queries peer nodes for their processes."""
 
     def __init__(self, member: Member) -> None:
@@ -39,7 +39,7 @@ class Elsewhere:
 
     async def find(self, name: str) -> api.Process | None:
         """Finds a process on a peer by name, preferring a live one to an exited one."""
-        answers = await asyncio.gather(*(self._look(node, name) for node in self.nodes))
+        answers = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
         found = [process for process in answers if process is not None]
         return min(found, key=lambda process: process.outcome is not None, default=None)
 
@@ -53,13 +53,13 @@ class Elsewhere:
         if bound is not None and bound.node != core.name:
             return True
         silent = [node for node in self.nodes if core.nodes[node].bound is None]
-        answers = await asyncio.gather(*(self._look(node, name) for node in silent))
+        answers = await asyncio.gather(*(self._query(node, name) for node in silent))
         return any(found is not None and found.outcome is None for found in answers)
 
-    async def _look(self, node: str, name: str) -> api.Process | None:
+    async def _query(self, node: str, name: str) -> api.Process | None:
         try:
             path = process_path(name)
-            head = await self._member.relay.ask(node, "GET", path, within_s=LOOK_S)
+            head = await self._member.relay.request(node, "GET", path, within_s=PEER_TIMEOUT_S)
         except MaxwellError:
             return None  # No such process, or the peer is unreachable.
         return _process.decode(head.body)

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.cluster.actions import WriteJob
-from maxwell.cluster.entering import HEAR_S, unanswered
+from maxwell.cluster.entering import WRITE_RETRY_S, cluster_timeout_error
 from maxwell.cluster.told import process_of
 from maxwell.errors import NodeError
 from maxwell.serve import api, verbs
-from maxwell.serve.http.answers import JSON_TYPE, encode, json_answer
+from maxwell.serve.http.answers import JSON_TYPE, encode, json_response
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -20,23 +20,25 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
 
-ENDED_S = 10.0
+KILL_TIMEOUT_S = 10.0
 """Timeout for recording the kill of a job that is not running on any node."""
 
 
-class Ending:
+class JobKiller:
     """Kills cluster jobs, using `end_own` for local processes."""
 
-    def __init__(self, member: Member, end_own: Callable[[verbs.End], Awaitable[Response]]) -> None:
+    def __init__(
+        self, member: Member, end_own: Callable[[verbs.Kill], Awaitable[Response]]
+    ) -> None:
         self._member = member
         self._end_own = end_own
 
-    async def end_here(self, name: str, reason: str) -> Response:
+    async def kill_local(self, name: str, reason: str) -> Response:
         """Kills a job running on this node and prevents its restart."""
-        self._member.guests.unwanted.add(name)
-        return await self._end_own(verbs.End(name, reason))
+        self._member.guests.killed.add(name)
+        return await self._end_own(verbs.Kill(name, reason))
 
-    async def end(self, row: JobRow, reason: str) -> Response:
+    async def kill(self, row: JobRow, reason: str) -> Response:
         """Kills a job and returns its resulting status.
 
         Raises:
@@ -45,20 +47,20 @@ class Ending:
         """
         core, me = self._member.core, self._member.name
         if row.state == "running" and row.node == me:
-            return await self.end_here(row.name, reason)
+            return await self.kill_local(row.name, reason)
         node = core.nodes.get(row.node)
         if row.state == "running" and node is not None and node.is_up:
             body = encode(api.Kill(reason=reason))
             path = f"/v1/cluster/jobs/{row.name}/kill"
-            head = await self._member.relay.ask(row.node, "POST", path, body)
+            head = await self._member.relay.request(row.node, "POST", path, body)
             return Response(head.body, media_type=JSON_TYPE)
         if row.state == "ended":
             raise NodeError(
                 f"{row.name!r} has ended", code="MX2002", hint=f"`maxwell why {row.name}` says why"
             )
-        return await self._end_row(row, reason)
+        return await self._mark_killed(row, reason)
 
-    async def _end_row(self, row: JobRow, reason: str) -> Response:
+    async def _mark_killed(self, row: JobRow, reason: str) -> Response:
         """Marks a job as killed when no live node is running it.
 
         Raises:
@@ -67,17 +69,17 @@ class Ending:
         core, member = self._member.core, self._member
         ending = replace(process_of(row), state="dead", outcome="killed", reason=reason)
         over = replace(row, state="ended", ending=encode(ending).decode(), refused=(), reason="")
-        end_ms = member.now_ms() + ENDED_S * 1_000
+        end_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
         while member.now_ms() < end_ms:
             try:
                 await member.write(WriteJob(over, core.revision_of(row.name)))
             except NodeError as error:
                 error.message += f": {row.name!r} has not ended"
                 raise
-            await member.until(lambda: core.jobs.get(row.name) is not row, within_s=HEAR_S)
+            await member.until(lambda: core.jobs.get(row.name) is not row, within_s=WRITE_RETRY_S)
             found = core.jobs.get(row.name)
             if found is None or found.id != row.id or found.state == "ended":
-                return json_answer(ending if found is None else process_of(found))
+                return json_response(ending if found is None else process_of(found))
             if found is not row:
-                return await self.end(found, reason)  # The row changed concurrently.
-        raise unanswered(f"{row.name!r} has not ended")
+                return await self.kill(found, reason)  # The row changed concurrently.
+        raise cluster_timeout_error(f"{row.name!r} has not ended")

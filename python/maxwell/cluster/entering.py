@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.told import taken
+from maxwell.cluster.told import name_taken_error
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
 
-ENTER_S: Final = 20.0
+REGISTER_TIMEOUT_S: Final = 20.0
 """A submission is rejected if its row is not confirmed within this time."""
-HEAR_S: Final = 1.0
+WRITE_RETRY_S: Final = 1.0
 """Delay before retrying an unconfirmed write."""
 NAMES_MAX: Final = 10_000
 
 
-def unanswered(what: str) -> NodeError:
+def cluster_timeout_error(what: str) -> NodeError:
     """Returns the error for an operation that the cluster did not confirm."""
     return NodeError(
         f"the cluster does not answer: {what}",
@@ -33,13 +33,13 @@ def unanswered(what: str) -> NodeError:
     )
 
 
-def names_of(stem: str) -> Iterator[str]:
+def candidate_names(stem: str) -> Iterator[str]:
     """Yields candidate names for a job submitted without one."""
     yield stem
     yield from (f"{stem}-{number}" for number in range(2, NAMES_MAX))
 
 
-class Entering:
+class JobRegistration:
     """Creates the rows of new jobs.
 
     Args:
@@ -50,10 +50,10 @@ class Entering:
     def __init__(self, member: Member, is_living: Callable[[str], Awaitable[bool]]) -> None:
         self._member = member
         self._is_living = is_living
-        self._under_way: dict[str, asyncio.Task[JobRow]] = {}
+        self._pending: dict[str, asyncio.Task[JobRow]] = {}
         """Pending registrations by job ID, so that retries share one result."""
 
-    async def enter(self, row: JobRow, *, is_named: bool) -> JobRow:
+    async def register(self, row: JobRow, *, is_named: bool) -> JobRow:
         """Registers a job under an unused name and returns its row.
 
         Args:
@@ -65,28 +65,28 @@ class Entering:
                 JetStream is full.
             InsufficientEnergy: MX1301 if the account cannot fund the job.
         """
-        task = self._under_way.get(row.id)
+        task = self._pending.get(row.id)
         if task is None:
-            task = asyncio.ensure_future(self._enter(row, is_named=is_named))
-            self._under_way[row.id] = task
+            task = asyncio.ensure_future(self._register(row, is_named=is_named))
+            self._pending[row.id] = task
             task.add_done_callback(lambda task: self._forget(row.id, task))
         return await asyncio.shield(task)
 
     def _forget(self, id_: str, task: asyncio.Task[JobRow]) -> None:
-        del self._under_way[id_]
+        del self._pending[id_]
         if not task.cancelled():
             task.exception()  # Mark it as retrieved; the client may have disconnected.
 
-    async def _enter(self, row: JobRow, *, is_named: bool) -> JobRow:
+    async def _register(self, row: JobRow, *, is_named: bool) -> JobRow:
         core, stem = self._member.core, row.name
         core.withdrawn.pop(row.id, None)
         for known in core.jobs.values():
             if known.id == row.id:
                 return known
-        writing = _Writing(self._member, row)
+        writing = _PendingRegistration(self._member, row)
         found = None
         try:
-            for name in names_of(stem):
+            for name in candidate_names(stem):
                 known = core.jobs.get(name)
                 is_free = known is None or (known.state == "ended" and is_named)
                 if is_free and not await self._is_living(name):
@@ -96,16 +96,16 @@ class Entering:
                 if is_named:
                     break
         finally:
-            await writing.give_back(found)
-        raise taken(stem)
+            await writing.release_unused(found)
+        raise name_taken_error(stem)
 
 
-class _Writing:
+class _PendingRegistration:
     """A job registration in progress."""
 
     def __init__(self, member: Member, row: JobRow) -> None:
         self._member, self._row = member, row
-        self._end_ms = member.now_ms() + ENTER_S * 1_000
+        self._end_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
 
     async def write(self, name: str) -> JobRow:
         """Tries to register a name and returns the winning row, which may be another job's.
@@ -118,7 +118,7 @@ class _Writing:
             row = replace(self._row, name=name)
             target = core.pick(row)
             if target != member.name and not row.grants:
-                grant = await member.money.set_apart(row.account, row.funds)
+                grant = await member.money.reserve(row.account, row.funds)
                 self._row = replace(self._row, grants=(grant,))
                 row = replace(row, grants=(grant,))
             action = core.submit(row, target)
@@ -130,19 +130,19 @@ class _Writing:
                 error.message += f": {name!r} was not submitted"
                 raise
             # The write conflicted or timed out; the watch will show the outcome.
-            await member.until(lambda: core.jobs.get(name) is not before, within_s=HEAR_S)
+            await member.until(lambda: core.jobs.get(name) is not before, within_s=WRITE_RETRY_S)
             found = core.jobs.get(name)
             if found is not None and found is not before:
                 return found
             if member.now_ms() > self._end_ms:
                 core.withdraw(row.id)
-                raise unanswered(f"{name!r} was not submitted")
+                raise cluster_timeout_error(f"{name!r} was not submitted")
 
-    async def give_back(self, found: JobRow | None) -> None:
+    async def release_unused(self, found: JobRow | None) -> None:
         """Releases reserved energy that the job's row does not reference."""
         kept: set[str] = set()
         if found is not None and found.id == self._row.id:
-            kept = {*found.grants, *(life.grant for life in found.lives)}
+            kept = {*found.grants, *(attempt.grant for attempt in found.lives)}
         for grant in {*self._row.grants} - kept:
             with suppress(MaxwellError):  # The disk is full or the node is stopping.
                 await self._member.money.release(grant)

@@ -16,16 +16,16 @@ from maxwell.cluster.failures import as_job_error, encodable, log, log_errors
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.serve.api import Submission
 from maxwell.serve.packing import BLOCK_BYTES
-from maxwell.serve.uploads import NoRoom
+from maxwell.serve.uploads import InsufficientStorage
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
 
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 CLEANUP_S: Final = 60.0
 """Unused files are unpinned after this much uninterrupted cluster membership."""
 STALL_TIMEOUT_S: Final = 60.0
@@ -35,7 +35,7 @@ UNREACHABLE: Final = "MX2031"
 PATH: Final = "/v1/cluster/files/"
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class ReplicationRequest(msgspec.Struct, frozen=True):
     """A request for a peer to replicate files."""
 
     digests: list[str]
@@ -47,13 +47,13 @@ def digests_of(row: JobRow) -> list[str]:
     return [*work.files.values(), *({row.folder, row.sent} - {""})]
 
 
-class Files:
+class JobFiles:
     """Downloads, replicates and retains job files."""
 
-    def __init__(self, member: Member, uploads: Uploads) -> None:
+    def __init__(self, member: Member, uploads: UploadStore) -> None:
         self._member = member
         self._uploads = uploads
-        self._coming: dict[str, asyncio.Lock] = {}
+        self._download_locks: dict[str, asyncio.Lock] = {}
         self._pinned: set[tuple[str, str]] = set()
         """The ID and current archive of each job whose files are pinned."""
         self._written_back: set[str] = set()
@@ -71,7 +71,7 @@ class Files:
                 MX2022 if this node cannot store it.
         """
         for digest in sorted(set(digests)):
-            lock = self._coming.setdefault(digest, asyncio.Lock())
+            lock = self._download_locks.setdefault(digest, asyncio.Lock())
             try:
                 async with lock:
                     if verify:
@@ -81,15 +81,15 @@ class Files:
                     await asyncio.to_thread(self._uploads.pin, [digest])
             finally:
                 if not lock.locked():
-                    self._coming.pop(digest, None)
+                    self._download_locks.pop(digest, None)
 
     async def send(self, node: str, digests: list[str]) -> None:
         """Asks a peer to replicate files."""
         if node != self._member.name and digests:
-            body = msgspec.json.encode(Wanted(digests))
-            await self._member.relay.ask(node, "POST", PATH.rstrip("/"), body)
+            body = msgspec.json.encode(ReplicationRequest(digests))
+            await self._member.relay.request(node, "POST", PATH.rstrip("/"), body)
 
-    async def spread(self, row: JobRow) -> None:
+    async def replicate(self, row: JobRow) -> None:
         """Replicates a local job's files to a peer, so that it can restart if this node fails."""
         here = self._member.core.jobs.get(row.name, row).node == self._member.name
         others = [
@@ -119,7 +119,7 @@ class Files:
         member = self._member
         cleanup_at_s = time.monotonic() + CLEANUP_S
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             rows = [row for row in member.jobs.values() if row.state != "ended" or row.folder_at]
             new = _needed(row for row in rows if (row.id, row.folder) not in self._pinned)
             if new:
@@ -136,7 +136,7 @@ class Files:
     async def deliver_results(self) -> None:
         """Writes back the results of finished jobs that were submitted to this node."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             rows = [
                 row
                 for row in self._member.jobs.values()
@@ -178,7 +178,7 @@ class Files:
         for node in (node.name for node in others if node.is_up):
             try:
                 return await self._download(node, digest)
-            except NoRoom:
+            except InsufficientStorage:
                 raise
             except (TimeoutError, NatsError):
                 unreachable.append(node)
@@ -198,14 +198,14 @@ class Files:
         )
 
     async def _size(self, node: str, digest: str) -> int:
-        return int((await self._member.relay.ask(node, "GET", f"{PATH}{digest}/size")).body)
+        return int((await self._member.relay.request(node, "GET", f"{PATH}{digest}/size")).body)
 
     async def _download(self, node: str, digest: str) -> None:
         size = await self._size(node, digest)
         with await asyncio.to_thread(self._uploads.receive, digest, size) as receiving:
-            _, pieces = await self._member.relay.stream(node, f"{PATH}{digest}")
-            while piece := await asyncio.wait_for(anext(pieces, b""), STALL_TIMEOUT_S):
-                await asyncio.to_thread(receiving.write, piece)
+            _, chunks = await self._member.relay.stream(node, f"{PATH}{digest}")
+            while chunk := await asyncio.wait_for(anext(chunks, b""), STALL_TIMEOUT_S):
+                await asyncio.to_thread(receiving.write, chunk)
             await asyncio.to_thread(receiving.finish)
 
 

@@ -21,7 +21,7 @@ from maxwell.files import size_text
 from maxwell.serve.uploads import FILE_BYTES_MAX
 
 if TYPE_CHECKING:
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 FOLDER: Final = "jobs"
 """Relative to the node's state directory."""
@@ -38,7 +38,7 @@ class Packed(NamedTuple):
     warnings: list[str]
 
 
-class Folders:
+class JobDirectories:
     """Manages job directories. All methods block on disk I/O.
 
     Args:
@@ -46,7 +46,7 @@ class Folders:
         uploads: stores the archives.
     """
 
-    def __init__(self, root: Path, uploads: Uploads) -> None:
+    def __init__(self, root: Path, uploads: UploadStore) -> None:
         self._root = root
         self._undelivered = root / "undelivered"
         self._uploads = uploads
@@ -76,7 +76,7 @@ class Folders:
         Raises:
             MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
         """
-        source, folder = self._uploads.place(digest, ""), self._root / name
+        source, folder = self._uploads.link_as(digest, ""), self._root / name
         self.drop(name)  # A crash may have left the directory of an earlier job with this name.
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
@@ -113,13 +113,13 @@ class Folders:
         Raises:
             UploadError: MX2022 if the final archive is missing.
         """
-        source = self._uploads.place(digest, "results.tar")
+        source = self._uploads.link_as(digest, "results.tar")
         warnings: list[str] = []
         try:
             if not os.path.lexists(folder):
                 folder.mkdir(mode=0o700)
                 warnings.append(f"{folder} no longer existed and was recreated for the results")
-            skipped = extract_changes(source, self._uploads.place(sent, "submitted.tar"), folder)
+            skipped = extract_changes(source, self._uploads.link_as(sent, "submitted.tar"), folder)
         except Exception as error:
             reason = as_job_error(error).message
             return [f"results not written back: {reason}", *self._retain(source)]

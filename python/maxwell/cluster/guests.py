@@ -14,8 +14,8 @@ from maxwell.cluster.actions import Lease
 from maxwell.cluster.checkpoints import store_checkpoint
 from maxwell.cluster.failures import as_job_error, log, log_errors
 from maxwell.cluster.files import UNREACHABLE
-from maxwell.cluster.lives import Lives
-from maxwell.cluster.told import refusal_text
+from maxwell.cluster.lives import AttemptJournal
+from maxwell.cluster.told import encode_error
 from maxwell.cluster.work import read_work
 from maxwell.errors import MaxwellError
 from maxwell.records.job_usage import JobUsage
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
-    from maxwell.serve.http.engine import Engine, Watch
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.http.engine import EngineClient, ProcessWatch
+    from maxwell.serve.uploads import UploadStore
 
-LEAVE_S: Final = 2.0
+SHUTDOWN_TIMEOUT_S: Final = 2.0
 _HELD_PPM: Final = 1
 """A bid too low to win CPU time, used to pause a job."""
-_MISTAKES: Final = ("MX10", "MX11", "MX12", "MX15")
+_PERMANENT_ERRORS: Final = ("MX10", "MX11", "MX12", "MX15")
 """Prefixes of error codes that would recur on every node."""
 
-_POOR: Final = "MX1301"
+_INSUFFICIENT_FUNDS: Final = "MX1301"
 """Insufficient funds. On a job's home node, this error is returned to the submitter."""
-_BUSY: Final = (_POOR, "MX2005", "MX2007")
+_BUSY: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
 """Codes of conditions that a queued job waits out: no funds, name in use, admission paused."""
 START_RETRY_S: Final = 600.0
 """A job that this node cannot prepare is retried for at most this long."""
@@ -47,7 +47,7 @@ _submission: Final = msgspec.json.Decoder(api.Submission)
 _encode: Final = msgspec.json.Encoder().encode
 
 
-class Guests:
+class LocalJobs:
     """Starts, monitors and stops the jobs assigned to this node.
 
     Active attempts are journaled to the file `lives`, so that a restarted API process can adopt
@@ -57,9 +57,9 @@ class Guests:
     def __init__(
         self,
         member: Member,
-        engine: Engine,
+        engine: EngineClient,
         *,
-        uploads: Uploads,
+        uploads: UploadStore,
         lives: Path,
     ) -> None:
         self._member = member
@@ -77,56 +77,56 @@ class Guests:
         """Jobs that may have a working directory on this node."""
         self._failing_since_s: dict[str, float] = {}
         """When this node first failed to prepare each job, by job ID."""
-        self._lives = Lives(lives)
-        self.read: dict[str, verbs.Submit] = {}
+        self._attempts = AttemptJournal(lives)
+        self.parsed: dict[str, verbs.Submit] = {}
         """Parsed submissions in progress, cached by job ID."""
-        self.unwanted: set[str] = set()
+        self.killed: set[str] = set()
         """Names of killed jobs, which must not restart."""
-        engine.on_checkpoint = lambda sent: self._do(store_checkpoint(member, engine, sent))
+        engine.on_checkpoint = lambda sent: self._spawn(store_checkpoint(member, engine, sent))
 
     def adopt(self) -> None:
         """Reattaches to attempts started before the API process restarted."""
-        for name, (job, fence) in self._lives.known.items():
+        for name, (job, fence) in self._attempts.active.items():
             self._core.adopt(name, job, fence)
             self._unpacked.add(name)
-            self._do(self._supervise(name, fence, self._find(name, fence)))
+            self._spawn(self._supervise(name, fence, self._find(name, fence)))
 
     async def _find(self, name: str, fence: int) -> None:
         try:
             watch = await self._engine.watch(name)
         except MaxwellError:
             await self._clean_up(name, fence)
-            self._core.ended(name, fence, "", is_lost=True)
+            self._core.on_exited(name, fence, "", is_lost=True)
             return
         await self._follow(name, fence, watch)
 
     def start(self, row: JobRow) -> None:
         """Starts a job, or reattaches if it is already running."""
-        self._do(self._supervise(row.name, row.fence, self._run(row)))
+        self._spawn(self._supervise(row.name, row.fence, self._run(row)))
 
     def stop(self, name: str, fence: int, reason: str) -> None:
         """Stops a job's local process in the background."""
-        self._do(self._end(name, fence, reason))
+        self._spawn(self._end(name, fence, reason))
 
     def lease(self, lease: Lease) -> None:
         """Sends the lease deadline to the cells, which pause jobs if it is not renewed."""
         if lease.until_ms != self._leased.until_ms:
             self._leased = lease
-            self._do(self._tell(verbs.Lease(lease.epoch, lease.until_ms)))
+            self._spawn(self._send(verbs.Lease(lease.epoch, lease.until_ms)))
 
     def renew(self, name: str, epoch: int) -> None:
         """Resumes a job that this node reclaimed after its lease expired."""
-        self._do(self._tell(verbs.Renew(name, epoch)))
+        self._spawn(self._send(verbs.Renew(name, epoch)))
 
     def freeze(self, name: str) -> None:
         """Pauses a job because the node is too hot."""
         self._frozen.add(name)
-        self._do(self._rebid(name))
+        self._spawn(self._rebid(name))
 
     def thaw(self, name: str) -> None:
         """Resumes a job that was paused for cooling."""
         self._frozen.discard(name)
-        self._do(self._rebid(name))
+        self._spawn(self._rebid(name))
 
     def is_frozen(self, name: str) -> bool:
         """Returns whether a job is paused for cooling."""
@@ -135,12 +135,12 @@ class Guests:
     async def close(self) -> None:
         """Waits briefly for job cleanup at shutdown, then closes the attempt journal."""
         if self._tasks:
-            _, late = await asyncio.wait(self._tasks, timeout=LEAVE_S)
+            _, late = await asyncio.wait(self._tasks, timeout=SHUTDOWN_TIMEOUT_S)
             for task in late:
                 task.cancel()
-        self._lives.close()
+        self._attempts.close()
 
-    def _do(self, work: Awaitable[None]) -> None:
+    def _spawn(self, work: Awaitable[None]) -> None:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -152,10 +152,10 @@ class Guests:
         except Exception as cause:
             error = as_job_error(cause)
             with log_errors(f"stopping job {name}"):
-                if name in self._lives.known:
+                if name in self._attempts.active:
                     await self._end(name, fence, error.message)
             await self._clean_up(name, fence)
-            self._core.ended(name, fence, refusal_text(error), is_final=True)
+            self._core.on_exited(name, fence, encode_error(error), is_final=True)
         finally:
             self._member.wake()
 
@@ -166,9 +166,9 @@ class Guests:
         self._bids[name] = bid if isinstance(bid, int) else None
         try:
             if row.state == "running":
-                known = await self._engine.ask(verbs.Look(all=True), verbs.Processes)
+                known = await self._engine.request(verbs.ListProcesses(all=True), verbs.ProcessList)
                 if all(process.pid != row.pid for process in known.processes):
-                    self._core.ended(name, fence, "", is_lost=True)
+                    self._core.on_exited(name, fence, "", is_lost=True)
                     return
                 watch = await self._engine.watch(name)
             else:
@@ -178,7 +178,7 @@ class Guests:
                 error = as_job_error(cause)
                 is_final = not self._should_retry(row, error)
                 await self._clean_up(name, fence)
-                self._core.refused(name, fence, refusal_text(error), is_final=is_final)
+                self._core.on_start_failed(name, fence, encode_error(error), is_final=is_final)
         else:
             self._failing_since_s.pop(row.id, None)
             await self._follow(name, fence, watch)
@@ -186,7 +186,9 @@ class Guests:
     def _should_retry(self, row: JobRow, error: MaxwellError) -> bool:
         """Returns whether a job that failed to start may still start later or on another node."""
         is_first = row.node == row.home and row.fence == 1
-        if error.code.startswith(_MISTAKES) or (is_first and error.code == _POOR):
+        if error.code.startswith(_PERMANENT_ERRORS) or (
+            is_first and error.code == _INSUFFICIENT_FUNDS
+        ):
             return False
         if error.code in _BUSY:
             return True
@@ -202,18 +204,20 @@ class Guests:
         available = {node.name for node in self._core.nodes.values() if node.state == "up"}
         return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
 
-    async def _begin(self, row: JobRow, work: api.Submission) -> Watch:
+    async def _begin(self, row: JobRow, work: api.Submission) -> ProcessWatch:
         """Fetches a job's files, starts an attempt and returns a watch on its process."""
         await self._member.files.get(work.files.values())
-        terms = _terms(row, work)
+        terms = _process_settings(row, work)
         if row.folder:
             await self._member.files.get([row.folder], verify=True)
             unpack = self._member.folders.unpack
-            folder = await asyncio.to_thread(unpack, row.folder, _place(row.name, row.fence))
+            folder = await asyncio.to_thread(
+                unpack, row.folder, _directory_name(row.name, row.fence)
+            )
             self._unpacked.add(row.name)
             terms["folder"] = str(folder)
-        self._lives.note(row.name, row.id, row.fence)
-        read = self.read.get(row.id)
+        self._attempts.record_start(row.name, row.id, row.fence)
+        read = self.parsed.get(row.id)
         if read is None or row.node != row.home or row.folder:
             read = await read_work(replace(work, process=terms), self._uploads)
         process = replace(read.processes[0], name=row.name, restart="never")
@@ -222,50 +226,52 @@ class Guests:
         verb = replace(verb, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
         return await self._engine.submit(verb)
 
-    async def _follow(self, name: str, fence: int, watch: Watch) -> None:
+    async def _follow(self, name: str, fence: int, watch: ProcessWatch) -> None:
         """Waits for an attempt to exit, then saves its results, bills it and cleans up."""
-        self._core.began(name, fence, watch.process.pid)
+        self._core.on_started(name, fence, watch.process.pid)
         self._member.wake()
         if (name, fence) in self._stopping:
             await self._end(name, fence, "its job is another node's by now")
         try:
             while not watch.has_ended:
-                await watch.news()
+                await watch.wait_for_update()
         except MaxwellError:
             return  # The engine stopped; the outcome is reported after it restarts.
         finally:
-            self._engine.leave(watch)
+            self._engine.unwatch(watch)
         process = watch.process
         # After a restart, the job's row is needed to save its results.
         await self._member.until(lambda: self._member.is_connected or name in self._core.jobs)
         row = self._core.jobs.get(name)
         if row is not None and row.fence == fence:
             if row.folder:
-                await self._keep_folder(row)
+                await self._save_directory(row)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.money.bill(row, process.paid_credits)
-        is_lost = process.outcome == "lost" or process.reason == verbs.STOPPED
+        is_lost = process.outcome == "lost" or process.reason == verbs.SHUTDOWN_REASON
         await self._clean_up(name, fence)
-        is_final = name in self.unwanted or process.limit_reached
-        self.unwanted.discard(name)
+        is_final = name in self.killed or process.limit_reached
+        self.killed.discard(name)
         ending, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
-        self._core.ended(name, fence, ending, is_lost=is_lost, is_final=is_final, usage=usage)
+        self._core.on_exited(name, fence, ending, is_lost=is_lost, is_final=is_final, usage=usage)
 
     async def _clean_up(self, name: str, fence: int) -> None:
         """Removes the working directory and the local records of an attempt."""
         with log_errors(f"cleaning up job {name}"):
             if name in self._unpacked:
                 self._unpacked.discard(name)
-                await asyncio.to_thread(self._member.folders.drop, _place(name, fence))
+                await asyncio.to_thread(self._member.folders.drop, _directory_name(name, fence))
             self._bids.pop(name, None)
             self._frozen.discard(name)
             self._stopping.discard((name, fence))
-            self._lives.forget(name)
+            self._attempts.record_exit(name)
 
-    async def _keep_folder(self, row: JobRow) -> None:
+    async def _save_directory(self, row: JobRow) -> None:
         """Saves a job's directory for its next attempt, and copies it to the job's home node."""
         self._unpacked.add(row.name)
-        saved = await asyncio.to_thread(self._member.folders.save, _place(row.name, row.fence))
+        saved = await asyncio.to_thread(
+            self._member.folders.save, _directory_name(row.name, row.fence)
+        )
         self._member.files.warn(row, saved.warnings)
         if saved.digest:
             self._core.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
@@ -276,24 +282,24 @@ class Guests:
         """Asks the engine to kill an attempt; `_follow` handles the exit."""
         self._stopping.add((name, fence))  # The attempt may not have started yet.
         with suppress(MaxwellError):
-            await self._engine.ask(verbs.End(name, reason), verbs.Processes)
+            await self._engine.request(verbs.Kill(name, reason), verbs.ProcessList)
 
-    async def _tell(self, verb: verbs.Lease | verbs.Renew) -> None:
+    async def _send(self, verb: verbs.Lease | verbs.Renew) -> None:
         with suppress(MaxwellError):  # The process or engine has exited.
-            await self._engine.ask(verb, verbs.Done)
+            await self._engine.request(verb, verbs.Done)
 
     async def _rebid(self, name: str) -> None:
         bid_ppm = _HELD_PPM if self.is_frozen(name) else self._bids.get(name)
         with suppress(MaxwellError):  # The process has exited.
-            await self._engine.ask(verbs.Rebid(name, bid_ppm=bid_ppm), verbs.Processes)
+            await self._engine.request(verbs.Rebid(name, bid_ppm=bid_ppm), verbs.ProcessList)
 
 
-def _place(name: str, fence: int) -> str:
+def _directory_name(name: str, fence: int) -> str:
     """Returns the name of an attempt's working directory."""
     return f"{name}.{fence}"
 
 
-def _terms(row: JobRow, work: api.Submission) -> dict[str, object]:
+def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:
     """Returns a job's local process settings. The cluster handles restarts itself."""
     terms = {**(work.process or {}), "name": row.name}
     terms.pop("restart", None)

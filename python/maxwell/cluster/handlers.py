@@ -9,19 +9,19 @@ import msgspec
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from maxwell.cluster.elsewhere import LOOK_S
-from maxwell.cluster.ending import Ending
-from maxwell.cluster.funding import Funding
+from maxwell.cluster.elsewhere import PEER_TIMEOUT_S
+from maxwell.cluster.ending import JobKiller
+from maxwell.cluster.funding import JobFunding
 from maxwell.cluster.records import NODES
-from maxwell.cluster.submitting import Submitting
-from maxwell.cluster.told import failure_of, process_of, standing_of
-from maxwell.cluster.whereabouts import GONE, Whereabouts
+from maxwell.cluster.submitting import SubmissionRouter
+from maxwell.cluster.told import describe_status, failure_of, process_of
+from maxwell.cluster.whereabouts import GONE, JobLocator
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.serve import api, verbs
-from maxwell.serve.http.answers import JSON_TYPE, Stream, encode, json_answer
-from maxwell.serve.http.asked import read_gift, read_record
+from maxwell.serve.http.answers import JSON_TYPE, ClosingStreamingResponse, encode, json_response
+from maxwell.serve.http.asked import read_funding, read_json_body
 from maxwell.serve.http.handlers import Handlers
-from maxwell.serve.http.holders import SHOWN
+from maxwell.serve.http.holders import REQUEST_GRANT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.member import Member
     from maxwell.cluster.rows import JobRow
-    from maxwell.serve.http.engine import Engine
+    from maxwell.serve.http.engine import EngineClient
     from maxwell.serve.http.history import History
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 _processes: Final = msgspec.json.Decoder(list[api.Process])
 _process: Final = msgspec.json.Decoder(api.Process)
@@ -44,49 +44,56 @@ class LocalHandlers(Handlers):
 
     name = ""
 
-    async def _one(self, verb: verbs.Find | verbs.End | verbs.Give | verbs.Rebid) -> Response:
-        found = (await self._engine.ask(verb, verbs.Processes)).processes[0]
-        return json_answer(replace(found, node=self.name))
+    async def _process_response(
+        self, verb: verbs.GetProcess | verbs.Kill | verbs.Give | verbs.Rebid
+    ) -> Response:
+        found = (await self._engine.request(verb, verbs.ProcessList)).processes[0]
+        return json_response(replace(found, node=self.name))
 
 
 class ClusterHandlers(LocalHandlers):
     """Serves client requests for the whole cluster, forwarding to peers as needed."""
 
     def __init__(
-        self, engine: Engine, history: History, logs: Path, uploads: Uploads, member: Member
+        self,
+        engine: EngineClient,
+        history: History,
+        logs: Path,
+        uploads: UploadStore,
+        member: Member,
     ) -> None:
         super().__init__(engine, history, logs, uploads)
         self._member = member
-        self._where = Whereabouts(member, engine)
-        self._submitting = Submitting(member, uploads, self._where.elsewhere, super().take)
-        self.ending: Final = Ending(member, self._one)
-        self.funding: Final = Funding(member, engine)
+        self._where = JobLocator(member, engine)
+        self._submitting = SubmissionRouter(member, uploads, self._where.elsewhere, super().take)
+        self.ending: Final = JobKiller(member, self._process_response)
+        self.funding: Final = JobFunding(member, engine)
         self.name = member.name
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs a pinned submission locally."""
-        if SHOWN.get() or not self._member.is_connected:
+        if REQUEST_GRANT.get() or not self._member.is_connected:
             return await super().take(submission)
-        return await self._submitting.take(submission)
+        return await self._submitting.submit(submission)
 
     # Process endpoints.
 
     async def processes(self, request: Request) -> Response:
         """Lists processes on all nodes, and jobs awaiting placement."""
-        everyone = request.query_params.get("all") in ("1", "true")
+        include_exited = request.query_params.get("all") in ("1", "true")
         others = self._where.elsewhere.nodes
         answers = await asyncio.gather(*(self._list(node, request.url.query) for node in others))
-        own = await self._engine.ask(verbs.Look(all=everyone), verbs.Processes)
+        own = await self._engine.request(verbs.ListProcesses(all=include_exited), verbs.ProcessList)
         listed = [(self.name, own.processes), *zip(others, answers, strict=True)]
         found: list[api.Process] = []
         for node, processes in listed:
             found += [self._as_paid(p, node) for p in processes if self._is_shown(p, node)]
         shown = {process.name for process in found}
         for row in self._member.jobs.values():
-            if row.name not in shown and (everyone or row.state != "ended"):
+            if row.name not in shown and (include_exited or row.state != "ended"):
                 found.append(process_of(row, is_lost=self._where.is_lost(row)))
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
-        return json_answer(found)
+        return json_response(found)
 
     def _as_paid(self, process: api.Process, node: str) -> api.Process:
         """Adds the node name, and a job's paying account and warnings, to a process record."""
@@ -96,9 +103,11 @@ class ClusterHandlers(LocalHandlers):
             return replace(process, node=node, account=row.account, warnings=warnings)
         return replace(process, node=node)
 
-    async def _one(self, verb: verbs.Find | verbs.End | verbs.Give | verbs.Rebid) -> Response:
-        found = (await self._engine.ask(verb, verbs.Processes)).processes[0]
-        return json_answer(self._as_paid(found, self.name))
+    async def _process_response(
+        self, verb: verbs.GetProcess | verbs.Kill | verbs.Give | verbs.Rebid
+    ) -> Response:
+        found = (await self._engine.request(verb, verbs.ProcessList)).processes[0]
+        return json_response(self._as_paid(found, self.name))
 
     def _is_shown(self, process: api.Process, node: str) -> bool:
         """Returns False for exited attempts that a newer attempt has superseded."""
@@ -109,28 +118,28 @@ class ClusterHandlers(LocalHandlers):
     async def _list(self, node: str, query: str) -> list[api.Process]:
         try:
             path = f"{api.API}/processes{'?' if query else ''}{query}"
-            head = await self._member.relay.ask(node, "GET", path, within_s=LOOK_S)
+            head = await self._member.relay.request(node, "GET", path, within_s=PEER_TIMEOUT_S)
         except MaxwellError:
             return []
         return _processes.decode(head.body)
 
     async def process(self, request: Request) -> Response:
         """Returns the status of a process on any node."""
-        row = await self._where.away(request)
+        row = await self._where.remote_job(request)
         if row is None:
-            return await self._where.at_its_node(request, super().process)
+            return await self._where.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._where.is_lost(row):
-            return json_answer(process_of(row, is_lost=self._where.is_lost(row)))
+            return json_response(process_of(row, is_lost=self._where.is_lost(row)))
         if row.state == "ended" and row.ending:
-            return json_answer(process_of(row))
-        answer = await self._where.ask(row.node, request)
-        return json_answer(self._as_paid(_process.decode(bytes(answer.body)), row.node))
+            return json_response(process_of(row))
+        answer = await self._where.forward(row.node, request)
+        return json_response(self._as_paid(_process.decode(bytes(answer.body)), row.node))
 
     async def wait(self, request: Request) -> Response:
         """Waits for a process on any node to exit without restarting, and returns its status."""
         row = await self._where.job(request)
         if row is None:
-            return await self._where.at_its_node(request, super().wait)
+            return await self._where.route_to_owner(request, super().wait)
 
         async def ending() -> AsyncIterator[bytes]:
             await self._member.until(lambda: self._has_ended(row) or self._is_stranded(row))
@@ -140,7 +149,7 @@ class ClusterHandlers(LocalHandlers):
                 ending = replace(ending, state="dead", outcome="lost", reason=GONE)
             yield encode(ending)
 
-        return Stream(ending(), JSON_TYPE, lambda: None)
+        return ClosingStreamingResponse(ending(), JSON_TYPE, lambda: None)
 
     def _has_ended(self, row: JobRow) -> bool:
         found = self._member.jobs.get(row.name)
@@ -156,31 +165,33 @@ class ClusterHandlers(LocalHandlers):
 
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""
-        row = await self._where.away(request)
+        row = await self._where.remote_job(request)
         if row is None:
-            return await self._where.at_its_node(request, super().why)
+            return await self._where.route_to_owner(request, super().why)
         if failure := failure_of(row):
             return Response(f"{row.name} failed: {failure}\n", media_type="text/plain")
         is_lost = self._where.is_lost(row)
         if is_lost or row.state in ("waiting", "reserved"):
-            return Response(standing_of(row, is_lost=is_lost), media_type="text/plain")
-        return await self._where.ask(row.node, request)
+            return Response(describe_status(row, is_lost=is_lost), media_type="text/plain")
+        return await self._where.forward(row.node, request)
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's output, which is empty if it has not started."""
-        row = await self._where.away(request)
+        row = await self._where.remote_job(request)
         if row is not None and not row.pid:
             if request.query_params.get("follow") in ("1", "true"):
                 begun = row
                 await self._member.until(lambda: self._has_begun(begun))
-            row = await self._where.away(request)
+            row = await self._where.remote_job(request)
             if row is not None and not row.pid:
                 return Response(b"", media_type=api.LOGS_TYPE)
         if row is None:
-            return await self._where.at_its_node(request, super().logs)
+            return await self._where.route_to_owner(request, super().logs)
         path = f"{request.url.path}?{request.url.query}"
-        head, pieces = await self._member.relay.stream(row.node, path)
-        return Stream(self._where.while_up(row.node, pieces), head.kind, lambda: None)
+        head, chunks = await self._member.relay.stream(row.node, path)
+        return ClosingStreamingResponse(
+            self._where.while_up(row.node, chunks), head.kind, lambda: None
+        )
 
     def _has_begun(self, row: JobRow) -> bool:
         found = self._member.jobs.get(row.name)
@@ -190,19 +201,19 @@ class ClusterHandlers(LocalHandlers):
         """Kills a process on any node."""
         row = await self._where.job(request)
         if row is None or (row.state == "ended" and row.node == self._member.name):
-            return await self._where.at_its_node(request, super().kill)
-        reason = (await read_record(request, api.Kill)).reason
-        return await self.ending.end(row, reason)
+            return await self._where.route_to_owner(request, super().kill)
+        reason = (await read_json_body(request, api.Kill)).reason
+        return await self.ending.kill(row, reason)
 
     async def fund(self, request: Request) -> Response:
         """Tops up a process from its account on its home node."""
         row = await self._where.job(request)
         if row is not None:
-            asked = read_gift(await read_record(request, api.Fund), row.name)
-            found = await self.funding.fund(row, asked.credits)
-            return json_answer(self._as_paid(found, row.node))
+            requested = read_funding(await read_json_body(request, api.Fund), row.name)
+            found = await self.funding.fund(row, requested.credits)
+            return json_response(self._as_paid(found, row.node))
         name: str = request.path_params["name"]
-        is_own = SHOWN.get() or await self._where.own(name) is not None
+        is_own = REQUEST_GRANT.get() or await self._where.local_process(name) is not None
         found = None if is_own else await self._where.elsewhere.find(name)
         if found is None:
             return await super().fund(request)
@@ -213,10 +224,10 @@ class ClusterHandlers(LocalHandlers):
 
     async def bid(self, request: Request) -> Response:
         """Changes the bid of a process on any node."""
-        row = await self._where.away(request)
+        row = await self._where.remote_job(request)
         if row is None:
-            return await self._where.at_its_node(request, super().bid)
-        return await self._where.ask(row.node, request)
+            return await self._where.route_to_owner(request, super().bid)
+        return await self._where.forward(row.node, request)
 
     async def page(self, request: Request) -> Response:
         """Serves the web UI with the node list enabled."""

@@ -20,27 +20,29 @@ from maxwell.errors import ConfigError, MaxwellError
 from maxwell.serve import verbs
 
 if TYPE_CHECKING:
-    from maxwell.cluster.member import Joined, Member
+    from maxwell.cluster.member import ClusterConfig, Member
     from maxwell.cluster.rows import JobRow
     from maxwell.heat.directory import Address
-    from maxwell.heat.pilot import Decision, Pilot
-    from maxwell.serve.http.engine import Engine
+    from maxwell.heat.pilot import Decision, ThermalController
+    from maxwell.serve.http.engine import EngineClient
 
-TURN_S: Final = 0.1
-LOOK_S: Final = 1.0
+CONTROL_INTERVAL_S: Final = 0.1
+POLL_INTERVAL_S: Final = 1.0
 JOB_MW: Final = 500
 """The assumed power draw of a job that has not been measured."""
 
 
-class Heat:
+class ThermalMigration:
     """Migrates jobs off an overheating node, and pauses those that cannot move."""
 
-    def __init__(self, member: Member, joined: Joined, engine: Engine, *, key: bytes) -> None:
+    def __init__(
+        self, member: Member, joined: ClusterConfig, engine: EngineClient, *, key: bytes
+    ) -> None:
         self._member = member
         self._joined = joined
         self._engine = engine
         self._key = Ed25519PrivateKey.from_private_bytes(key)
-        self._pilot: Pilot | None = None
+        self._pilot: ThermalController | None = None
         self._power_mw = 0
         self._draws: dict[str, int] = {}
         self._hosted: dict[int, str] = {}
@@ -54,12 +56,12 @@ class Heat:
         heat = self._joined.heat
         if heat is None:
             return
-        from maxwell.heat.pilot import Pilot
+        from maxwell.heat.pilot import ThermalController
 
         idle_mw = int(self._joined.idle_mw)
         full_mw = int(self._joined.full_mw)
         self._power_mw = idle_mw
-        self._pilot = pilot = Pilot(
+        self._pilot = pilot = ThermalController(
             self._key,
             shared,
             heat,
@@ -71,19 +73,19 @@ class Heat:
         )
         host, port = await pilot.serve((own_address(self._joined.url), 0))
         core = self._member.core
-        core.figures = replace(core.figures, heat_at=f"{host} {port}", pilot=pilot.node)
-        core.say()
-        looking = asyncio.ensure_future(self._look())
+        core.metrics = replace(core.metrics, heat_at=f"{host} {port}", pilot=pilot.node)
+        core.request_heartbeat()
+        looking = asyncio.ensure_future(self._poll())
         try:
             while True:
                 for decision in pilot.turn(self._member.now_ms()):
-                    self._do(decision)
+                    self._apply(decision)
                 heat, t_c = pilot.state, pilot.temperature_c
-                has_changed = heat != core.figures.heat
-                core.figures = replace(core.figures, heat=heat, temperature_c=round(t_c, 1))
+                has_changed = heat != core.metrics.heat
+                core.metrics = replace(core.metrics, heat=heat, temperature_c=round(t_c, 1))
                 if has_changed:
-                    core.say()  # Publish now, so that peers stop sending jobs to a hot node.
-                await asyncio.sleep(TURN_S)
+                    core.request_heartbeat()  # Peers must stop sending jobs to a hot node.
+                await asyncio.sleep(CONTROL_INTERVAL_S)
         finally:
             looking.cancel()
             await pilot.close()
@@ -99,27 +101,29 @@ class Heat:
         Raises:
             ConfigError: MX1000 if the node has no simulated sensor.
         """
-        part = None if self._pilot is None else self._pilot.sensor.part
+        part = None if self._pilot is None else self._pilot.sensor.simulated_cpu
         if part is None:
             raise ConfigError(
                 "this node has no simulated sensor",
                 hint='`[heat]` with `sensor = "simulated"` in its file gives it one',
             )
-        part.lose_fan()
+        part.fail_fan()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Periodically updates the thermal controller with local jobs and peer addresses."""
         while True:
             with suppress(MaxwellError):
-                node = (await self._engine.ask(verbs.About(), verbs.NodeInfo)).node
+                node = (await self._engine.request(verbs.GetNode(), verbs.NodeInfo)).node
                 self._power_mw = node.power_mw
-                found = await self._engine.ask(verbs.Look(), verbs.Processes)
-                self._count({process.name: process.power_mw for process in found.processes})
-                if self._member.core.figures.heat == "asleep":
-                    self.send_rest()
-            await asyncio.sleep(LOOK_S)
+                found = await self._engine.request(verbs.ListProcesses(), verbs.ProcessList)
+                self._update_controller(
+                    {process.name: process.power_mw for process in found.processes}
+                )
+                if self._member.core.metrics.heat == "asleep":
+                    self.migrate_remaining()
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    def send_rest(self) -> None:
+    def migrate_remaining(self) -> None:
         """Migrates a sleeping node's remaining jobs, which are too small to need a reservation."""
         core = self._member.core
         for name, guest in core.guests.items():
@@ -131,7 +135,7 @@ class Heat:
                 core.move(name, target)
         self._member.wake()
 
-    def _count(self, power_mw: dict[str, int]) -> None:
+    def _update_controller(self, power_mw: dict[str, int]) -> None:
         pilot, core = self._pilot, self._member.core
         assert pilot is not None
         hosted: dict[int, str] = {}
@@ -141,7 +145,7 @@ class Heat:
                 continue
             if not self._member.guests.is_frozen(name) and core.holds(self._member.now_ms()):
                 self._draws[name] = power_mw[name] or self._draws.get(name, JOB_MW)
-            number = number_of(row)
+            number = thermal_job_id(row)
             hosted[number] = name
             pilot.host(
                 number,
@@ -154,9 +158,9 @@ class Heat:
             pilot.drop(number)
         self._hosted = hosted
         others = [node.heat_at for node in core.nodes.values() if node.heat_at]
-        pilot.meet(*(_address(text) for text in others if text != core.figures.heat_at))
+        pilot.meet(*(_address(text) for text in others if text != core.metrics.heat_at))
 
-    def _do(self, decision: Decision) -> None:
+    def _apply(self, decision: Decision) -> None:
         name = self._hosted.get(decision.job)
         if name is None:
             return
@@ -174,7 +178,7 @@ class Heat:
                 self._member.guests.thaw(name)
 
 
-def number_of(row: JobRow) -> int:
+def thermal_job_id(row: JobRow) -> int:
     """Returns the numeric job ID used by thermal controllers."""
     return int.from_bytes(hashlib.blake2b(row.id.encode(), digest_size=8).digest(), "little")
 

@@ -8,34 +8,39 @@ from typing import TYPE_CHECKING, Final
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.cluster.files import PATH, Wanted, read_blocks
+from maxwell.cluster.files import PATH, ReplicationRequest, read_blocks
 from maxwell.cluster.money import Bill
 from maxwell.cluster.records import NODES, Drain
-from maxwell.cluster.rows import Gift
+from maxwell.cluster.rows import TopUp
 from maxwell.errors import NodeError
 from maxwell.serve import api
-from maxwell.serve.http.answers import Stream, json_answer
-from maxwell.serve.http.asked import read_record
+from maxwell.serve.http.answers import ClosingStreamingResponse, json_response
+from maxwell.serve.http.asked import read_json_body
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from starlette.requests import Request
 
-    from maxwell.cluster.ending import Ending
-    from maxwell.cluster.funding import Funding
+    from maxwell.cluster.ending import JobKiller
+    from maxwell.cluster.funding import JobFunding
     from maxwell.cluster.member import Member
-    from maxwell.cluster.nodes import Nodes
-    from maxwell.serve.uploads import Uploads
+    from maxwell.cluster.nodes import NodeHandlers
+    from maxwell.serve.uploads import UploadStore
 
 _FILE_TYPE: Final = "application/octet-stream"
 
 
-class Inner:
+class PeerHandlers:
     """Handles requests from peer nodes."""
 
     def __init__(
-        self, member: Member, ending: Ending, funding: Funding, nodes: Nodes, uploads: Uploads
+        self,
+        member: Member,
+        ending: JobKiller,
+        funding: JobFunding,
+        nodes: NodeHandlers,
+        uploads: UploadStore,
     ) -> None:
         self._member, self._uploads = member, uploads
         self._ending, self._funding, self._nodes = ending, funding, nodes
@@ -58,7 +63,7 @@ class Inner:
 
     async def pay(self, request: Request) -> Response:
         """Pays for a remote attempt of a job that was submitted to this node."""
-        await self._member.money.pay(await read_record(request, Bill))
+        await self._member.money.pay(await read_json_body(request, Bill))
         return Response(status_code=204)
 
     async def job(self, request: Request) -> Response:
@@ -67,27 +72,27 @@ class Inner:
         row = core.jobs.get(request.path_params["name"])
         if row is None:
             raise NodeError("there is no such job", code="MX2002")
-        return json_answer(core.begun(row))
+        return json_response(core.with_local_state(row))
 
     async def kill(self, request: Request) -> Response:
         """Kills a local job and prevents its restart."""
         name = request.path_params["name"]
-        reason = (await read_record(request, api.Kill)).reason
-        return await self._ending.end_here(name, reason)
+        reason = (await read_json_body(request, api.Kill)).reason
+        return await self._ending.kill_local(name, reason)
 
     async def fund(self, request: Request) -> Response:
         """Tops up a job that was submitted to this node, wherever it runs."""
         name = request.path_params["name"]
-        gift = await read_record(request, Gift)
+        top_up = await read_json_body(request, TopUp)
         row = self._member.core.jobs.get(name)
         if row is None:
             raise NodeError("there is no such job", code="MX2002")
-        return json_answer(await self._funding.fund(row, gift.credits))
+        return json_response(await self._funding.fund(row, top_up.credits))
 
     async def give(self, request: Request) -> Response:
         """Credits a top-up to a job running on this node."""
         name = request.path_params["name"]
-        return json_answer(await self._funding.give(name, await read_record(request, Gift)))
+        return json_response(await self._funding.give(name, await read_json_body(request, TopUp)))
 
     async def size(self, request: Request) -> Response:
         """Returns the size of a stored file in bytes."""
@@ -99,17 +104,17 @@ class Inner:
     async def file(self, request: Request) -> Response:
         """Streams a stored file by digest."""
         digest = request.path_params["digest"]
-        path: Path = await asyncio.to_thread(self._uploads.place, digest, "")
-        return Stream(read_blocks(path), _FILE_TYPE, lambda: None)
+        path: Path = await asyncio.to_thread(self._uploads.link_as, digest, "")
+        return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
 
     async def get(self, request: Request) -> Response:
         """Replicates files to this node, so that they survive the loss of their source."""
-        await self._member.files.get((await read_record(request, Wanted)).digests)
+        await self._member.files.get((await read_json_body(request, ReplicationRequest)).digests)
         return Response(status_code=204)
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining this node."""
-        return self._nodes.drain_here(is_on=(await read_record(request, Drain)).on)
+        return self._nodes.drain_here(is_on=(await read_json_body(request, Drain)).on)
 
     async def lose_fan(self, request: Request) -> Response:
         """Simulates a fan failure on this node."""

@@ -29,20 +29,20 @@ STREAM: Final = f"KV_{BUCKET}"
 SUBJECTS: Final = f"$KV.{BUCKET}."
 KEY: Final = "heat.key"
 KEY_BYTES: Final = 32
-ANSWER_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 PING_S: Final = 2
 PINGS: Final = 2
 """Unanswered pings before failover. A crashed host does not close its connections."""
-AGAIN_S: Final = 2
+RECONNECT_TIMEOUT_S: Final = 2
 """Reconnect timeout per server. Failover takes 3 × 2 s + 2 s, within the 16 s or more left on the
 lease.
 """
 REPLICAS: Final = 3
 ROW_BYTES_MAX: Final = 512 << 10
 """A job's row includes its arguments and environment. The NATS message limit is 1 MiB."""
-_GONE_S: Final = 300.0
+_CONSUMER_TTL_S: Final = 300.0
 """The server deletes a consumer that is inactive for this long."""
-SILENT_S: Final = 4.0
+STALL_CHECK_S: Final = 4.0
 """Interval between checks for a stalled watch."""
 _WRONG_REVISION: Final = (10071, 10164)
 """Revision conflict codes. Clustered servers return the second during a concurrent write."""
@@ -115,18 +115,18 @@ def key_of(kind: str, name: str) -> str:
     return f"{kind}.{name.replace('.', '=')}"
 
 
-class Rows:
+class ClusterStore:
     """Writes and watches node and job rows in JetStream.
 
     Args:
         client: a connected NATS client.
         on_node: called with each node row and its revision.
         on_job: called with each job's name, row (None if deleted) and revision.
-        on_back: called when JetStream has lost acknowledged writes.
+        on_rollback: called when JetStream has lost acknowledged writes.
         on_synced: called when the initial sync completes.
 
     Attributes:
-        heard: the latest revision received; rows arrive in revision order.
+        last_revision: the latest revision received; rows arrive in revision order.
         is_synced: whether the initial sync has completed.
     """
 
@@ -135,17 +135,17 @@ class Rows:
         client: Client,
         on_node: Callable[[NodeRow, int], None],
         on_job: Callable[[str, JobRow | None, int], None],
-        on_back: Callable[[], None] = lambda: None,
+        on_rollback: Callable[[], None] = lambda: None,
         on_synced: Callable[[], None] = lambda: None,
     ) -> None:
         self._client = client
-        self._js = client.jetstream(timeout=ANSWER_S)
-        self._on_node, self._on_job, self._on_back = on_node, on_job, on_back
+        self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
+        self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
         self._on_synced = on_synced
         self._messages = 0
-        self.heard = 0
+        self.last_revision = 0
         self.is_synced = False
-        self._is_over = False
+        self._is_closed = False
 
     async def open(self) -> None:
         """Creates the stream if missing, with three replicas if enough servers exist."""
@@ -210,37 +210,37 @@ class Rows:
 
     def close(self) -> None:
         """Tells `listen` to exit, because the NATS client can swallow a cancellation."""
-        self._is_over = True
+        self._is_closed = True
 
     async def listen(self) -> None:
         """Loads all rows, then watches for changes until `close` is called."""
-        while not self._is_over:
+        while not self._is_closed:
             try:
                 await self.open()
                 await self._check_last()
                 subscription = await self._js.subscribe(
                     f"{SUBJECTS}>",
                     stream=STREAM,
-                    cb=self._take,
+                    cb=self._on_message,
                     ordered_consumer=True,
                     deliver_policy=DeliverPolicy.LAST_PER_SUBJECT,
-                    inactive_threshold=_GONE_S,
+                    inactive_threshold=_CONSUMER_TTL_S,
                 )
                 try:
                     info = await subscription.consumer_info()
                     if not (info.num_pending or info.delivered.consumer_seq):
                         self._end_sync()  # The stream is empty.
-                    await self._follow()
+                    await self._monitor_watch()
                 finally:
                     await subscription.unsubscribe()
             except (TimeoutError, NatsError):
                 await asyncio.sleep(1)
 
-    async def _take(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
+    async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
         """Handles a row update from the watch."""
         self._messages += 1
         meta = message.metadata
-        self._hear(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
+        self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
         if not (self.is_synced or meta.num_pending):
             self._end_sync()
 
@@ -248,32 +248,32 @@ class Rows:
         self.is_synced = True
         self._on_synced()
 
-    async def _follow(self) -> None:
+    async def _monitor_watch(self) -> None:
         """Monitors the watch and returns if it stalls."""
         is_behind = False
-        while not self._is_over:
+        while not self._is_closed:
             messages = self._messages
-            await asyncio.sleep(SILENT_S)
+            await asyncio.sleep(STALL_CHECK_S)
             if self._messages > messages:
                 is_behind = False
                 continue
             # A consumer can disappear silently when its server fails.
             last = await self._check_last()
-            if last > self.heard and is_behind:
+            if last > self.last_revision and is_behind:
                 return
-            is_behind = last > self.heard
+            is_behind = last > self.last_revision
 
     async def _check_last(self) -> int:
         """Returns the stream's latest revision, or forces a resync if it has rolled back."""
         last: int = (await self._js.stream_info(STREAM)).state.last_seq
-        if last < self.heard:
-            self.heard = 0
-            self._on_back()
+        if last < self.last_revision:
+            self.last_revision = 0
+            self._on_rollback()
             raise NatsError  # Makes `listen` reload all rows.
         return last
 
-    def _hear(self, key: str, value: bytes | None, revision: int) -> None:
-        self.heard = max(self.heard, revision)
+    def _apply_update(self, key: str, value: bytes | None, revision: int) -> None:
+        self.last_revision = max(self.last_revision, revision)
         kind, _, name = key.partition(".")
         try:
             if kind == "node" and value:
@@ -343,7 +343,7 @@ async def connect(
         why = last[0] if last else error
         if "authorization" in f"{type(why).__name__} {why}".lower():
             raise NodeError(
-                f"the NATS server at {shown(url)} does not take this node's user and password",
+                f"the NATS server at {redact_url(url)} does not take this node's user and password",
                 code="MX2030",
                 hint="MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT says them",
             ) from error
@@ -354,7 +354,7 @@ async def connect(
     client.options |= {
         "allow_reconnect": True,
         "max_reconnect_attempts": -1,
-        "connect_timeout": AGAIN_S,
+        "connect_timeout": RECONNECT_TIMEOUT_S,
     }
     return client
 
@@ -362,13 +362,13 @@ async def connect(
 def unreachable(url: str, why: str) -> NodeError:
     """Returns the error for an unreachable NATS server, with credentials removed."""
     return NodeError(
-        f"no cluster answers at {shown(url)}: {why}",
+        f"no cluster answers at {redact_url(url)}: {why}",
         code="MX2030",
         hint="is its NATS server running, with JetStream on?",
     )
 
 
-def shown(url: str) -> str:
+def redact_url(url: str) -> str:
     """Returns server URLs with credentials removed."""
     parts = [urlsplit(server.strip()) for server in url.split(",")]
     return ",".join(f"{part.scheme}://{part.netloc.rpartition('@')[2]}" for part in parts)

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from maxwell.cluster.handlers import ClusterHandlers, LocalHandlers
-from maxwell.cluster.inner import Inner
-from maxwell.cluster.member import Joined, Member
-from maxwell.cluster.nodes import Nodes
+from maxwell.cluster.inner import PeerHandlers
+from maxwell.cluster.member import ClusterConfig, Member
+from maxwell.cluster.nodes import NodeHandlers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from starlette.routing import Route
     from starlette.types import ASGIApp
 
-    from maxwell.serve.http.engine import Engine
+    from maxwell.serve.http.engine import EngineClient
     from maxwell.serve.http.handlers import Handlers
     from maxwell.serve.http.history import History
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 
-class Part(NamedTuple):
+class ClusterService(NamedTuple):
     """The application and background task of a cluster-enabled API process."""
 
     app: ASGIApp
@@ -35,16 +35,16 @@ class Part(NamedTuple):
 
 def join(
     joined: str,
-    engine: Engine,
+    engine: EngineClient,
     history: History,
     logs: Path,
-    uploads: Uploads,
+    uploads: UploadStore,
     serve: Callable[[Handlers, list[Route]], ASGIApp],
-) -> Part:
+) -> ClusterService:
     """Builds the cluster member and its HTTP applications.
 
     Args:
-        joined: a JSON-encoded `Joined`.
+        joined: a JSON-encoded `ClusterConfig`.
         engine: the local engine client.
         history: the node's history.
         logs: the process log directory.
@@ -52,9 +52,11 @@ def join(
         serve: builds an ASGI application from handlers and extra routes.
     """
     local = LocalHandlers(engine, history, logs, uploads)
-    member = Member(msgspec.json.decode(joined, type=Joined), engine, uploads)
+    member = Member(msgspec.json.decode(joined, type=ClusterConfig), engine, uploads)
     local.name = member.name
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
-    nodes = Nodes(member)
-    inner = serve(local, Inner(member, handlers.ending, handlers.funding, nodes, uploads).routes)
-    return Part(serve(handlers, nodes.routes), member.run(inner))
+    nodes = NodeHandlers(member)
+    inner = serve(
+        local, PeerHandlers(member, handlers.ending, handlers.funding, nodes, uploads).routes
+    )
+    return ClusterService(serve(handlers, nodes.routes), member.run(inner))

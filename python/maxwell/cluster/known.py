@@ -9,13 +9,13 @@ if TYPE_CHECKING:
     from maxwell.cluster.rows import JobRow, NodeRow
     from maxwell.records.job_usage import JobUsage
 
-LEAP_MS: Final = 1_000
+CLOCK_STEP_MS_MAX: Final = 1_000
 """The most time counted between clock readings; twice the polling interval."""
 WITHDRAWN_MAX: Final = 1_000
 """Maximum withdrawn job IDs retained. The oldest is evicted first."""
 
 
-class Guest:
+class LocalAttempt:
     """A job attempt on this node.
 
     Args:
@@ -49,7 +49,7 @@ class Guest:
         return (self.id, self.fence) == (row.id, row.fence)
 
 
-class Bound(NamedTuple):
+class NameClaim(NamedTuple):
     """A name claim by a live process that is pinned to one node."""
 
     node: str
@@ -57,7 +57,7 @@ class Bound(NamedTuple):
     """The revision of the node row that first listed the name."""
 
 
-class Seen(NamedTuple):
+class ObservedRevision(NamedTuple):
     """A row's last observed revision and when it was received."""
 
     revision: int
@@ -74,7 +74,7 @@ def is_later(one: JobRow, other: JobRow | None) -> bool:
     return (one.fence, _ORDER.index(one.state)) > (other.fence, _ORDER.index(other.state))
 
 
-class Known:
+class ClusterState:
     """Caches cluster rows and tracks local attempts.
 
     Attributes:
@@ -90,15 +90,15 @@ class Known:
         self.name: Final = name
         self.nodes: dict[str, NodeRow] = {}
         self.jobs: dict[str, JobRow] = {}
-        self.guests: dict[str, Guest] = {}
+        self.guests: dict[str, LocalAttempt] = {}
         self.withdrawn: dict[str, None] = {}
-        self.bound: dict[str, Bound] = {}
-        self._node_seen: dict[str, Seen] = {}
-        self._job_seen: dict[str, Seen] = {}
-        self._failed: dict[str, Seen] = {}
+        self.bound: dict[str, NameClaim] = {}
+        self._node_seen: dict[str, ObservedRevision] = {}
+        self._job_seen: dict[str, ObservedRevision] = {}
+        self._failed: dict[str, ObservedRevision] = {}
         """Failed job writes, tracked to delay their retries."""
         self._busy: set[tuple[str, str]] = set()
-        self._look: set[str] = set()
+        self._dirty: set[str] = set()
         self._amendments: dict[str, list[Amendment]] = {}
         self._remembered: dict[str, JobRow] = {}
         """Job rows from before a JetStream rollback."""
@@ -106,15 +106,15 @@ class Known:
         self._steady_ms = 0
         """Elapsed time in which this node was awake and could receive heartbeats."""
 
-    def saw_job(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
+    def on_job_update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
         """Applies a job row update from the store; None means that the row was deleted."""
         seen = self._job_seen.get(name)
         if seen is not None and seen.revision >= revision:
             return
-        self._job_seen[name] = Seen(revision, now_ms)
+        self._job_seen[name] = ObservedRevision(revision, now_ms)
         remembered = self._remembered.get(name)
-        if remembered is not None or self._concerns(name, row):
-            self._look.add(name)
+        if remembered is not None or self._needs_reconcile(name, row):
+            self._dirty.add(name)
         if remembered is not None:
             if is_later(remembered, row):
                 return  # The newer cached row will be rewritten.
@@ -124,7 +124,7 @@ class Known:
         else:
             self.jobs[name] = row
 
-    def _concerns(self, name: str, row: JobRow | None) -> bool:
+    def _needs_reconcile(self, name: str, row: JobRow | None) -> bool:
         """Returns whether a row update needs immediate reconciliation on this node.
 
         Unfinished jobs are also scanned once a second, and a job with a write in flight is
@@ -140,7 +140,7 @@ class Known:
     @property
     def has_work(self) -> bool:
         """Whether any job is queued for reconciliation."""
-        return bool(self._look)
+        return bool(self._dirty)
 
     def revision_of(self, name: str) -> int:
         """Returns the last observed revision of a job's row."""
@@ -151,7 +151,7 @@ class Known:
         self._amendments.setdefault(name, []).append(
             lambda row: change(row) if row.id == id else row
         )
-        self._look.add(name)
+        self._dirty.add(name)
 
     def withdraw(self, id: str) -> None:  # noqa: A002
         """Cancels a job if its row appears after the submission was reported as failed."""
@@ -159,17 +159,17 @@ class Known:
         if len(self.withdrawn) > WITHDRAWN_MAX:
             del self.withdrawn[next(iter(self.withdrawn))]
 
-    def _pass(self, now_ms: int) -> int:
+    def _advance_clock(self, now_ms: int) -> int:
         """Advances elapsed time, counting a clock jump or suspend as at most one second."""
-        self._steady_ms += min(max(0, now_ms - self._clock_ms), LEAP_MS)
+        self._steady_ms += min(max(0, now_ms - self._clock_ms), CLOCK_STEP_MS_MAX)
         self._clock_ms = now_ms
         return self._steady_ms
 
-    def _note_bound(self, row: NodeRow, revision: int) -> None:
+    def _update_name_claims(self, row: NodeRow, revision: int) -> None:
         """Updates a node's name claims, releasing them all if the node is down."""
         names = {*(row.bound or ())} if row.is_up else set[str]()
         for name in [name for name, bound in self.bound.items() if bound.node == row.name]:
             if name not in names:
                 del self.bound[name]
         for name in names - self.bound.keys():
-            self.bound[name] = Bound(row.name, revision)
+            self.bound[name] = NameClaim(row.name, revision)

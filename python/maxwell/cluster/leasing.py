@@ -7,11 +7,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from maxwell.cluster.actions import Action, Lease, WriteJob, WriteNode
-from maxwell.cluster.known import Known, Seen
-from maxwell.cluster.rows import BEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
+from maxwell.cluster.known import ClusterState, ObservedRevision
+from maxwell.cluster.rows import HEARTBEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
 
 
-class Leasing(Known):
+class LeaseManager(ClusterState):
     """Renews this node's lease and fences peers whose leases have expired.
 
     Args:
@@ -20,15 +20,15 @@ class Leasing(Known):
 
     Attributes:
         epoch: the lease epoch; 0 before registration.
-        is_taken: whether another node has this name.
+        has_name_conflict: whether another node has this name.
     """
 
     def __init__(self, name: str, folder: str) -> None:
         super().__init__(name)
         self._id: Final = folder
         self.epoch = 0
-        self.is_taken = False
-        self.figures = NodeRow(name=name, id=folder, epoch=0)
+        self.has_name_conflict = False
+        self.metrics = NodeRow(name=name, id=folder, epoch=0)
         """The node metrics published with each heartbeat."""
         self.is_draining = False
         self._sent: dict[str, int] = {}
@@ -36,33 +36,33 @@ class Leasing(Known):
         self._beats: dict[tuple[int, int], int] = {}
         """Send times of unconfirmed heartbeats."""
         self._beat = 0
-        self._beat_at_ms = -BEAT_MS
+        self._beat_at_ms = -HEARTBEAT_MS
         self._lease_ms = -1
         self._heard_ms = 0
         self._fresh_ms = 0
         """When the current period of uninterrupted connectivity began."""
-        self._calm_ms = -1
+        self._recovery_until_ms = -1
         """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
-    def saw_node(self, row: NodeRow, revision: int, now_ms: int) -> None:
+    def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
         """Applies a node row update from the store."""
         seen = self._node_seen.get(row.name)
         if seen is not None and seen.revision >= revision:
             return
-        self._node_seen[row.name] = Seen(revision, self._pass(now_ms))
+        self._node_seen[row.name] = ObservedRevision(revision, self._advance_clock(now_ms))
         before = self.nodes.get(row.name)
         self.nodes[row.name] = row
-        self._note_bound(row, revision)
+        self._update_name_claims(row, revision)
         self._sent.pop(row.name, None)
         if row.name == self.name:
-            self._saw_self(row, now_ms)
+            self._on_own_update(row, now_ms)
         elif before is None or (before.state, before.epoch) != (row.state, row.epoch):
-            self._look.update(name for name, job in self.jobs.items() if job.node == row.name)
+            self._dirty.update(name for name, job in self.jobs.items() if job.node == row.name)
 
-    def _saw_self(self, row: NodeRow, now_ms: int) -> None:
+    def _on_own_update(self, row: NodeRow, now_ms: int) -> None:
         if row.id != self._id:
             # A name can be reused once its node has left or been fenced.
-            self.is_taken = row.is_up
+            self.has_name_conflict = row.is_up
             self._lease_ms = -1
             return
         sent_ms = self._beats.pop((row.epoch, row.beat), None)
@@ -70,21 +70,21 @@ class Leasing(Known):
             return
         if sent_ms + LEASE_MS > self._lease_ms:
             if now_ms >= self._lease_ms:
-                self._look.update(self.guests)
-            if self._steady_ms - self._heard_ms > 3 * BEAT_MS:
+                self._dirty.update(self.guests)
+            if self._steady_ms - self._heard_ms > 3 * HEARTBEAT_MS:
                 # Restart failure detection: the outage may have affected peers too.
                 self._fresh_ms = self._steady_ms
             self._heard_ms = self._steady_ms
             self._lease_ms = sent_ms + LEASE_MS
         self._beats = {key: at for key, at in self._beats.items() if key[0] == self.epoch}
 
-    def went_back(self, now_ms: int) -> None:
+    def on_rollback(self, now_ms: int) -> None:
         """Handles a JetStream rollback, such as a restored backup or a wiped store.
 
         Newer cached rows are rewritten, and job assignment is suspended meanwhile.
         """
         self._remembered = dict(self.jobs)
-        self._calm_ms = now_ms + LEASE_MS + MARGIN_MS
+        self._recovery_until_ms = now_ms + LEASE_MS + MARGIN_MS
         self._node_seen.clear()
         self._job_seen.clear()
         self.nodes.clear()
@@ -92,21 +92,23 @@ class Leasing(Known):
         self._busy.clear()
         self._lease_ms = -1
         self.epoch += 1
-        self._look.update(self.jobs)
+        self._dirty.update(self.jobs)
 
-    def wrote(self, action: WriteNode | WriteJob, revision: int | None, now_ms: int) -> None:
+    def on_write_result(
+        self, action: WriteNode | WriteJob, revision: int | None, now_ms: int
+    ) -> None:
         """Records a write's result. `revision` is None if rejected or unconfirmed."""
         if isinstance(action, WriteNode):
             self._busy.discard(("node", action.row.name))
             if revision is not None:
-                self.saw_node(action.row, revision, now_ms)
+                self.on_node_update(action.row, revision, now_ms)
         else:
             self._busy.discard(("job", action.row.name))
-            self._look.add(action.row.name)
+            self._dirty.add(action.row.name)
             if revision is not None:
-                self.saw_job(action.row.name, action.row, revision, now_ms)
+                self.on_job_update(action.row.name, action.row, revision, now_ms)
             else:
-                self._failed[action.row.name] = Seen(action.last, now_ms)
+                self._failed[action.row.name] = ObservedRevision(action.last, now_ms)
 
     def holds(self, now_ms: int) -> bool:
         """Returns whether this node holds a valid lease."""
@@ -117,9 +119,9 @@ class Leasing(Known):
         """The current lease epoch and deadline."""
         return Lease(self.epoch, max(0, self._lease_ms))
 
-    def say(self) -> None:
+    def request_heartbeat(self) -> None:
         """Schedules a heartbeat for the next reconciliation pass."""
-        self._beat_at_ms = -BEAT_MS
+        self._beat_at_ms = -HEARTBEAT_MS
 
     def leave(self) -> WriteNode | None:
         """Returns the write for a graceful leave, or None if this node does not own its row."""
@@ -128,15 +130,15 @@ class Leasing(Known):
             return None
         return WriteNode(replace(row, state="left", jobs=0), seen.revision)
 
-    def _keep_lease(self, now_ms: int, actions: list[Action]) -> None:
+    def _renew_lease(self, now_ms: int, actions: list[Action]) -> None:
         """Queues a heartbeat when one is due, starting a new epoch if the node was fenced."""
-        seen = self._node_seen.get(self.name, Seen(0, 0))
+        seen = self._node_seen.get(self.name, ObservedRevision(0, 0))
         row = self.nodes.get(self.name)
         is_fenced = row is None or row.id != self._id or row.epoch != self.epoch
         is_fenced = is_fenced or row is None or not row.is_up
-        if ("node", self.name) in self._busy or self.is_taken:
+        if ("node", self.name) in self._busy or self.has_name_conflict:
             return
-        if now_ms - self._beat_at_ms < (BEAT_MS // 4 if is_fenced else BEAT_MS):
+        if now_ms - self._beat_at_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
             return
         if is_fenced:
             self.epoch = max(self.epoch, 0 if row is None else row.epoch) + 1
@@ -146,7 +148,7 @@ class Leasing(Known):
         self._beats[self.epoch, self._beat] = now_ms
         state = "draining" if self.is_draining else "up"
         jobs = sum(guest.state == "running" for guest in self.guests.values())
-        beat = replace(self.figures, epoch=self.epoch, beat=self._beat, state=state, jobs=jobs)
+        beat = replace(self.metrics, epoch=self.epoch, beat=self._beat, state=state, jobs=jobs)
         self._busy.add(("node", self.name))
         actions.append(WriteNode(beat, seen.revision))
 

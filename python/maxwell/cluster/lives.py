@@ -27,51 +27,51 @@ _decode: Final = msgspec.json.Decoder(_Line).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 
-class Lives:
+class AttemptJournal:
     """An append-only journal of attempt starts and exits.
 
     The file need not survive a reboot, because no attempt does.
 
     Attributes:
-        known: the job ID and fencing token of each active attempt, by job name.
+        active: the job ID and fencing token of each active attempt, by job name.
     """
 
     def __init__(self, path: Path) -> None:
-        self.known: dict[str, tuple[str, int]] = {}
+        self.active: dict[str, tuple[str, int]] = {}
         with suppress(OSError, msgspec.DecodeError):  # the last line may be torn
             for line in path.read_bytes().splitlines():
-                self._take(_decode(line))
+                self._apply(_decode(line))
         self._path = path
-        self._begin()
+        self._compact()
 
-    def note(self, name: str, job: str, fence: int) -> None:
+    def record_start(self, name: str, job: str, fence: int) -> None:
         """Records an attempt. Call this before starting it."""
         self._add(_Line(name, job, fence))
 
-    def forget(self, name: str) -> None:
+    def record_exit(self, name: str) -> None:
         """Records that an attempt has ended."""
-        if name in self.known and not self._file.closed:
+        if name in self.active and not self._file.closed:
             self._add(_Line(name))
 
     def close(self) -> None:
         self._file.close()
 
-    def _take(self, line: _Line) -> None:
+    def _apply(self, line: _Line) -> None:
         if line.job:
-            self.known[line.name] = (line.job, line.fence)
+            self.active[line.name] = (line.job, line.fence)
         else:
-            self.known.pop(line.name, None)
+            self.active.pop(line.name, None)
 
-    def _begin(self) -> None:
-        lines = [_encode(_Line(name, *life)) + b"\n" for name, life in self.known.items()]
+    def _compact(self) -> None:
+        lines = [_encode(_Line(name, *attempt)) + b"\n" for name, attempt in self.active.items()]
         put_file(self._path, b"".join(lines))
         self._file = self._path.open("ab", buffering=0)
         self._lines = 0
 
     def _add(self, line: _Line) -> None:
-        self._take(line)
+        self._apply(line)
         self._file.write(_encode(line) + b"\n")
         self._lines += 1
         if self._lines >= LINES_MAX:
             self._file.close()
-            self._begin()
+            self._compact()

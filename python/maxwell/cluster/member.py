@@ -20,15 +20,15 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster import actions
-from maxwell.cluster.bound import Bound
-from maxwell.cluster.core import Core
+from maxwell.cluster.bound import PinnedProcesses
+from maxwell.cluster.core import Reconciler
 from maxwell.cluster.failures import log, supervise
-from maxwell.cluster.files import Files
-from maxwell.cluster.folders import FOLDER, Folders
-from maxwell.cluster.guests import Guests
-from maxwell.cluster.heat import Heat
-from maxwell.cluster.jetstream import Rows, connect, shown
-from maxwell.cluster.money import Money
+from maxwell.cluster.files import JobFiles
+from maxwell.cluster.folders import FOLDER, JobDirectories
+from maxwell.cluster.guests import LocalJobs
+from maxwell.cluster.heat import ThermalMigration
+from maxwell.cluster.jetstream import ClusterStore, connect, redact_url
+from maxwell.cluster.money import RemoteBilling
 from maxwell.cluster.relay import Relay
 from maxwell.config.records import HeatConfig
 from maxwell.errors import MaxwellError, NodeError
@@ -45,24 +45,24 @@ if TYPE_CHECKING:
     from maxwell.cluster.jetstream import Client, Subscription
     from maxwell.cluster.rows import JobRow, NodeRow
     from maxwell.serve import api
-    from maxwell.serve.http.engine import Engine
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.http.engine import EngineClient
+    from maxwell.serve.uploads import UploadStore
 
 LIVES_FILE: Final = "cluster.lives"
-TURN_S: Final = 0.5
+RECONCILE_INTERVAL_S: Final = 0.5
 """Maximum interval between reconciliation passes."""
-FIGURES_S: Final = 2.0
+METRICS_INTERVAL_S: Final = 2.0
 ENDED_MAX: Final = 1_000
 """The number of finished jobs to retain."""
-TRIES_TOLD: Final = 5
+RETRIES_BEFORE_WARNING: Final = 5
 LEAVE_S: Final = 3.0
 ECHO_S: Final = 1.0
 """Maximum wait for an acknowledged write to arrive through the watch."""
-ROOM: Final = 1_000
+JOBS_MAX: Final = 1_000
 """Maximum concurrent jobs per node."""
 
 
-class Joined(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """A node's cluster configuration."""
 
     url: str
@@ -89,26 +89,26 @@ class Member:
 
     relay: Relay
 
-    def __init__(self, joined: Joined, engine: Engine, uploads: Uploads) -> None:
+    def __init__(self, joined: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
         self._joined = joined
         self._engine = engine
         secret = _own_secret(Path(joined.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
-        self.name: Final = joined.name or f"{_machine()}-{id_[:4]}"
-        self.core: Final = Core(self.name, id_, draw=SystemRandom(), room=self._room)
-        self._rows: Rows | None = None
+        self.name: Final = joined.name or f"{_hostname()}-{id_[:4]}"
+        self.core: Final = Reconciler(self.name, id_, draw=SystemRandom(), room=self._room)
+        self._rows: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
         self._is_denied = False
         self._woken = asyncio.Event()
         self._changed: set[asyncio.Event] = set()
         self._writing: set[asyncio.Task[None]] = set()
-        self.files: Final = Files(self, uploads)
-        self.folders: Final = Folders(Path(joined.state) / FOLDER, uploads)
-        self.heat: Final = Heat(self, joined, engine, key=secret)
-        self.money: Final = Money(self, engine)
-        self.bound: Final = Bound(self, engine)
-        self.guests: Final = Guests(
+        self.files: Final = JobFiles(self, uploads)
+        self.folders: Final = JobDirectories(Path(joined.state) / FOLDER, uploads)
+        self.heat: Final = ThermalMigration(self, joined, engine, key=secret)
+        self.money: Final = RemoteBilling(self, engine)
+        self.bound: Final = PinnedProcesses(self, engine)
+        self.guests: Final = LocalJobs(
             self,
             engine,
             uploads=uploads,
@@ -123,15 +123,15 @@ class Member:
     @property
     def is_connected(self) -> bool:
         """Whether cluster state is synced and this node's name has no conflict."""
-        return self._is_synced and not self.core.is_taken
+        return self._is_synced and not self.core.has_name_conflict
 
     @property
     def jobs(self) -> dict[str, JobRow]:
         """All cluster jobs; empty while another node holds this node's name."""
-        return {} if self.core.is_taken else self.core.jobs
+        return {} if self.core.has_name_conflict else self.core.jobs
 
     def _room(self) -> int:
-        return ROOM - len(self.core.guests)
+        return JOBS_MAX - len(self.core.guests)
 
     async def run(self, app: ASGIApp) -> None:
         """Participates in the cluster until shutdown, serving peer requests with `app`."""
@@ -150,9 +150,9 @@ class Member:
                 tasks.create_task(work)
                 for work in (
                     rows.listen(),
-                    self._turn(app),
+                    self._reconcile_loop(app),
                     supervise("publishing metrics", self._measure),
-                    supervise("billing", self.money.keep),
+                    supervise("billing", self.money.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
                     self._heat(rows),
@@ -170,16 +170,16 @@ class Member:
             working[0].cancel()
         await client.close()
 
-    async def _join(self) -> tuple[Client, Rows]:
+    async def _join(self) -> tuple[Client, ClusterStore]:
         """Connects to NATS and opens the stream, retrying indefinitely."""
         client = await self._connect()
-        await self.bound.begin()
-        rows = Rows(client, self._saw_node, self._saw_job, self._went_back, self.wake)
+        await self.bound.start()
+        rows = ClusterStore(client, self._saw_node, self._saw_job, self._on_rollback, self.wake)
         self.relay = Relay(client)
-        await _again(rows.open, is_told=lambda: self._is_denied)
+        await _retry(rows.open, is_told=lambda: self._is_denied)
         return client, rows
 
-    async def _heat(self, rows: Rows) -> None:
+    async def _heat(self, rows: ClusterStore) -> None:
         """Runs thermal control once this node holds a lease."""
         if self._joined.heat is None:
             return
@@ -187,14 +187,14 @@ class Member:
         await self.heat.run(await rows.shared_key())
 
     async def _connect(self) -> Client:
-        is_told = False
+        is_logged = False
         while True:
             try:
                 return await connect(self._joined.url, self.name, on_denied=self._denied)
             except MaxwellError as error:
-                if not is_told:
+                if not is_logged:
                     log(f"{error.message}; it tries again. {error.hint}")
-                    is_told = True
+                    is_logged = True
                 await asyncio.sleep(1)
 
     def _denied(self, what: str) -> None:
@@ -211,31 +211,31 @@ class Member:
         self.core.is_draining = is_on
         self.heat.drain(is_on=is_on)
         if not is_on:
-            self.core.stay()
-        self.core.say()
+            self.core.cancel_moves()
+        self.core.request_heartbeat()
         self.wake()
         return replace(self.core.nodes[self.name], state="draining" if is_on else "up")
 
     # Rows.
 
     def _saw_node(self, row: NodeRow, revision: int) -> None:
-        self.core.saw_node(row, revision, self.now_ms())
-        self._tell()
+        self.core.on_node_update(row, revision, self.now_ms())
+        self._notify()
 
     def _saw_job(self, name: str, row: JobRow | None, revision: int) -> None:
-        self.core.saw_job(name, row, revision, self.now_ms())
-        self._tell()
+        self.core.on_job_update(name, row, revision, self.now_ms())
+        self._notify()
 
-    def _went_back(self) -> None:
+    def _on_rollback(self) -> None:
         log("the cluster's engine is older than it was: what this node knows is written again")
-        self.core.went_back(self.now_ms())
+        self.core.on_rollback(self.now_ms())
 
     def wake(self) -> None:
         """Wakes the reconciler and all tasks waiting for state changes."""
         self._woken.set()
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         """Wakes tasks waiting for state changes, and the reconciler if it has work."""
         if self.core.has_work:
             self._woken.set()
@@ -268,63 +268,63 @@ class Member:
         try:
             revision = await self._rows.write(action)
             self._is_full &= revision is None
-            if revision is not None and revision > self._rows.heard:
+            if revision is not None and revision > self._rows.last_revision:
                 # Apply all earlier revisions first.
                 rows = self._rows
-                await self.until(lambda: rows.heard >= revision, within_s=ECHO_S)
+                await self.until(lambda: rows.last_revision >= revision, within_s=ECHO_S)
         except NodeError as error:
             if not self._is_full:
                 self._is_full = True
                 log(f"{error.message}: jobs wait until it has; {error.hint}")
             raise
         finally:
-            self.core.wrote(action, revision, self.now_ms())
+            self.core.on_write_result(action, revision, self.now_ms())
             self.wake()
         return revision
 
     # Reconciliation.
 
-    async def _turn(self, app: ASGIApp) -> None:
+    async def _reconcile_loop(self, app: ASGIApp) -> None:
         loop = asyncio.get_running_loop()
         # Wait for the initial sync.
         await self.until(lambda: self._is_synced, within_s=5)
         answering: Subscription | None = None
-        told = ""
+        last_logged = ""
         while True:
             self._woken.clear()
-            if self.core.is_taken and answering is not None:
+            if self.core.has_name_conflict and answering is not None:
                 await answering.unsubscribe()
                 answering = None
-            elif not self.core.is_taken and answering is None:
+            elif not self.core.has_name_conflict and answering is None:
                 answering = await self.relay.serve(self.name, app)
-            decided = self.core.turn(self.now_ms())
+            decided = self.core.reconcile(self.now_ms())
             self.guests.lease(self.core.lease)
             for action in decided:
-                self._do(action)
-            news = self._standing() or told
-            if news != told:
-                told = news
-                log(news)
-            timer = loop.call_later(TURN_S, self._woken.set)
+                self._execute(action)
+            status = self._status_message() or last_logged
+            if status != last_logged:
+                last_logged = status
+                log(status)
+            timer = loop.call_later(RECONCILE_INTERVAL_S, self._woken.set)
             await self._woken.wait()
             timer.cancel()
 
-    def _standing(self) -> str:
+    def _status_message(self) -> str:
         """Returns the membership status to log, or an empty string if unknown."""
-        if self.core.is_taken:
+        if self.core.has_name_conflict:
             return (
                 f"another node is called {self.name}, and this one takes no part: "
                 "`--as NAME` gives it another name"
             )
         if self.core.holds(self.now_ms()):
-            return f"joined the cluster at {shown(self._joined.url)} as {self.name}"
+            return f"joined the cluster at {redact_url(self._joined.url)} as {self.name}"
         return ""
 
     @property
     def _is_synced(self) -> bool:
         return self._rows is not None and self._rows.is_synced
 
-    def _do(self, action: actions.Action) -> None:
+    def _execute(self, action: actions.Action) -> None:
         match action:
             case actions.WriteNode() | actions.WriteJob():
                 task = asyncio.ensure_future(self._write_and_forget(action))
@@ -345,12 +345,12 @@ class Member:
         """Periodically refreshes heartbeat metrics and prunes finished jobs."""
         while True:
             with suppress(MaxwellError):
-                node = (await self._engine.ask(verbs.About(), verbs.NodeInfo)).node
-                self.core.figures = _figures(self.core.figures, node, self._joined.full_mw)
-            await self._tidy()
-            await asyncio.sleep(FIGURES_S)
+                node = (await self._engine.request(verbs.GetNode(), verbs.NodeInfo)).node
+                self.core.metrics = _with_metrics(self.core.metrics, node, self._joined.full_mw)
+            await self._prune_jobs()
+            await asyncio.sleep(METRICS_INTERVAL_S)
 
-    async def _tidy(self) -> None:
+    async def _prune_jobs(self) -> None:
         """Drops the oldest jobs that have ended."""
         assert self._rows is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
@@ -361,9 +361,9 @@ class Member:
     async def _leave(self) -> None:
         """Releases jobs and leaves the cluster, so that peers need not wait for lease expiry."""
         while True:
-            for action in self.core.turn(self.now_ms()):
+            for action in self.core.reconcile(self.now_ms()):
                 if isinstance(action, actions.WriteNode | actions.WriteJob):
-                    self._do(action)
+                    self._execute(action)
             if not self._writing:
                 break
             await asyncio.wait(self._writing)
@@ -373,7 +373,7 @@ class Member:
                 await self._write_and_forget(action)
 
 
-def _figures(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
+def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
     room_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
     return replace(
         before,
@@ -385,7 +385,7 @@ def _figures(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
     )
 
 
-def _machine() -> str:
+def _hostname() -> str:
     """Returns the hostname, sanitized for use in a NATS subject."""
     name = socket.gethostname().partition(".")[0]
     return "".join(c if c.isascii() and c.isalnum() else "-" for c in name)[:40] or "node"
@@ -401,10 +401,10 @@ def _own_secret(path: Path) -> bytes:
         return secret
 
 
-async def _again(work: Callable[[], object], *, is_told: Callable[[], bool]) -> None:
+async def _retry(work: Callable[[], object], *, is_told: Callable[[], bool]) -> None:
     """Retries until success, since the NATS servers may still be electing a leader."""
     for tries in itertools.count(1):
-        if tries == TRIES_TOLD and not is_told():
+        if tries == RETRIES_BEFORE_WARNING and not is_told():
             log("the NATS server keeps no streams: is JetStream on, and may this node use it?")
         try:
             await work()  # type: ignore[misc]

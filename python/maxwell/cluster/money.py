@@ -20,11 +20,11 @@ from maxwell.serve import verbs
 if TYPE_CHECKING:
     from maxwell.cluster.actions import Amendment
     from maxwell.cluster.member import Member
-    from maxwell.cluster.rows import JobRow, Life
-    from maxwell.serve.http.engine import Engine
+    from maxwell.cluster.rows import JobRow, RemoteAttempt
+    from maxwell.serve.http.engine import EngineClient
 
-LOOK_S: Final = 1.0
-LASTS_S: Final = 366 * 86_400
+POLL_INTERVAL_S: Final = 1.0
+RESERVATION_TTL_S: Final = 366 * 86_400
 """A reservation that is never billed is refunded after this time."""
 HOLDER: Final = "cluster"
 
@@ -36,10 +36,10 @@ class Bill(msgspec.Struct, frozen=True):
     credits: int
 
 
-class Money:
+class RemoteBilling:
     """Reserves energy for remote attempts, and sends and pays their bills."""
 
-    def __init__(self, member: Member, engine: Engine) -> None:
+    def __init__(self, member: Member, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
         self._made: dict[str, str] = {}
@@ -53,92 +53,95 @@ class Money:
         """
         if account == verbs.DEFAULT_ACCOUNT:
             return
-        known = (await self._engine.ask(verbs.Accounts(), verbs.AccountList)).accounts
+        known = (await self._engine.request(verbs.ListAccounts(), verbs.AccountList)).accounts
         names = [one.name for one in known]
         if account not in names:
             raise NodeError(
                 f"no account {account!r}", code="MX2002", hint=choices_hint(account, names)
             )
 
-    async def set_apart(self, account: str, credits: int) -> str:
+    async def reserve(self, account: str, credits: int) -> str:
         """Reserves energy for one attempt and returns the grant ID.
 
         Raises:
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
-        asked = verbs.MakeGrant(credits, HOLDER, account, LASTS_S)
-        return (await self._engine.ask(asked, verbs.GrantMade)).made.grant.id
+        requested = verbs.MakeGrant(credits, HOLDER, account, RESERVATION_TTL_S)
+        return (await self._engine.request(requested, verbs.GrantMade)).made.grant.id
 
     async def release(self, grant: str) -> None:
         """Refunds an unused reservation."""
-        await self._engine.ask(verbs.Settle(grant, 0), verbs.GrantList)
+        await self._engine.request(verbs.Settle(grant, 0), verbs.GrantList)
 
     async def pay(self, bill: Bill) -> None:
         """Pays a peer's bill. Idempotent."""
         self._made = {job: grant for job, grant in self._made.items() if grant != bill.grant}
-        await self._engine.ask(verbs.Settle(bill.grant, bill.credits), verbs.GrantList)
+        await self._engine.request(verbs.Settle(bill.grant, bill.credits), verbs.GrantList)
 
     async def bill(self, row: JobRow, credits: int) -> None:
         """Bills the home node for a finished attempt. The billing loop retries failures."""
-        for life in row.lives:
-            if life.fence == row.fence:
-                await self._send(row, life, credits)
+        for attempt in row.lives:
+            if attempt.fence == row.fence:
+                await self._send(row, attempt, credits)
 
-    async def _send(self, row: JobRow, life: Life, credits: int) -> None:
-        relay, parts = self._member.relay, [(life.grant, row.funds)]
-        parts += [(gift.grant, gift.credits) for gift in life.gifts]
+    async def _send(self, row: JobRow, attempt: RemoteAttempt, credits: int) -> None:
+        relay, parts = self._member.relay, [(attempt.grant, row.funds)]
+        parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
         # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
-        parts[0] = life.grant, max(row.funds, credits - sum(gift.credits for gift in life.gifts))
+        parts[0] = (
+            attempt.grant,
+            max(row.funds, credits - sum(top_up.credits for top_up in attempt.gifts)),
+        )
         try:
             for grant, held in parts:  # Retries split identically, so each part is paid once.
                 part = min(credits, held)
                 credits -= part
                 body = msgspec.json.encode(Bill(grant, part))
-                await relay.ask(row.home, "POST", "/v1/cluster/bills", body, within_s=5)
+                await relay.request(row.home, "POST", "/v1/cluster/bills", body, within_s=5)
         except MaxwellError:
             return
-        self._member.core.amend(row.name, row.id, _without(life))
+        self._member.core.amend(row.name, row.id, _remove_attempt(attempt))
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Periodically retries unpaid bills and maintains reservations."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             with suppress(MaxwellError):  # The disk is full or the node is stopping.
-                await self.look()
+                await self.poll()
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Runs one pass of the billing loop."""
         await self._bill_late()
         for row in list(self._member.jobs.values()):
             if row.home == self._member.name:
-                await self._keep_home(row)
+                await self._maintain_reservation(row)
 
     async def _bill_late(self) -> None:
         """Bills attempts that ended unmonitored or whose home node was unreachable."""
         guests = self._member.core.guests
         late = [
-            (row, life)
+            (row, attempt)
             for row in self._member.jobs.values()
-            for life in row.lives
-            if life.node == self._member.name
-            and (row.state in ("waiting", "ended") or row.fence != life.fence)
-            and (row.name not in guests or guests[row.name].fence != life.fence)
+            for attempt in row.lives
+            if attempt.node == self._member.name
+            and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
+            and (row.name not in guests or guests[row.name].fence != attempt.fence)
         ]
         if not late:
             return
-        known = await self._engine.ask(verbs.Look(all=True), verbs.Processes)
+        known = await self._engine.request(verbs.ListProcesses(all=True), verbs.ProcessList)
         processes = {process.pid: process for process in known.processes}
-        for row, life in late:
-            process = processes.get(life.pid)
+        for row, attempt in late:
+            process = processes.get(attempt.pid)
             if process is None or process.outcome is not None:
-                await self._send(row, life, 0 if process is None else process.paid_credits)
+                await self._send(row, attempt, 0 if process is None else process.paid_credits)
 
-    async def _keep_home(self, row: JobRow) -> None:
+    async def _maintain_reservation(self, row: JobRow) -> None:
         """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
         core = self._member.core
         made = self._made.get(row.id, "")
         if row.state == "ended":
-            for grant in {made, *row.grants} - {"", *(life.grant for life in row.lives)}:
+            for grant in {made, *row.grants} - {"", *(attempt.grant for attempt in row.lives)}:
                 await self.release(grant)
             self._made.pop(row.id, None)
             if row.grants:
@@ -146,21 +149,21 @@ class Money:
         elif row.grants:
             self._made[row.id] = row.grants[0]
         elif row.restart != "never" or row.state == "waiting":
-            if made and made in {life.grant for life in row.lives}:
+            if made and made in {attempt.grant for attempt in row.lives}:
                 made = ""
             if not made:
-                made = self._made[row.id] = await self.set_apart(row.account, row.funds)
-            core.amend(row.name, row.id, _with(made))
+                made = self._made[row.id] = await self.reserve(row.account, row.funds)
+            core.amend(row.name, row.id, _add_grant(made))
 
 
-def _without(life: Life) -> Amendment:
+def _remove_attempt(attempt: RemoteAttempt) -> Amendment:
     def change(row: JobRow) -> JobRow:
-        return replace(row, lives=tuple(one for one in row.lives if one.fence != life.fence))
+        return replace(row, lives=tuple(one for one in row.lives if one.fence != attempt.fence))
 
     return change
 
 
-def _with(grant: str) -> Amendment:
+def _add_grant(grant: str) -> Amendment:
     def change(row: JobRow) -> JobRow:
         used = (*row.grants, *(life.grant for life in row.lives))
         return row if grant in used or row.grants else replace(row, grants=(grant,))

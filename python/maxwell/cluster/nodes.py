@@ -9,8 +9,8 @@ from starlette.routing import Route
 
 from maxwell.cluster.records import NODES, ClusterNode, Drain
 from maxwell.errors import NodeError, choices_hint
-from maxwell.serve.http.answers import JSON_TYPE, encode, json_answer
-from maxwell.serve.http.asked import read_record
+from maxwell.serve.http.answers import JSON_TYPE, encode, json_response
+from maxwell.serve.http.asked import read_json_body
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.rows import NodeRow
 
 
-class Nodes:
+class NodeHandlers:
     """Handles node management requests, forwarding them to the target node."""
 
     def __init__(self, member: Member) -> None:
@@ -38,32 +38,32 @@ class Nodes:
         """Lists the nodes."""
         del request
         core = self._member.core
-        return json_answer([self._record(core.nodes[name]) for name in sorted(core.nodes)])
+        return json_response([self._record(core.nodes[name]) for name in sorted(core.nodes)])
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining a node."""
-        name = self._living(request)
-        asked = await read_record(request, Drain)
+        name = self._target_node(request)
+        requested = await read_json_body(request, Drain)
         if name == self._member.name:
-            return self.drain_here(is_on=asked.on)
+            return self.drain_here(is_on=requested.on)
         path = f"{NODES}/{name}/drain"
-        head = await self._member.relay.ask(name, "POST", path, encode(asked))
+        head = await self._member.relay.request(name, "POST", path, encode(requested))
         return Response(head.body, media_type=JSON_TYPE)
 
     async def lose_fan(self, request: Request) -> Response:
         """Simulates a fan failure on a node."""
-        name = self._living(request)
+        name = self._target_node(request)
         if name == self._member.name:
             self._member.heat.lose_fan()
         else:
-            await self._member.relay.ask(name, "POST", f"{NODES}/{name}/fan")
+            await self._member.relay.request(name, "POST", f"{NODES}/{name}/fan")
         return Response(status_code=204)
 
-    def _living(self, request: Request) -> str:
+    def _target_node(self, request: Request) -> str:
         """Returns the requested node's name after checking that the node is up."""
         name: str = request.path_params["name"]
         own = self._member.name
-        if self._member.core.is_taken:
+        if self._member.core.has_name_conflict:
             raise NodeError(
                 f"another node is called {own}, and this one takes no part in the cluster",
                 code="MX2030",
@@ -81,13 +81,13 @@ class Nodes:
     def drain_here(self, *, is_on: bool) -> Response:
         """Starts or cancels draining this node."""
         node = self._member.drain(is_on=is_on)
-        return json_answer(self._record(node))
+        return json_response(self._record(node))
 
     def _record(self, row: NodeRow) -> ClusterNode:
         return ClusterNode(
             name=row.name,
             state=row.state,
-            is_here=row.name == self._member.name and not self._member.core.is_taken,
+            is_here=row.name == self._member.name and not self._member.core.has_name_conflict,
             cells=row.cells,
             price_ppm=row.price_ppm,
             headroom_mw=row.headroom_mw,

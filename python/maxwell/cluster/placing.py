@@ -18,30 +18,30 @@ if TYPE_CHECKING:
 
 JOB_MW = 1_000
 """The assumed power draw of a job until its node's next heartbeat."""
-WORTH_A_MOVE = 1.1
+MOVE_COST_RATIO = 1.1
 """The local-to-remote cost ratio at which a job moves despite a free local core."""
 
 
-def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], draw: Random, near: str) -> str:
+def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], rng: Random, local_node: str) -> str:
     """Chooses a node for a job; returns an empty string if there is none.
 
     Args:
         nodes: the eligible nodes.
         sent: the number of jobs assigned to each node since its last heartbeat.
-        draw: the random generator for sampling nodes.
-        near: the node making the decision.
+        rng: the random generator for sampling nodes.
+        local_node: the node making the decision.
     """
-    own = [node for node in nodes if node.name == near]
-    others = [node for node in nodes if node.name != near]
-    able = [node for node in others if node.headroom_mw > JOB_MW * sent.get(node.name, 0)]
-    drawn = own + draw.sample(able or others, min(2 - len(own), len(able or others)))
+    own = [node for node in nodes if node.name == local_node]
+    others = [node for node in nodes if node.name != local_node]
+    eligible = [node for node in others if node.headroom_mw > JOB_MW * sent.get(node.name, 0)]
+    drawn = own + rng.sample(eligible or others, min(2 - len(own), len(eligible or others)))
     if not drawn:
         return ""
     best = min(drawn, key=lambda node: _cost(node, sent.get(node.name, 0)))
-    if own and own[0].jobs + sent.get(near, 0) < own[0].cells:
+    if own and own[0].jobs + sent.get(local_node, 0) < own[0].cells:
         stays, leaves = (_cost(node, sent.get(node.name, 0))[0] for node in (own[0], best))
-        if stays < WORTH_A_MOVE * leaves:
-            return near
+        if stays < MOVE_COST_RATIO * leaves:
+            return local_node
     return best.name
 
 
@@ -55,7 +55,7 @@ def _cost(node: NodeRow, sent: int) -> tuple[float, float]:
     return price, (node.jobs + sent) / max(1, node.cells)
 
 
-def stewards(job: str, nodes: Collection[str]) -> list[str]:
+def rank_coordinators(job: str, nodes: Collection[str]) -> list[str]:
     """Ranks nodes as coordinators of an unassigned job, by rendezvous hashing."""
 
     def rank(node: str) -> bytes:

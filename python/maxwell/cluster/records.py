@@ -7,7 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from maxwell.serve.api import API
-from maxwell.serve.calls import Call
+from maxwell.serve.calls import ApiRequest
 
 NODES: Final = f"{API}/nodes"
 
@@ -39,16 +39,18 @@ class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     on: bool = True
 
 
-def nodes() -> Call[list[ClusterNode]]:
+def nodes() -> ApiRequest[list[ClusterNode]]:
     """Builds a request to list the cluster's nodes."""
-    return Call("GET", NODES, list[ClusterNode])
+    return ApiRequest("GET", NODES, list[ClusterNode])
 
 
-def drain(name: str, *, on: bool) -> Call[ClusterNode]:
+def drain(name: str, *, on: bool) -> ApiRequest[ClusterNode]:
     """Builds a request to start or cancel draining a node."""
-    return Call("POST", f"{NODES}/{name}/drain", ClusterNode, msgspec.json.encode(Drain(on=on)))
+    return ApiRequest(
+        "POST", f"{NODES}/{name}/drain", ClusterNode, msgspec.json.encode(Drain(on=on))
+    )
 
 
-def lose_fan(name: str) -> Call[str]:
+def lose_fan(name: str) -> ApiRequest[str]:
     """Builds a request to simulate a fan failure."""
-    return Call("POST", f"{NODES}/{name}/fan", str)
+    return ApiRequest("POST", f"{NODES}/{name}/fan", str)

@@ -25,16 +25,16 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.jetstream import Client, Message, Subscription
 
-PIECE_BYTES: Final = 256 << 10
-ANSWER_S: Final = 30.0
+CHUNK_BYTES: Final = 256 << 10
+RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for the start of a response."""
 WHOLE_S: Final = 0.1
 """A response that takes longer than this is streamed."""
-TAKEN_S: Final = 60.0
+ACK_TIMEOUT_S: Final = 60.0
 """Timeout for a reader to acknowledge a chunk."""
 
 
-class Ask(msgspec.Struct, frozen=True, array_like=True):
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
     """An HTTP request relayed to a peer."""
 
     method: str
@@ -45,7 +45,7 @@ class Ask(msgspec.Struct, frozen=True, array_like=True):
     """The subject for streamed chunks. If empty, the response is a single message."""
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
     """A complete response, or the first message of a streamed one."""
 
     status: int
@@ -54,8 +54,8 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     has_more: bool = False
 
 
-_ask: Final = msgspec.msgpack.Decoder(Ask)
-_head: Final = msgspec.msgpack.Decoder(Head)
+_ask: Final = msgspec.msgpack.Decoder(RelayRequest)
+_head: Final = msgspec.msgpack.Decoder(RelayResponse)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -75,15 +75,21 @@ class Relay:
         """Serves peer requests with an ASGI application until unsubscribed."""
 
         async def take(message: Message) -> None:
-            task = asyncio.create_task(_Answer(self._client, app, message).give())
+            task = asyncio.create_task(_Responder(self._client, app, message).respond())
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
 
         return await self._client.subscribe(subject_of(node), cb=take)
 
-    async def ask(
-        self, node: str, method: str, path: str, body: bytes = b"", *, within_s: float = ANSWER_S
-    ) -> Head:
+    async def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        *,
+        within_s: float = RESPONSE_TIMEOUT_S,
+    ) -> RelayResponse:
         """Sends a request to a peer and returns the complete response.
 
         Raises:
@@ -91,15 +97,17 @@ class Relay:
             MaxwellError: the error returned by the peer.
         """
         path, _, query = path.partition("?")
-        return await self._ask(node, Ask(method, path, query, body), within_s)
+        return await self._request(node, RelayRequest(method, path, query, body), within_s)
 
-    async def stream(self, node: str, path: str) -> tuple[Head, AsyncIterator[bytes]]:
+    async def stream(self, node: str, path: str) -> tuple[RelayResponse, AsyncIterator[bytes]]:
         """Sends a GET request; returns the response head and an iterator over the whole body."""
         path, _, query = path.partition("?")
         inbox = self._client.new_inbox()
         subscription = await self._client.subscribe(inbox)
         try:
-            head = await self._ask(node, Ask("GET", path, query, b"", inbox), ANSWER_S)
+            head = await self._request(
+                node, RelayRequest("GET", path, query, b"", inbox), RESPONSE_TIMEOUT_S
+            )
         except BaseException:
             await subscription.unsubscribe()
             raise
@@ -120,9 +128,9 @@ class Relay:
 
         return head, pieces()
 
-    async def _ask(self, node: str, ask: Ask, within_s: float) -> Head:
+    async def _request(self, node: str, ask: RelayRequest, timeout_s: float) -> RelayResponse:
         try:
-            reply = await self._client.request(subject_of(node), _encode(ask), timeout=within_s)
+            reply = await self._client.request(subject_of(node), _encode(ask), timeout=timeout_s)
         except (TimeoutError, NatsError) as error:
             raise NodeError(
                 f"node {node} does not answer",
@@ -130,18 +138,18 @@ class Relay:
                 hint="`maxwell node ls` shows how all nodes stand",
             ) from error
         head = _head.decode(reply.data)
-        if head.status >= calls.REFUSED:
-            raise calls.refusal(Address(host=node), calls.Reply(head.status, head.body))
+        if head.status >= calls.ERROR_STATUS_MIN:
+            raise calls.decode_error(Address(host=node), calls.RawResponse(head.status, head.body))
         return head
 
 
-class _Answer:
+class _Responder:
     """Adapts one relayed request to ASGI."""
 
     def __init__(self, client: Client, app: ASGIApp, message: Message) -> None:
         self._client, self._app, self._message = client, app, message
         self._ask = _ask.decode(message.data)
-        self._head = Head(500, "", b"")
+        self._head = RelayResponse(500, "", b"")
         self._content = bytearray()
         self._has_begun = asyncio.Event()
         self._has_content = asyncio.Event()
@@ -151,7 +159,7 @@ class _Answer:
         self._has_gone = asyncio.Event()
         self._is_read = False
 
-    async def give(self) -> None:
+    async def respond(self) -> None:
         """Runs the application and sends its response."""
         ask = self._ask
         scope: MutableMapping[str, Any] = {
@@ -167,17 +175,17 @@ class _Answer:
         running = asyncio.ensure_future(self._app(scope, self._receive, self._send))
         running.add_done_callback(lambda _: self._finish())
         try:
-            await asyncio.wait([running], timeout=WHOLE_S if ask.inbox else ANSWER_S)
-            async with asyncio.timeout(ANSWER_S):
+            await asyncio.wait([running], timeout=WHOLE_S if ask.inbox else RESPONSE_TIMEOUT_S)
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await self._has_begun.wait()  # A busy node may not have set the status yet.
             head, content = self._head, bytes(self._content)
             self._content.clear()
             self._has_room.set()
             has_more = not (running.done() or self._is_done)
-            head = Head(head.status, head.kind, content, has_more)
+            head = RelayResponse(head.status, head.kind, content, has_more)
             await self._message.respond(_encode(head))
             if has_more:
-                await self._pass_on()
+                await self._stream_body()
         except (TimeoutError, NatsError):
             pass  # The reader has disconnected.
         finally:
@@ -186,18 +194,18 @@ class _Answer:
             with suppress(asyncio.CancelledError, Exception):
                 await running
 
-    async def _pass_on(self) -> None:
+    async def _stream_body(self) -> None:
         while True:
             await self._has_content.wait()
-            piece = bytes(self._content[:PIECE_BYTES])
-            del self._content[:PIECE_BYTES]
-            if len(self._content) < PIECE_BYTES:
+            chunk = bytes(self._content[:CHUNK_BYTES])
+            del self._content[:CHUNK_BYTES]
+            if len(self._content) < CHUNK_BYTES:
                 self._has_room.set()
             if not self._content and not self._is_done:
                 self._has_content.clear()
-            if piece or self._is_done:
-                await self._client.request(self._ask.inbox, piece, timeout=TAKEN_S)
-            if not piece and self._is_done:
+            if chunk or self._is_done:
+                await self._client.request(self._ask.inbox, chunk, timeout=ACK_TIMEOUT_S)
+            if not chunk and self._is_done:
                 return
 
     def _finish(self) -> None:
@@ -216,7 +224,7 @@ class _Answer:
         if message["type"] == "http.response.start":
             headers = dict(message["headers"])
             kind = headers.get(b"content-type", b"text/plain").decode()
-            self._head = Head(message["status"], kind, b"")
+            self._head = RelayResponse(message["status"], kind, b"")
             self._has_begun.set()
             return
         self._content += message.get("body", b"")
@@ -224,6 +232,6 @@ class _Answer:
             self._finish()
         elif self._content:
             self._has_content.set()
-        if len(self._content) >= PIECE_BYTES and self._ask.inbox:
+        if len(self._content) >= CHUNK_BYTES and self._ask.inbox:
             self._has_room.clear()
             await self._has_room.wait()

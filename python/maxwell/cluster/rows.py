@@ -15,7 +15,7 @@ LEASE_MS: Final = 20_000
 """A node pauses its cluster jobs after this long without a confirmed heartbeat."""
 MARGIN_MS: Final = 2_000
 """Delay between lease expiry and takeover, which allows for 10% clock drift."""
-BEAT_MS: Final = 4_000
+HEARTBEAT_MS: Final = 4_000
 """The heartbeat interval."""
 
 NodeState: TypeAlias = Literal["up", "draining", "fenced", "left"]
@@ -57,7 +57,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         return self.state in ("up", "draining")
 
 
-class Gift(msgspec.Struct, frozen=True, gc=False):
+class TopUp(msgspec.Struct, frozen=True, gc=False):
     """A top-up for a job running outside its home node."""
 
     grant: str
@@ -65,7 +65,7 @@ class Gift(msgspec.Struct, frozen=True, gc=False):
     credits: int
 
 
-class Life(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A job attempt outside the home node, tracked until it is paid for."""
 
     node: str
@@ -74,7 +74,7 @@ class Life(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The ID of the reservation on the home node."""
     pid: int = 0
     """The process ID on the executing node; 0 until started."""
-    gifts: tuple[Gift, ...] = ()
+    gifts: tuple[TopUp, ...] = ()
     """Top-ups added during the attempt."""
 
 
@@ -114,7 +114,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The process ID on the assigned node."""
     grants: tuple[str, ...] = ()
     """Unused grants that the home node has reserved for remote attempts."""
-    lives: tuple[Life, ...] = ()
+    lives: tuple[RemoteAttempt, ...] = ()
     """Remote attempts that have not been paid for."""
     refused: tuple[str, ...] = ()
     """Nodes that did not accept the job."""

@@ -37,7 +37,7 @@ DIGESTS: Final = {
 }
 """SHA-256 checksums of the trusted server binaries."""
 READY_S: Final = 60
-_LOOK_S: Final = 0.02
+_POLL_INTERVAL_S: Final = 0.02
 
 
 def find_server() -> Path:
@@ -144,14 +144,14 @@ class LocalServer:
         end = time.monotonic() + READY_S
         while not self._read_ports():
             if self._process.poll() is not None or time.monotonic() > end:
-                said = (self._folder / "nats.log").read_text("utf-8", "replace").strip()
+                output = (self._folder / "nats.log").read_text("utf-8", "replace").strip()
                 self.kill()
                 raise NodeError(
-                    f"the NATS server did not start: {said[-500:]}",
+                    f"the NATS server did not start: {output[-500:]}",
                     code="MX2030",
                     hint=f"its folder is {self._folder}",
                 )
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
         return self
 
     def _configuration(self) -> str:

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.entering import Entering, names_of
+from maxwell.cluster.entering import JobRegistration, candidate_names
 from maxwell.cluster.rows import JobRow
-from maxwell.cluster.told import refusal_of, taken
-from maxwell.cluster.work import can_travel, files_of, folder_of, gather, read_work
+from maxwell.cluster.told import decode_error, name_taken_error
+from maxwell.cluster.work import files_of, folder_of, is_portable, read_work, upload_files
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from maxwell.cluster.elsewhere import Elsewhere
+    from maxwell.cluster.elsewhere import PeerProcesses
     from maxwell.cluster.member import Member
     from maxwell.serve import api
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 PLACED_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
@@ -31,7 +31,7 @@ WORK_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Every node caches the spec, and its row must also fit the result."""
 
 
-class Submitting:
+class SubmissionRouter:
     """Routes submissions to the cluster or the local engine.
 
     Args:
@@ -44,22 +44,22 @@ class Submitting:
     def __init__(
         self,
         member: Member,
-        uploads: Uploads,
-        elsewhere: Elsewhere,
+        uploads: UploadStore,
+        elsewhere: PeerProcesses,
         take: Callable[[api.Submission], Awaitable[list[str]]],
     ) -> None:
         self._member = member
         self._uploads = uploads
         self._elsewhere = elsewhere
         self._take = take
-        self._entering = Entering(member, self._is_living)
+        self._entering = JobRegistration(member, self._is_living)
 
-    async def take(self, submission: api.Submission) -> list[str]:
+    async def submit(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs a pinned submission locally."""
-        if not can_travel(submission):
-            return await self._take_here(submission)
+        if not is_portable(submission):
+            return await self._submit_pinned(submission)
         if files_of(submission):
-            work = await asyncio.to_thread(gather, submission, self._uploads)
+            work = await asyncio.to_thread(upload_files, submission, self._uploads)
         else:
             work = replace(submission, folder="/")
         assert work.process is not None
@@ -91,31 +91,31 @@ class Submitting:
                 code="MX1006",
                 hint="hand long input in with --input FILE",
             )
-        self._member.guests.read[id_] = read
+        self._member.guests.parsed[id_] = read
         try:
-            row = await self._entering.enter(row, is_named="name" in work.process)
+            row = await self._entering.register(row, is_named="name" in work.process)
             await self._member.until(lambda: self._is_placed(row), within_s=PLACED_S)
         finally:
-            self._member.guests.read.pop(id_, None)
+            self._member.guests.parsed.pop(id_, None)
         if row.restart != "never":
-            await self._member.files.spread(row)
+            await self._member.files.replicate(row)
         found = self._member.jobs.get(row.name)
         if found is not None and found.id == id_ and found.state == "ended" and not found.pid:
-            error = refusal_of(found.ending)
+            error = decode_error(found.ending)
             if error.code == "MX2005" and "name" not in work.process:
-                return await self.take(
+                return await self.submit(
                     replace(submission, id=hashlib.sha256(id_.encode()).hexdigest())
                 )
             raise error
         return [row.name]
 
-    async def _take_here(self, submission: api.Submission) -> list[str]:
+    async def _submit_pinned(self, submission: api.Submission) -> list[str]:
         """Runs a pinned submission locally under a name that is unique in the cluster."""
         process, bound = submission.process, self._member.bound
         if process is None:
             return await self._take(submission)
         stem = (await read_work(submission, self._uploads)).processes[0].name
-        for name in (stem,) if "name" in process else names_of(stem):
+        for name in (stem,) if "name" in process else candidate_names(stem):
             is_again = "name" in process and bound.is_living(name)
             if not is_again and (await self._is_taken(name) or bound.is_living(name)):
                 continue
@@ -126,7 +126,7 @@ class Submitting:
                     return await self._take(submission)
             finally:
                 bound.release(name)
-        raise taken(stem)
+        raise name_taken_error(stem)
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""
@@ -141,4 +141,6 @@ class Submitting:
     def _is_placed(self, row: JobRow) -> bool:
         core, found = self._member.core, self._member.jobs.get(row.name)
         is_other = found is not None and found.id != row.id
-        return is_other or (found is not None and core.begun(found).state in ("running", "ended"))
+        return is_other or (
+            found is not None and core.with_local_state(found).state in ("running", "ended")
+        )

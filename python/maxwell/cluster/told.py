@@ -19,7 +19,7 @@ _process: Final = msgspec.json.Decoder(api.Process)
 _encode: Final = msgspec.json.Encoder().encode
 
 
-def standing_of(row: JobRow, *, is_lost: bool = False) -> str:
+def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
     if is_lost:
         then = "another one starts it anew"
@@ -30,11 +30,11 @@ def standing_of(row: JobRow, *, is_lost: bool = False) -> str:
         return f"{row.name} is being started on node {row.node}\n"
     why = f"; {row.reason}" if row.reason else ""
     if row.reason[:1] == "{":
-        why = f"; last it was refused: {refusal_of(row.reason).message}"
+        why = f"; last it was refused: {decode_error(row.reason).message}"
     return f"{row.name} waits for a node that can take it{why}\n"
 
 
-def taken(name: str) -> NodeError:
+def name_taken_error(name: str) -> NodeError:
     """Returns the error for a process name that is already in use."""
     return NodeError(
         f"a living process is named {name!r}",
@@ -43,12 +43,12 @@ def taken(name: str) -> NodeError:
     )
 
 
-def refusal_text(error: MaxwellError) -> str:
+def encode_error(error: MaxwellError) -> str:
     """Encodes an error as JSON for a job's row."""
     return _encode(api.Error(code=error.code, message=error.message, hint=error.hint)).decode()
 
 
-def refusal_of(text: str) -> MaxwellError:
+def decode_error(text: str) -> MaxwellError:
     """Decodes an error stored in a job's row."""
     error = calls.decoder_of(api.Error).decode(text.encode())
     return error_of(error.code, error.message, hint=error.hint)
@@ -57,7 +57,7 @@ def refusal_of(text: str) -> MaxwellError:
 def failure_of(row: JobRow) -> str | None:
     """Returns the error that ended a job, if a node failed to start or supervise it."""
     if row.state == "ended" and row.ending.startswith('{"code"'):
-        return refusal_of(row.ending).message
+        return decode_error(row.ending).message
     return None
 
 

@@ -16,22 +16,22 @@ from maxwell.serve.http.asked import read_submission
 
 if TYPE_CHECKING:
     from maxwell.serve.api import Submission
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
     from maxwell.serve.verbs import Submit
 
-_BOUND: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
+_PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
 """Process settings that refer to local resources and so pin a process to its node."""
 _EVERYWHERE: Final = re.compile(r"(samples|pypi):")
 """Prefixes of references that every node can resolve."""
 _CACHED: Final = "cache:"
 
 
-def can_travel(submission: Submission) -> bool:
+def is_portable(submission: Submission) -> bool:
     """Returns whether a submission can run on any node."""
     process = submission.process
     if process is None or submission.attach or process.get("account", "") is None:
         return False
-    bound = _BOUND - {"command", "folder"} if submission.carry else _BOUND
+    bound = _PINNING_KEYS - {"command", "folder"} if submission.carry else _PINNING_KEYS
     named = [str(process.get(key, "")) for key in ("module", "stdin")]
     return not process.keys() & bound and not any(name.startswith(_CACHED) for name in named)
 
@@ -46,7 +46,7 @@ def files_of(submission: Submission) -> list[tuple[str, str]]:
     ]
 
 
-def gather(submission: Submission, uploads: Uploads) -> Submission:
+def upload_files(submission: Submission, uploads: UploadStore) -> Submission:
     """Adds a submission's files to the upload store and returns the updated submission.
 
     Raises:
@@ -59,7 +59,7 @@ def gather(submission: Submission, uploads: Uploads) -> Submission:
     return replace(submission, files=files, folder="/")
 
 
-async def read_work(submission: Submission, uploads: Uploads) -> Submit:
+async def read_work(submission: Submission, uploads: UploadStore) -> Submit:
     """Converts a submission to an engine request.
 
     Raises:
@@ -68,7 +68,7 @@ async def read_work(submission: Submission, uploads: Uploads) -> Submit:
     try:
         return await read_submission(submission, uploads)
     except MaxwellError as error:
-        error.message = uploads.shorten(error.message)
+        error.message = uploads.strip_store_paths(error.message)
         raise
 
 

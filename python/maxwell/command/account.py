@@ -13,10 +13,10 @@ from maxwell.command.slot import CommandSlot
 from maxwell.energy import CpuTimes, NodeMeter, attribute, unattributed_warning
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import open_books
-from maxwell.node.entry import Death, Entry
+from maxwell.node.entry import ExitStatus, ProcessEntry
 from maxwell.node.job_limits import SHUTDOWN_DIVISOR, admit_credits, apply_limits, refill_max
 from maxwell.node.part import UsageStore
-from maxwell.records.run import REPORT_SCHEMA, CellRecord, RunRecord, death_fields
+from maxwell.records.run import REPORT_SCHEMA, CellRecord, RunRecord, exit_event_fields
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class CommandAccount:
         # The command gets the whole power cap; idle power and overhead are not deducted.
         self._mint = open_books(fleet, self.ledger, idle_power_mw=0)
         self._process = fleet.processes[0]
-        self.entry = Entry(PID, self._process, program)
+        self.entry = ProcessEntry(PID, self._process, program)
         self._slot = CommandSlot(pid=PID)
         self.ledger.lease(PID, self._process.account, self.entry.funds_credits)
         self._slot.fund(self.ledger.lease_balance(PID))
@@ -134,24 +134,24 @@ class CommandAccount:
 
         A brief shortfall between samples is forgiven once the balance recovers.
         """
-        if self._slot.purse > self._runway():
+        if self._slot.purse > self._rent_per_second():
             self._forgiven = self._slot.rent_unpaid
             return False
-        return self._slot.rent_unpaid - self._forgiven > self._runway()
+        return self._slot.rent_unpaid - self._forgiven > self._rent_per_second()
 
     def ceilings_ns(self) -> tuple[int, int]:
         """Returns the affordable CPU time and the threshold for a shutdown warning."""
         slot, model = self._slot, self._model
         if self._fleet.node.power_mw is not None:
             # Reserve one second of rent, so that the command survives until its next income.
-            return slot.affordable_ns(model, max(0, slot.purse - self._runway())), 0
+            return slot.affordable_ns(model, max(0, slot.purse - self._rent_per_second())), 0
         before_warning = max(0, self.left - self.entry.funds_credits // SHUTDOWN_DIVISOR)
         return (
             slot.affordable_ns(model, slot.purse),
             slot.affordable_ns(model, min(slot.purse, before_warning + 1)),
         )
 
-    def _runway(self) -> int:
+    def _rent_per_second(self) -> int:
         from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
         return RENT_PER_PROCESS + RENT_PER_MIB * -(-self._slot.memory_bytes // (1 << 20))
@@ -166,11 +166,11 @@ class CommandAccount:
             self._epoch_ns = self.now_ns
             self._end_epoch()
 
-    def settle(self, entry: Entry) -> None:
+    def settle(self, entry: ProcessEntry) -> None:
         """Posts the command's spending to the ledger."""
         self.ledger.settle(entry.pid, self._slot)
 
-    def withdraw(self, entry: Entry, credits: int) -> None:
+    def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Takes credits out of the purse for a model call."""
         assert entry.calls is not None
         taken = min(credits, self._slot.purse)
@@ -178,11 +178,11 @@ class CommandAccount:
         self._slot.sent += taken
         entry.calls.energy.withdrawn(credits, taken)
 
-    def fund(self, entry: Entry, credits: int) -> None:
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Puts credits that the lease has received into the purse."""
         self._slot.fund(admit_credits(self.ledger, entry, credits))
 
-    def peers(self, entry: Entry) -> tuple[ModelCalls, ...]:
+    def peers(self, entry: ProcessEntry) -> tuple[ModelCalls, ...]:
         """Returns no peers, because a standalone command does not share its account."""
         del entry
         return ()
@@ -195,13 +195,13 @@ class CommandAccount:
         account = self._process.account
         ledger.basic_income([account])
         if self._process.top_up and ledger.balance(account):
-            most = refill_max(ledger, self.entry)
+            maximum = refill_max(ledger, self.entry)
             credits = ledger.balance(account)
-            credits = credits if most is None else min(credits, most)
+            credits = credits if maximum is None else min(credits, maximum)
             ledger.lease(PID, account, credits)
             slot.fund(credits)
         ledger.check({PID: slot})
-        self.entry.note(self.now_ns, cast("Slot", slot))
+        self.entry.update_meter(self.now_ns, cast("Slot", slot))
         if self.journal.receipts is not None:
             self.journal.receipts.epoch(
                 self.now_ns,
@@ -237,7 +237,7 @@ class CommandAccount:
 
     # Shutdown.
 
-    def close(self, death: Death, left: int) -> None:
+    def close(self, death: ExitStatus, left: int) -> None:
         """Settles the account and records the exit.
 
         Args:
@@ -263,7 +263,7 @@ class CommandAccount:
             )
         entry.death = death
         entry.ended_ns = self.now_ns
-        self.journal.event("died", self.now_ns, **death_fields(entry.record()))
+        self.journal.event("died", self.now_ns, **exit_event_fields(entry.record()))
         self.ledger.check({})
         if left:
             noun = "process that it had" if left == 1 else "processes that it had"

@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
 
 from maxwell.command import launch
 from maxwell.errors import ConfigError
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -127,7 +127,7 @@ def run(
     with ExitStack() as stack:
         folder = None
         if out is not None:
-            folder = stack.enter_context(RunFolder(Path(out)))
+            folder = stack.enter_context(RunDirectory(Path(out)))
         ended = launch.run_command(
             launch.Command(
                 argv=argv,

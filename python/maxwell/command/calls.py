@@ -21,11 +21,11 @@ from maxwell.observe.model_calls import overrun_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.command.confine import Door
+    from maxwell.command.confine import GatewayAddress
     from maxwell.gateway.bill import CallStep, ModelBill
     from maxwell.market.ledger import Ledger
     from maxwell.node.call_refusals import Mode, RefusedCall
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.node.journal import Journal
     from maxwell.node.part import UsageStore
     from maxwell.records.run import ProcessRecord
@@ -55,7 +55,7 @@ class CallContext(PurseAccess, Protocol):
         """Persists usage."""
         ...
 
-    def peers(self, entry: Entry) -> Iterable[ModelCalls]:
+    def peers(self, entry: ProcessEntry) -> Iterable[ModelCalls]:
         """Returns the gateways of the other processes that draw on the same account."""
         ...
 
@@ -71,7 +71,7 @@ class ModelCalls(PurseOwner):
         refusal: the last call refused for lack of funds, until another call is allowed.
     """
 
-    def __init__(self, context: CallContext, entry: Entry) -> None:
+    def __init__(self, context: CallContext, entry: ProcessEntry) -> None:
         config, ledger = entry.config, context.ledger
         self._context = context
         self._entry = entry
@@ -95,11 +95,11 @@ class ModelCalls(PurseOwner):
         self._is_closed = False
 
     @property
-    def door(self) -> Door:
+    def door(self) -> GatewayAddress:
         """The gateway's address for a confined command."""
-        from maxwell.command.confine import Door
+        from maxwell.command.confine import GatewayAddress
 
-        return Door(self.gateway.port, self.gateway.socket_path)
+        return GatewayAddress(self.gateway.port, self.gateway.socket_path)
 
     def prepare(self, now_ns: int) -> None:
         """Starts the gateway's process early for a command that is expected to make calls."""
@@ -245,7 +245,9 @@ class ModelCalls(PurseOwner):
             journal.flush()
 
 
-def open_calls(context: CallContext, entry: Entry, environ: Mapping[str, str]) -> dict[str, str]:
+def open_calls(
+    context: CallContext, entry: ProcessEntry, environ: Mapping[str, str]
+) -> dict[str, str]:
     """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
     If the gateway cannot be opened, a command without a limit runs with a warning instead.

@@ -28,7 +28,7 @@ from maxwell.config.table import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
 from maxwell.errors import EnergyError
-from maxwell.kept import keep, recall
+from maxwell.kept import load_measurement, store_measurement
 from maxwell.node.admission import Admitted
 from maxwell.node.ready import ModuleInfo
 from maxwell.units import parse_bytes, parse_cost_microusd
@@ -139,11 +139,11 @@ def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
     try:
         status = path.stat()
         key = f"{path.resolve()} {status.st_size} {status.st_mtime_ns} {status.st_ino}"
-        known = recall("program", key, _Digest)
+        known = load_measurement("program", key, _Digest)
         if known is None:
             with path.open("rb") as file:
                 known = _Digest(f"sha256:{file_digest(file, 'sha256').hexdigest()}")
-            keep("program", key, known)
+            store_measurement("program", key, known)
         digest = known.digest
     except OSError:
         digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.

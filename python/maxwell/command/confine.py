@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.command.confine_env_files import mask_env_files
-from maxwell.command.confine_filter import call_filter
-from maxwell.command.confine_kernel import Attempt
+from maxwell.command.confine_filter import seccomp_filter
+from maxwell.command.confine_kernel import SandboxProbe
 from maxwell.command.confine_outside import FILES_VARIABLE, FILTER
 from maxwell.command.confine_python import find_program
-from maxwell.command.confine_view import View
+from maxwell.command.confine_view import MountPlan
 from maxwell.command.wire import CONFINED
 from maxwell.errors import ConfigError, ModuleError
 from maxwell.gateway.bypass import gateway_variables, is_provider_key, retained_keys
@@ -32,7 +32,7 @@ _INSIDE: Final = Path("/run/maxwell/inside.py")
 _SOCKET: Final = Path("/run/maxwell/gateway")
 
 
-class Door(NamedTuple):
+class GatewayAddress(NamedTuple):
     """The model gateway's address."""
 
     port: int
@@ -60,7 +60,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         *,
         environ: Mapping[str, str],
         cwd: str | os.PathLike[str] | None,
-        door: Door | None,
+        door: GatewayAddress | None,
     ) -> tuple[tuple[str, ...], dict[str, str]]:
         """Returns the arguments and environment that run a command in the sandbox.
 
@@ -77,8 +77,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         """
         folder = Path(os.path.realpath(cwd or Path.cwd()))
         gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
-        with Attempt() as attempt:
-            view = View(folder, environ)
+        with SandboxProbe() as attempt:
+            view = MountPlan(folder, environ)
             program = find_program(argv[0], environ, folder)
             if program is None:
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
@@ -87,11 +87,11 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             assert own is not None, "BUG: this Python is gone; please report"
             for found in filter(None, (own, python, program)):
                 for path in found.needs:
-                    view.show(path)
+                    view.expose(path)
                 view.follow(found.path)
             for path in (sys.prefix, *self.kept):
                 view.protect(folder / path)
-            if not view.sees(view.follow(program.path)):
+            if not view.is_visible(view.follow(program.path)):
                 raise ConfigError(
                     f"a confined command does not see its program: {program.path}",
                     code="MX1060",
@@ -102,9 +102,9 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 view.mount(door.socket, _SOCKET)
             mask_env_files(view, self.env_files, gateway)
             attempt.check()
-        filtered = ("--seccomp", str(FILTER)) if call_filter() else ()
+        filtered = ("--seccomp", str(FILTER)) if seccomp_filter() else ()
         words = (
-            CONFINED, *attempt.bubblewrap, *filtered, *view.words(), "--",
+            CONFINED, *attempt.bubblewrap, *filtered, *view.arguments(), "--",
             str(own.path), "-I", "-S", str(_INSIDE), str(door.port if door else 0), str(_SOCKET),
             str(program.path), *argv[1:],
         )  # fmt: skip

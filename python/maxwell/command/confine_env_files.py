@@ -26,7 +26,7 @@ from maxwell.gateway.bypass import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from maxwell.command.confine_view import View
+    from maxwell.command.confine_view import MountPlan
     from maxwell.config.env_file import Assignment
 
 ENTRIES_MAX: Final = 50_000
@@ -50,7 +50,7 @@ _SECRET_LENGTH_MIN: Final = 16
 """A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
 
 
-def mask_env_files(view: View, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
+def mask_env_files(view: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
     """Covers every visible `.env` file that sets a provider variable with a masked copy.
 
     Args:
@@ -62,15 +62,15 @@ def mask_env_files(view: View, explicit: Sequence[str], gateway: Mapping[str, st
         ConfigError: MX1060 when there are too many files to mask.
     """
     named = [Path(os.path.realpath(path)) for path in explicit]
-    targets = dict.fromkeys(filter(view.sees, named))
+    targets = dict.fromkeys(filter(view.is_visible, named))
     found = list(islice(_find_env_files(view.cwd), FILES_MAX + 1))
     if len(found) > FILES_MAX:
         raise _too_many(view.cwd, f"{FILES_MAX:,} .env files")
     for path in found:
         real = Path(os.path.realpath(path))
-        if view.sees(real):
+        if view.is_visible(real):
             targets[real] = None
-        elif real in named and view.sees(path):
+        elif real in named and view.is_visible(path):
             # Other links out of the sandbox stay dangling: an earlier run may have created them.
             targets[view.follow(path)] = None
     remaining_bytes = SCAN_BYTES_MAX
@@ -83,7 +83,7 @@ def mask_env_files(view: View, explicit: Sequence[str], gateway: Mapping[str, st
             data = None  # the command could make it readable with chmod
         remaining_bytes -= len(data or b"")
         masked = _UNCHECKED if data is None else mask(data, gateway)
-        if masked != data or not view.sees(path):
+        if masked != data or not view.is_visible(path):
             view.replace(path, masked)
         if len(view.files) > MASKED_FILES_MAX:
             raise _too_many(view.cwd, f"{MASKED_FILES_MAX} .env files to mask")

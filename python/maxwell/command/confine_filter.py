@@ -47,7 +47,7 @@ _ALLOW: Final = 0x7FFF_0000
 _REFUSE: Final = 0x0005_0000 | errno.ENOSYS
 
 
-def call_filter(machine: str | None = None) -> bytes:
+def seccomp_filter(machine: str | None = None) -> bytes:
     """Returns the filter for `bwrap --seccomp`; empty on an unsupported architecture.
 
     Args:

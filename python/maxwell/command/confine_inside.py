@@ -62,7 +62,7 @@ class Flow:
         return (self.target, select.POLLOUT) if self.data else (self.source, select.POLLIN)
 
 
-class Door:
+class GatewayProxy:
     """Proxies a loopback TCP port to a Unix socket."""
 
     def __init__(self, port: int, path: str) -> None:
@@ -73,7 +73,7 @@ class Door:
         self._listener.setblocking(False)
         self._flows: list[tuple[Flow, Flow]] = []
 
-    def wanted(self) -> dict[int, int]:
+    def poll_events(self) -> dict[int, int]:
         """Returns the poll event mask for each descriptor."""
         found: dict[int, int] = {}
         if len(self._flows) < CONNECTIONS_MAX:
@@ -88,7 +88,7 @@ class Door:
     def serve(self, ready: set[int]) -> None:
         """Accepts connections and forwards data on ready descriptors."""
         if self._listener.fileno() in ready:
-            self._take()
+            self._accept()
         for pair in list(self._flows):
             try:
                 for flow in pair:
@@ -102,7 +102,7 @@ class Door:
             pair[0].source.close()
             pair[0].target.close()
 
-    def _take(self) -> None:
+    def _accept(self) -> None:
         try:
             inner = socket.socket(fileno=int(self._listener._accept()[0]))  # type: ignore
         except OSError:
@@ -130,14 +130,14 @@ class Command:
         begun, failed = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            self._begin(argv, failed)
+            self._exec(argv, failed)
         for descriptor in (failed, *STREAMS):
             os.close(descriptor)
         code = os.read(begun, 8)
         os.close(begun)
-        self._say(b"f", int(code)) if code else self._say(b"b")
+        self._report(b"f", int(code)) if code else self._report(b"b")
 
-    def _begin(self, argv: list[str], failed: int) -> NoReturn:
+    def _exec(self, argv: list[str], failed: int) -> NoReturn:
         """Execs the command in a new process group."""
         try:
             os.setpgid(0, 0)
@@ -150,7 +150,7 @@ class Command:
                 except (OSError, ValueError):
                     pass  # Some signals cannot be changed.
             signal.pthread_sigmask(signal.SIG_SETMASK, [])
-            environ = first_environment()
+            environ = original_environment()
             try:
                 os.execve(argv[0], argv, environ)  # noqa: S606 - runs the user's command
             except OSError as error:
@@ -163,7 +163,7 @@ class Command:
         finally:
             os._exit(127)
 
-    def obey(self) -> None:
+    def forward_signal(self) -> None:
         """Forwards a signal to the command, or exits if the control socket closed early."""
         order = self._control.recv(2)
         if not order and not self.has_ended:
@@ -179,7 +179,7 @@ class Command:
         except OSError:
             pass  # The command has exited.
 
-    def look(self) -> None:
+    def reap(self) -> None:
         """Reaps children and reports the command's state; exits when no children remain."""
         while True:
             try:
@@ -193,22 +193,22 @@ class Command:
             if os.WIFSTOPPED(status):
                 # An unrequested SIGSTOP is throttling, not job control.
                 if os.WSTOPSIG(status) != signal.SIGSTOP or self._is_asked_to_stop:
-                    self._say(b"s")
+                    self._report(b"s")
                 continue
             self.has_ended = True
             if os.WIFSIGNALED(status):
-                self._say(b"k", os.WTERMSIG(status))
+                self._report(b"k", os.WTERMSIG(status))
             else:
-                self._say(b"e", os.WEXITSTATUS(status))
+                self._report(b"e", os.WEXITSTATUS(status))
 
-    def _say(self, word: bytes, number: int = 0) -> None:
+    def _report(self, word: bytes, number: int = 0) -> None:
         try:
             self._control.send(word + bytes([number]))
         except OSError:
             pass  # The signal proxy has exited.
 
 
-def first_environment() -> dict[bytes, bytes]:
+def original_environment() -> dict[bytes, bytes]:
     """Returns the original environment, without additions by bubblewrap or Python."""
     with open("/proc/self/environ", "rb") as file:
         pairs = (pair.partition(b"=") for pair in file.read().split(b"\0") if pair)
@@ -226,11 +226,11 @@ def main() -> None:
     os.set_blocking(wake, False)
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
-    door = Door(int(port), path) if int(port) else None
+    proxy = GatewayProxy(int(port), path) if int(port) else None
     command = Command(argv, control)
     while True:
-        command.look()
-        wanted = {woken: select.POLLIN} | (door.wanted() if door else {})
+        command.reap()
+        wanted = {woken: select.POLLIN} | (proxy.poll_events() if proxy else {})
         if control.fileno() >= 0:
             wanted[control.fileno()] = select.POLLIN
         poller = select.poll()
@@ -238,11 +238,11 @@ def main() -> None:
             poller.register(descriptor, events)
         ready = {descriptor for descriptor, _ in poller.poll()}
         if control.fileno() in ready:
-            command.obey()
+            command.forward_signal()
         if woken in ready:
             os.read(woken, 4_096)
-        if door:
-            door.serve(ready)
+        if proxy:
+            proxy.serve(ready)
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ from typing import Final, Self
 
 from maxwell.errors import ConfigError
 
-_WALLS: Final = (
+_ISOLATION_FLAGS: Final = (
     "--unshare-user", "--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts",
     "--unshare-cgroup-try", "--cap-drop", "ALL", "--new-session", "--as-pid-1",
 )  # fmt: skip
 """The bubblewrap options that isolate a command."""
-_NO_MORE: Final = "--disable-userns"
+_DISABLE_USERNS: Final = "--disable-userns"
 """Nested user namespaces would expose more of the kernel."""
 _EMPTY: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
 _SETTINGS: Final = {
@@ -29,7 +29,7 @@ _SETTINGS: Final = {
 """Maps each sysctl to the value that blocks namespaces and a suggested fix."""
 
 
-class Attempt:
+class SandboxProbe:
     """Tests sandbox creation in the background.
 
     Attributes:
@@ -47,7 +47,7 @@ class Attempt:
                 code="MX1061",
                 hint="`apt install bubblewrap`, or the package of that name on your system",
             )
-        self.bubblewrap = (path, *_WALLS, _NO_MORE)
+        self.bubblewrap = (path, *_ISOLATION_FLAGS, _DISABLE_USERNS)
         self._tried = self._try()
 
     def __enter__(self) -> Self:
@@ -63,16 +63,16 @@ class Attempt:
         Raises:
             ConfigError: MX1061 with the cause, if the sandbox cannot be created.
         """
-        said = self._complaint()
-        if _NO_MORE in said:
+        output = self._error_output()
+        if _DISABLE_USERNS in output:
             # Before 0.8, bubblewrap cannot disable nested user namespaces.
             self.bubblewrap = self.bubblewrap[:-1]
             self._tried = self._try()
-            said = self._complaint()
-        if said:
-            lacking, hint = _lacking(said)
+            output = self._error_output()
+        if output:
+            lacking, hint = _diagnose(output)
             raise ConfigError(
-                f"cannot confine: {lacking}; bubblewrap says: {said[:200]}",
+                f"cannot confine: {lacking}; bubblewrap says: {output[:200]}",
                 code="MX1061",
                 hint=hint,
             )
@@ -86,14 +86,14 @@ class Attempt:
             env={"LC_ALL": "C"},
         )
 
-    def _complaint(self) -> str:
-        said = self._tried.communicate()[1].decode(errors="replace").strip()
+    def _error_output(self) -> str:
+        output = self._tried.communicate()[1].decode(errors="replace").strip()
         if self._tried.returncode == 0:
             return ""
-        return said.removeprefix("bwrap: ") or f"exit code {self._tried.returncode}"
+        return output.removeprefix("bwrap: ") or f"exit code {self._tried.returncode}"
 
 
-def _lacking(said: str) -> tuple[str, str]:
+def _diagnose(output: str) -> tuple[str, str]:
     """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():
         return "this kernel has no user namespaces", "another kernel, or `--wasm` for Python"
@@ -101,7 +101,7 @@ def _lacking(said: str) -> tuple[str, str]:
         with suppress(OSError):
             if Path("/proc/sys", name).read_text(encoding="ascii").strip() == refused:
                 return f"{name.replace('/', '.')} is {refused}", hint
-    if "ENOSPC" in said:
+    if "ENOSPC" in output:
         return "no more user namespaces are allowed here", "is this inside a confinement?"
     return (
         "the kernel refuses namespaces here",

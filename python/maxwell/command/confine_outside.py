@@ -16,12 +16,12 @@ import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from maxwell.command.confine_filter import call_filter
+from maxwell.command.confine_filter import seccomp_filter
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-_HANDED_IN: Final = frozenset(
+_FORWARDED_SIGNALS: Final = frozenset(
     {
         signal.SIGHUP,
         signal.SIGINT,
@@ -34,33 +34,35 @@ _HANDED_IN: Final = frozenset(
         signal.SIGWINCH,
     }
 )
-_COMPLAINT_BYTES: Final = 4_096
+_STDERR_BYTES: Final = 4_096
 FILTER: Final = 7
-"""The descriptor that bubblewrap reads `call_filter` from."""
+"""The descriptor that bubblewrap reads `seccomp_filter` from."""
 FIRST_FILE: Final = 8
 """The first of the descriptors that bubblewrap reads replaced files from."""
 FILES_VARIABLE: Final = "maxwell:files"
 """Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
 
 
-def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoReturn:
+def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], failed: int) -> NoReturn:
     """Runs bubblewrap and exits with the sandboxed command's status.
 
     Args:
-        words: bubblewrap's path and arguments, which run `confine_inside`.
+        argv: bubblewrap's path and arguments, which run `confine_inside`.
         environ: the command's environment.
         failed: a descriptor that receives the errno if the command cannot be executed.
     """
     signal.set_wakeup_fd(-1)
-    ignored = [number for number in _HANDED_IN if signal.getsignal(number) == signal.SIG_IGN]
-    heard = _HANDED_IN.difference(ignored) | {signal.SIGCHLD, signal.SIGIO}
-    signal.pthread_sigmask(signal.SIG_BLOCK, heard)
+    ignored = [
+        number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN
+    ]
+    handled = _FORWARDED_SIGNALS.difference(ignored) | {signal.SIGCHLD, signal.SIGIO}
+    signal.pthread_sigmask(signal.SIG_BLOCK, handled)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    told, complaints = os.pipe()
-    walls = os.fork()
-    if walls == 0:
-        _become_walls(words, environ, (theirs.fileno(), 0, 1, 2), complaints, heard)
-    _close_all_but(0, 1, 2, ours.fileno(), told, failed)
+    stderr_reader, stderr_fd = os.pipe()
+    sandbox_pid = os.fork()
+    if sandbox_pid == 0:
+        _exec_bubblewrap(argv, environ, (theirs.fileno(), 0, 1, 2), stderr_fd, handled)
+    _close_all_but(0, 1, 2, ours.fileno(), stderr_reader, failed)
     theirs.detach()
     ours.send(bytes([0, *ignored]))
     ours.setblocking(False)
@@ -70,13 +72,15 @@ def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoRe
     has_begun = False
     while True:
         has_begun = _listen(ours, failed) or has_begun
-        sent = signal.sigwaitinfo(heard)
+        sent = signal.sigwaitinfo(handled)
         if sent.si_signo == signal.SIGCHLD:
-            if os.waitpid(walls, os.WNOHANG)[0]:
+            if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
                 _listen(ours, failed)
                 if has_begun:
-                    _end_by(signal.SIGKILL)  # Init was killed before it reported a status.
-                os.write(2, b"maxwell: " + os.read(told, _COMPLAINT_BYTES))
+                    _exit_with_signal(
+                        signal.SIGKILL
+                    )  # Init was killed before it reported a status.
+                os.write(2, b"maxwell: " + os.read(stderr_reader, _STDERR_BYTES))
                 _fail(errno.EPERM, failed)
         elif sent.si_signo != signal.SIGIO:
             # Signals from the kernel target the whole foreground process group.
@@ -84,33 +88,33 @@ def stand(words: Sequence[str], environ: Mapping[str, str], failed: int) -> NoRe
                 ours.send(bytes([sent.si_code > 0, sent.si_signo]))
 
 
-def _become_walls(
-    words: Sequence[str],
+def _exec_bubblewrap(
+    argv: Sequence[str],
     environ: Mapping[str, str],
     passed: Sequence[int],
-    complaints: int,
-    heard: Iterable[int],
+    stderr_fd: int,
+    handled: Iterable[int],
 ) -> NoReturn:
     """Execs bubblewrap with the control socket and standard streams as descriptors 3 to 6.
 
     Bubblewrap passes them on without keeping them open.
     """
     try:
-        for number in _HANDED_IN:
+        for number in _FORWARDED_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, heard)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, handled)
         nothing = os.open(os.devnull, os.O_RDWR)
         rules, written = os.pipe()
-        os.write(written, call_filter())
+        os.write(written, seccomp_filter())
         environ = dict(environ)
         contents = environ.pop(FILES_VARIABLE).split(",") if FILES_VARIABLE in environ else []
         files = [_memory_file(bytes.fromhex(content)) for content in contents]
-        sources = (nothing, nothing, complaints, *passed, rules, *files)
+        sources = (nothing, nothing, stderr_fd, *passed, rules, *files)
         high = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(sources)) for descriptor in sources]
         for descriptor, source in enumerate(high):
             os.dup2(source, descriptor)
         _close_all_but(*range(len(high)))
-        os.execve(words[0], list(words), environ)  # noqa: S606 - runs bubblewrap
+        os.execve(argv[0], list(argv), environ)  # noqa: S606 - runs bubblewrap
     finally:
         os._exit(126)
 
@@ -147,7 +151,7 @@ def _listen(ours: socket.socket, failed: int) -> bool:
             elif kind == b"e":
                 os._exit(number)
             elif kind == b"k":
-                _end_by(number)
+                _exit_with_signal(number)
             elif kind == b"f":
                 _fail(number, failed)
     return has_begun
@@ -158,7 +162,7 @@ def _fail(number: int, failed: int) -> NoReturn:
     os._exit(127)
 
 
-def _end_by(number: int) -> NoReturn:
+def _exit_with_signal(number: int) -> NoReturn:
     """Terminates this process with a signal, without dumping core."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError, ValueError):

@@ -50,7 +50,7 @@ def find_program(name: str, environ: Mapping[str, str], cwd: Path) -> Program | 
     at: Path | None = path
     for _ in range(1 + _SCRIPTS_MAX):
         if at is not None:
-            needs.update(dict.fromkeys(_homes(at)))
+            needs.update(dict.fromkeys(_installation_paths(at)))
             at = _interpreter(at, environ, cwd)
     return Program(path, tuple(needs))
 
@@ -84,11 +84,11 @@ def _which(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
         return None
     path = Path(found)
     if path.parent.name == "shims" and (path.parent.parent / "versions").is_dir():
-        return _behind_shim(path, environ, cwd)
+        return _resolve_shim(path, environ, cwd)
     return path
 
 
-def _behind_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
+def _resolve_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
     """Returns the executable that a pyenv shim would run in `cwd`."""
     root = shim.parent.parent
     chosen = [version for version in environ.get("PYENV_VERSION", "").split(":") if version]
@@ -136,7 +136,7 @@ def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | No
     return _which(words[0], environ, cwd) if words else None
 
 
-def _homes(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
+def _installation_paths(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
     """Yields the installation paths of an interpreter and of each symlink leading to it."""
     real, links = trace(path)
     for file in (path, *links, real):
@@ -155,7 +155,7 @@ def _homes(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
             if packages.is_dir():
                 yield packages
         if settings.is_file():
-            yield from _homes(_base(settings) / "python3", seen)
+            yield from _installation_paths(_base(settings) / "python3", seen)
 
 
 def _base(settings: Path) -> Path:

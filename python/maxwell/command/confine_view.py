@@ -24,7 +24,7 @@ _SYSTEM: Final = (
     "/libx32", "/nix", "/opt", "/run/current-system", "/sbin", "/sys/devices/system/cpu",
 )  # fmt: skip
 """System programs, libraries and configuration. Other paths may hold private data."""
-_PLACES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
+_PLACEHOLDER_HOMES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
 """Placeholder home directories of system accounts, which must not be hidden."""
 _OWN: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
 """The working directory may not be inside these, except under `_FREE`."""
@@ -42,7 +42,7 @@ _SOCKETS: Final = Path("/proc/net/unix")
 """Lists the Unix sockets of all users."""
 
 
-class View:
+class MountPlan:
     """Collects and orders the sandbox's mount rules.
 
     Args:
@@ -63,23 +63,23 @@ class View:
         self._rules: dict[Path, tuple[str, ...]] = {}
         self._closed = [Path("/dev"), Path("/proc")]
         for name in _SYSTEM:
-            self.show(Path(name))
+            self.expose(Path(name))
         self._rules[Path("/proc")] = ("--proc", "/proc")
         self._rules[Path("/dev")] = ("--dev", "/dev")
         for scratch in _SCRATCH:
             self._rules[scratch] = ("--size", str(SCRATCH_BYTES), "--tmpfs", str(scratch))
         self._rules[Path("/var/tmp")] = ("--symlink", "/tmp", "/var/tmp")  # noqa: S108
         for secret in (*_secrets(), *_homes(environ)):
-            if self.sees(secret) and secret not in _PLACES:
+            if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
                 self._hide(secret)
         self._rules[cwd] = ("--bind", str(cwd), str(cwd))
         # Users can review other output before running it, but git runs hooks automatically.
         self.protect(cwd / ".git")
 
-    def show(self, path: Path) -> None:
+    def expose(self, path: Path) -> None:
         """Mounts a path read-only, along with the symlinks leading to it."""
         real = self.follow(path)
-        if real.exists() and not (self.sees(real) and not self._may_write(real)):
+        if real.exists() and not (self.is_visible(real) and not self._may_write(real)):
             self._pin(real)
             self._rules[real] = ("--ro-bind", str(real), str(real))
 
@@ -87,7 +87,7 @@ class View:
         """Recreates a path's symlinks in the sandbox and returns the resolved path."""
         real, links = trace(path)
         for link, target in links.items():
-            if not self.sees(link):
+            if not self.is_visible(link):
                 self._rules[link] = ("--symlink", target, str(link))
         return real
 
@@ -95,7 +95,7 @@ class View:
         """Makes a path read-only if it is inside the working directory."""
         real = Path(os.path.realpath(path))
         if self.cwd in real.parents and real.exists():
-            self.show(real)
+            self.expose(real)
 
     def mount(self, source: Path, target: Path) -> None:
         """Mounts a file read-only at a different path."""
@@ -108,15 +108,15 @@ class View:
         self._rules[path] = ("--ro-bind-data", str(FIRST_FILE + len(self.files)), str(path))
         self.files.append(content)
 
-    def sees(self, path: Path) -> bool:
+    def is_visible(self, path: Path) -> bool:
         """Returns whether a resolved path is visible in the sandbox."""
         rule = self._rule(path)
         return rule is not None and rule[0] in {"--bind", "--ro-bind"} and rule[1] == rule[2]
 
-    def words(self) -> list[str]:
+    def arguments(self) -> list[str]:
         """Returns the bubblewrap arguments, with parent mounts first."""
         for socket in _sockets():
-            if self.sees(socket):
+            if self.is_visible(socket):
                 self._hide(socket)
         for scratch in _SCRATCH:
             self._close_in(scratch)

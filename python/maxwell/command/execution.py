@@ -10,30 +10,30 @@ import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from maxwell.command.guard import MEANT_FOR_OTHERS
+from maxwell.command.guard import COMMAND_SIGNALS
 from maxwell.command.wire import CONFINED
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from maxwell.command.groups import Group
-    from maxwell.command.tree import Tree
+    from maxwell.command.groups import Cgroup
+    from maxwell.command.tree import ProcessTree
 
 _PR_SET_PDEATHSIG: Final = 1
 _NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
 """SIGTERM announces a limit. With SIGCHLD ignored, children exit without reporting CPU time."""
 
 
-def become_command(
+def exec_command(
     order: Mapping[str, object],
-    tree: Group | Tree,
+    tree: Cgroup | ProcessTree,
     mask: Collection[int],
     pipes: tuple[int, int, int],
 ) -> NoReturn:
     """Prepares this process and execs the command.
 
     Args:
-        order: the launch settings sent by `Keeping.begin`.
+        order: the launch settings sent by `SupervisorHandle.prepare`.
         tree: the cgroup or process tree that meters the command.
         mask: signals that were blocked when the supervisor started.
         pipes: descriptors to report joining the cgroup, await the start and report an errno.
@@ -42,10 +42,10 @@ def become_command(
     code = errno.EIO
     try:
         # Keep incoming signals pending until the command starts.
-        signal.pthread_sigmask(signal.SIG_BLOCK, MEANT_FOR_OTHERS)
+        signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
         # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
         reset = signal.valid_signals() if order["is_held"] else _NEVER_INHERITED
-        for number in {*MEANT_FOR_OTHERS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
+        for number in {*COMMAND_SIGNALS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
             if number in reset or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, signal.SIG_DFL)
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -68,9 +68,9 @@ def become_command(
         given = cast("dict[str, str] | None", order["environ"])
         argv, environ = cast("list[str]", order["argv"]), os.environ if given is None else given
         if argv[0] == CONFINED:
-            from maxwell.command.confine_outside import stand
+            from maxwell.command.confine_outside import run_signal_proxy
 
-            stand(argv[1:], environ, failed)
+            run_signal_proxy(argv[1:], environ, failed)
         signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(reset))
         execute(argv, environ)
     except OSError as error:
@@ -108,7 +108,7 @@ def prctl(option: int, value: int) -> None:
     ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
-def _limit(memory_max: int | None, processes_max: int, tree: Group | Tree) -> None:
+def _limit(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:
     """Sets resource limits to catch growth that polling would detect too late."""
     if memory_max is not None:
         # Allow for untouched allocations; resident memory is polled separately.

@@ -38,7 +38,7 @@ class Hierarchy:
         self.version = version
 
 
-def own_groups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[str, Hierarchy]:
+def own_cgroups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[str, Hierarchy]:
     """Returns this process's cgroups by v1 controller, with v2 under the empty string.
 
     Tests can pass the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
@@ -82,7 +82,7 @@ def _unescape(text: str) -> str:
     return text
 
 
-class Group:
+class Cgroup:
     """The cgroups of one command.
 
     Args:
@@ -97,7 +97,7 @@ class Group:
         self._account = account
         self._freezer = freezer
         self._limits = limits
-        self.words: Final = f"control group v{version}"
+        self.label: Final = f"control group v{version}"
         self.limits_processes: Final = limits is not None
 
     @property
@@ -123,7 +123,7 @@ class Group:
     def pids(self) -> list[int]:
         """Returns the PIDs in this cgroup and its nested cgroups."""
         pids: list[int] = []
-        for folder in _below(self._account):
+        for folder in _walk(self._account):
             with suppress(OSError):
                 pids += map(int, read_whole(f"{folder}/cgroup.procs").split())
         return pids
@@ -170,12 +170,12 @@ class Group:
         """Removes the empty cgroups, including nested ones."""
         deadline = time.monotonic() + REMOVE_S_MAX
         for top in self._folders:
-            for folder in reversed(list(_below(top))):
+            for folder in reversed(list(_walk(top))):
                 while not _removed(folder) and time.monotonic() < deadline:
                     time.sleep(0.002)  # A later run removes any that remain.
 
 
-def _below(folder: str) -> Iterator[str]:
+def _walk(folder: str) -> Iterator[str]:
     """Yields a group and all groups below it, parents first."""
     yield folder
     with suppress(OSError):
@@ -184,7 +184,7 @@ def _below(folder: str) -> Iterator[str]:
             return
         for entry in os.scandir(folder):
             if entry.is_dir(follow_symlinks=False):
-                yield from _below(entry.path)
+                yield from _walk(entry.path)
 
 
 def _removed(folder: str) -> bool:
@@ -197,7 +197,7 @@ def _removed(folder: str) -> bool:
     return True
 
 
-def make_group(processes_max: int, meter: str = "") -> Group | None:
+def create_cgroup(processes_max: int, meter: str = "") -> Cgroup | None:
     """Creates cgroups for a command; returns None if they are unavailable.
 
     Args:
@@ -206,9 +206,9 @@ def make_group(processes_max: int, meter: str = "") -> Group | None:
     """
     if meter == METERS[2]:
         return None
-    places = own_groups()
+    places = own_cgroups()
     if meter != METERS[1] and join_scope(places.get("")):
-        places = own_groups()
+        places = own_cgroups()
     if meter == METERS[1]:
         places.pop("", None)
     elif meter == METERS[0]:
@@ -227,7 +227,7 @@ def make_group(processes_max: int, meter: str = "") -> Group | None:
     if limits is not None:
         with suppress(OSError):
             write_whole(f"{limits}/pids.max", str(processes_max))
-    return Group(version, account, freezer, limits)
+    return Cgroup(version, account, freezer, limits)
 
 
 def _make(place: Hierarchy | None, name: str) -> str | None:

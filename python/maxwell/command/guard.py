@@ -16,16 +16,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.command.killing import kill_all
-from maxwell.command.priority import go_last
-from maxwell.command.tree import Tree, own_cpu_ns, stat_fields
+from maxwell.command.priority import lower_oom_score
+from maxwell.command.tree import ProcessTree, own_cpu_ns, stat_fields
 from maxwell.command.wire import send
 
 if TYPE_CHECKING:
     import resource
 
-    from maxwell.command.groups import Group
+    from maxwell.command.groups import Cgroup
 
-MEANT_FOR_OTHERS: Final = (
+COMMAND_SIGNALS: Final = (
     signal.SIGHUP,
     signal.SIGINT,
     signal.SIGQUIT,
@@ -42,7 +42,7 @@ MEANT_FOR_OTHERS: Final = (
 _NS: Final = 1_000_000_000
 
 
-class Witness:
+class GroupSignalProbe:
     """Lets the supervisor check whether a signal reached the whole process group."""
 
     def __init__(self) -> None:
@@ -79,8 +79,8 @@ class Witness:
             os.write(self._answer, bytes([number, sent is not None and sent.si_code <= 0]))
 
 
-def guard(
-    keeper: int, group: Group | None, reports: int, *, witness: Witness, beside: int
+def run_watchdog(
+    keeper: int, group: Cgroup | None, reports: int, *, witness: GroupSignalProbe, beside: int
 ) -> NoReturn:
     """Waits for the supervisor, and kills the process tree if it exits abnormally.
 
@@ -92,9 +92,9 @@ def guard(
         beside: the command's process group ID.
     """
     ended = open_pid(keeper)
-    let_go_of_files({reports, *witness.files, *([] if ended < 0 else [ended])})
-    go_last()
-    signal.pthread_sigmask(signal.SIG_BLOCK, MEANT_FOR_OTHERS)
+    close_files_except({reports, *witness.files, *([] if ended < 0 else [ended])})
+    lower_oom_score()
+    signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
     if ended >= 0:
         with suppress(OSError):
             os.setpgid(0, beside)
@@ -104,7 +104,7 @@ def guard(
     if end is not None and (end.si_code, end.si_status) == (os.CLD_EXITED, 0):
         os._exit(0)
     keeper_ns = own_cpu_ns(keeper, stat_fields(keeper))
-    family = Tree()
+    family = ProcessTree()
 
     def reap() -> None:
         with suppress(ChildProcessError):
@@ -136,7 +136,7 @@ def open_pid(pid: int) -> int:
         return -1
 
 
-def let_go_of_files(kept: set[int]) -> None:
+def close_files_except(kept: set[int]) -> None:
     """Closes all files except `kept`, so that readers of the command's output see EOF."""
     nothing = os.open(os.devnull, os.O_RDWR)
     for descriptor in range(3):

@@ -13,10 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from maxwell.command.groups import METERS, Group
+from maxwell.command.groups import METERS, Cgroup
 from maxwell.command.killing import kill_all
 from maxwell.command.tree import HAS_CHILDREN, TICK_NS
-from maxwell.command.wire import Inbox, send
+from maxwell.command.wire import MessageReader, send
 from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ PROCESSES_MAX: Final = 4_096
 """Maximum concurrent processes per command, to contain fork bombs."""
 
 
-class Keeping:
+class SupervisorHandle:
     """A handle to a command's supervisor, which starts on construction.
 
     Args:
@@ -45,7 +45,7 @@ class Keeping:
         inherits: whether to pass all other inheritable descriptors.
 
     Attributes:
-        words: the supervisor's command line.
+        argv: the supervisor's command line.
         process: the watchdog, which is the supervisor's parent.
 
     Raises:
@@ -61,25 +61,34 @@ class Keeping:
         inherits: bool = False,
     ) -> None:
         orders, self._orders = os.pipe()
-        reports, told = os.pipe()
-        self._inbox = Inbox(reports)
+        reports, report_writer = os.pipe()
+        self._inbox = MessageReader(reports)
         self.cpu_ns = 0
         self._is_gone = False
         try:
-            for descriptor in (orders, told):
+            for descriptor in (orders, report_writer):
                 os.set_inheritable(descriptor, True)
-            self._group: Group | None = None
+            self._group: Cgroup | None = None
             root = str(Path(__file__).resolve().parents[2])
-            self.words = [sys.executable, "-I", "-S", "-c", _BOOT, root, str(orders), str(told)]
+            self.argv = [
+                sys.executable,
+                "-I",
+                "-S",
+                "-c",
+                _BOOT,
+                root,
+                str(orders),
+                str(report_writer),
+            ]
             self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-                self.words,
+                self.argv,
                 stdin=streams[0],
                 stdout=streams[1],
                 stderr=streams[2],
                 env=environ,
                 cwd=cwd,
                 close_fds=not inherits,
-                pass_fds=() if inherits else (orders, told),
+                pass_fds=() if inherits else (orders, report_writer),
                 process_group=0,
             )
         except OSError:
@@ -88,9 +97,9 @@ class Keeping:
             raise
         finally:
             os.close(orders)
-            os.close(told)
+            os.close(report_writer)
 
-    def begin(
+    def prepare(
         self,
         argv: Sequence[str],
         *,
@@ -144,7 +153,7 @@ class Keeping:
             match report:
                 case ("group", int(version), str(account), freezer, limits):
                     others = cast("tuple[str | None, str | None]", (freezer, limits))
-                    self._group = Group(version, account, *others)
+                    self._group = Cgroup(version, account, *others)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)
@@ -162,7 +171,7 @@ class Keeping:
         """Waits for the watchdog; its exit status is lost if this process ignores SIGCHLD."""
         return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
 
-    def tree_terms(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
+    def tree_settings(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
         """Returns a cell's settings for freezing and metering the tree; None if unsupported.
 
         Args:
@@ -238,7 +247,7 @@ def chosen_meter() -> str:
     return meter
 
 
-def _freezer(group: Group) -> dict[str, object] | None:
+def _freezer(group: Cgroup) -> dict[str, object] | None:
     """Returns the files and values used to freeze and meter a cgroup."""
     version, account, freezer, _ = group.address
     if freezer is None:

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.command.groups import Group
-    from maxwell.command.tree import Tree
+    from maxwell.command.groups import Cgroup
+    from maxwell.command.tree import ProcessTree
 
 PAUSE_S_MIN: Final = 0.0005
 PAUSE_S_MAX: Final = 0.02
 """Maximum delay between checks for survivors. Large processes take a while to exit."""
 
 
-def kill_all(*trees: Group | Tree, reap: Callable[[], None] | None = None) -> int:
+def kill_all(*trees: Cgroup | ProcessTree, reap: Callable[[], None] | None = None) -> int:
     """Kills all of a command's processes and waits for them to exit.
 
     Args:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.command.keeping import Keeping, Streams, chosen_meter
+from maxwell.command.keeping import Streams, SupervisorHandle, chosen_meter
 from maxwell.command.program import cannot_start, check_program
 from maxwell.errors import MaxwellError
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.command.account import CommandAccount
     from maxwell.command.confine import Confinement  # noqa: TC004 - this record is never decoded
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.observe.report import Report
 
 OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, "lost": 125}
@@ -56,7 +56,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     out: Path | None = None
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     """The result of running a command."""
 
     report: Report
@@ -71,11 +71,11 @@ def run_command(
     *,
     streams: Streams = (None, None, None),
     written: bytes | None = None,
-    on_ready: Callable[[Entry], None] | None = None,
+    on_ready: Callable[[ProcessEntry], None] | None = None,
     in_foreground: bool = False,
     cancelled: threading.Event | None = None,
     on_start: Callable[[], None] | None = None,
-) -> Ended:
+) -> CommandResult:
     """Runs a command to completion.
 
     Args:
@@ -96,16 +96,16 @@ def run_command(
     check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
         # Start the supervisor first, so that its startup overlaps with the setup below.
-        keeping = Keeping(
+        supervisor = SupervisorHandle(
             environ=command.environ, cwd=command.cwd, streams=streams, inherits=in_foreground
         )
-        pipes = _Pipes(keeping, written) if subprocess.PIPE in streams else None
+        pipes = _Pipes(supervisor, written) if subprocess.PIPE in streams else None
         if pipes is not None:
             stack.callback(pipes.close)
-        stack.callback(keeping.close)
+        stack.callback(supervisor.close)
         from maxwell.command.account import CommandAccount
         from maxwell.command.config import admitted_program, command_fleet, command_model
-        from maxwell.command.life import CommandLife
+        from maxwell.command.life import CommandLoop
         from maxwell.config.records import COMMAND_MEMORY_MAX_BYTES
         from maxwell.node.journal import Journal
         from maxwell.observe.report import Report
@@ -130,34 +130,34 @@ def run_command(
             stack.callback(entry.calls.close)
         argv = command.argv
         if command.confinement is not None:
-            door = None if entry.calls is None else entry.calls.door
+            gateway_address = None if entry.calls is None else entry.calls.door
             inherited = dict(environ) if given is None else given
             argv, given = command.confinement.wrap(
-                argv, environ=inherited, cwd=command.cwd, door=door
+                argv, environ=inherited, cwd=command.cwd, door=gateway_address
             )
         memory_max = entry.config.memory_max_bytes
-        keeping.begin(
+        supervisor.prepare(
             argv,
             environ=given,
             cores=fleet.node.cells if "cells" in command.node else None,
             memory_max=memory_max if memory_max < COMMAND_MEMORY_MAX_BYTES else None,
             meter=chosen_meter(),
         )
-        pid, entry.metered_by = _await_ready(keeping)
+        pid, entry.metered_by = _await_ready(supervisor)
         stop = None
         if in_foreground:
             from maxwell.command.terminal import Foreground
 
-            stop = stack.enter_context(Foreground(keeping, pid)).stop
+            stop = stack.enter_context(Foreground(supervisor, pid)).stop
         if on_ready is not None:
             on_ready(entry)
-        life = CommandLife(fleet, keeping, account, on_stop=stop, cancelled=cancelled)
-        record = life.run()
-        if life.failed is not None:
-            raise cannot_start(command.argv[0], life.failed, environ)
+        loop = CommandLoop(fleet, supervisor, account, on_stop=stop, cancelled=cancelled)
+        record = loop.run()
+        if loop.failed is not None:
+            raise cannot_start(command.argv[0], loop.failed, environ)
         seal = None if journal.receipts is None else journal.receipts.write_summary
-        status = life.status if life.status is not None else -signal.SIGKILL
-        return Ended(
+        status = loop.status if loop.status is not None else -signal.SIGKILL
+        return CommandResult(
             report=Report(record, run_dir=command.out, seal=seal),
             returncode=OUTCOME_EXITS.get(record.processes[0].outcome, status),
             output=(None, None) if pipes is None else pipes.close(),
@@ -185,13 +185,13 @@ def _open_calls(account: CommandAccount, environ: Mapping[str, str]) -> dict[str
 class _Pipes:
     """Reads and writes a command's pipes while it runs."""
 
-    def __init__(self, keeping: Keeping, written: bytes | None) -> None:
+    def __init__(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
         self._output: tuple[bytes | None, bytes | None] = (None, None)
-        self._thread = threading.Thread(target=self._carry, args=(keeping, written), daemon=True)
+        self._thread = threading.Thread(target=self._carry, args=(supervisor, written), daemon=True)
         self._thread.start()
 
-    def _carry(self, keeping: Keeping, written: bytes | None) -> None:
-        self._output = keeping.process.communicate(written)
+    def _carry(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
+        self._output = supervisor.process.communicate(written)
 
     def close(self) -> tuple[bytes | None, bytes | None]:
         """Waits for EOF and returns the captured stdout and stderr."""
@@ -199,10 +199,10 @@ class _Pipes:
         return self._output
 
 
-def _await_ready(keeping: Keeping) -> tuple[int, str]:
+def _await_ready(supervisor: SupervisorHandle) -> tuple[int, str]:
     """Waits until the command is ready; returns its PID and CPU accounting backend."""
-    while not keeping.closed:
-        for report in keeping.read():
+    while not supervisor.closed:
+        for report in supervisor.read():
             match report:
                 case ("ready", int(pid), str(metered_by)):
                     return pid, metered_by
@@ -211,5 +211,5 @@ def _await_ready(keeping: Keeping) -> tuple[int, str]:
     raise MaxwellError(
         "the process that watches the command did not start",
         code="MX1901",
-        hint=f"`{' '.join(keeping.words)}` shows why",
+        hint=f"`{' '.join(supervisor.argv)}` shows why",
     )

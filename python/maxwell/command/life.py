@@ -12,9 +12,9 @@ import time
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from maxwell.command.status import ending_of
+from maxwell.command.status import classify_exit
 from maxwell.errors import InternalError
-from maxwell.node.entry import Death
+from maxwell.node.entry import ExitStatus
 from maxwell.node.job_limits import GRACE_NS, SHUTDOWN_DIVISOR, stop_reason
 from maxwell.units import format_bytes, format_energy
 
@@ -24,19 +24,19 @@ if TYPE_CHECKING:
 
     from maxwell.command.account import CommandAccount
     from maxwell.command.calls import ModelCalls
-    from maxwell.command.keeping import Keeping
+    from maxwell.command.keeping import SupervisorHandle
     from maxwell.command.wire import Message
     from maxwell.config import FleetConfig
     from maxwell.records.run import RunRecord
     from maxwell.records.states import Outcome
 
 
-class CommandLife:
+class CommandLoop:
     """Bills one command and enforces its limits until it exits.
 
     Args:
         fleet: the result of `command_fleet`.
-        keeping: a supervisor that has reported ready.
+        supervisor: a supervisor that has reported ready.
         account: the command's account, with its model gateway (if any) open.
         on_stop: called when the command is suspended, as by Ctrl-Z; returns on resume.
         cancelled: kills the command within 0.1 s when set.
@@ -50,7 +50,7 @@ class CommandLife:
     def __init__(
         self,
         fleet: FleetConfig,
-        keeping: Keeping,
+        supervisor: SupervisorHandle,
         account: CommandAccount,
         *,
         on_stop: Callable[[], None] | None = None,
@@ -58,7 +58,7 @@ class CommandLife:
     ) -> None:
         self._node = fleet.node
         self._process = fleet.processes[0]
-        self._keeping = keeping
+        self._supervisor = supervisor
         self._journal = account.journal
         self._on_stop = on_stop
         self._cancelled = cancelled
@@ -81,22 +81,22 @@ class CommandLife:
         self._account.open()
         self._allow()
         poller = select.poll()
-        poller.register(self._keeping, select.POLLIN)
+        poller.register(self._supervisor, select.POLLIN)
         if self._calls is not None:
             poller.register(self._calls.gateway, select.POLLIN)
         gone = False
         while not gone:
-            ready = [descriptor for descriptor, _ in poller.poll(self._patience_ms())]
+            ready = [descriptor for descriptor, _ in poller.poll(self._timeout_ms())]
             if self._calls is not None and self._calls.gateway.fileno() in ready:
                 self._serve_calls(self._calls)
-            if self._keeping.fileno() in ready:
-                for report in self._keeping.read():
-                    gone = self._take(report) or gone
-                if self._keeping.closed and not gone:
+            if self._supervisor.fileno() in ready:
+                for report in self._supervisor.read():
+                    gone = self._handle_report(report) or gone
+                if self._supervisor.closed and not gone:
                     self._ending = self._ending or ("lost", "its keeper was ended from outside")
                     gone = True
-            self._look_at_the_clock()
-        self._account.close(self._death(), self.left)
+            self._check_deadlines()
+        self._account.close(self._exit_status(), self.left)
         interrupted = self._ending is None and self.status == -signal.SIGINT
         return self._account.record(started_at, interrupted=interrupted)
 
@@ -107,14 +107,14 @@ class CommandLife:
         self._account.now_ns = time.monotonic_ns() - self._start_ns
         return self._account.now_ns
 
-    def _patience_ms(self) -> int | None:
+    def _timeout_ms(self) -> int | None:
         """Returns the poll timeout until the next deadline, if there is one."""
         now_ns = self._account.now_ns
         marks = (self._kill_at_ns, self._node.duration_ns)
         times = [t for t in marks if t is not None and t > now_ns]
         return -(-(min(times) - now_ns) // 1_000_000) if times else None
 
-    def _take(self, report: Message) -> bool:
+    def _handle_report(self, report: Message) -> bool:
         """Handles a supervisor report; returns whether it is the last."""
         match report:
             case ("used", int(cpu_ns), int(memory_bytes), int(), int(keeper_ns)):
@@ -159,11 +159,11 @@ class CommandLife:
         if self._node.power_mw is not None:
             if account.owes_rent():
                 self._end("bankrupt", "the purse could not pay its rent")
-                self._keeping.kill()
+                self._supervisor.kill()
             return
         budget = account.entry.funds_credits
         if account.left <= budget // SHUTDOWN_DIVISOR:
-            self._ask_to_end(
+            self._terminate(
                 "bankrupt", f"a tenth of its budget of {format_energy(budget)} was left"
             )
         if account.is_spent:
@@ -171,11 +171,11 @@ class CommandLife:
                 f", but for {format_energy(account.left)} of its helpers" if account.left else ""
             )
             self._end("bankrupt", f"its budget of {format_energy(budget)} is spent{parts}")
-            self._keeping.kill()
+            self._supervisor.kill()
 
     def _allow(self) -> None:
         """Sends the affordable CPU time ceiling to the supervisor."""
-        self._keeping.allow(*self._account.ceilings_ns())
+        self._supervisor.allow(*self._account.ceilings_ns())
 
     def _serve_calls(self, calls: ModelCalls) -> None:
         """Processes the gateway's reservations and settlements."""
@@ -184,28 +184,28 @@ class CommandLife:
         if self.status is None:
             self._allow()
 
-    def _look_at_the_clock(self) -> None:
+    def _check_deadlines(self) -> None:
         now_ns = self._now_ns()
         if self._cancelled is not None and self._cancelled.is_set() and self.status is None:
             self._end("killed", "it was cancelled")
-            self._keeping.kill()
+            self._supervisor.kill()
         duration = self._node.duration_ns
         if duration is not None and now_ns >= duration:
-            self._ask_to_end("deadline", "the run's duration is over")
+            self._terminate("deadline", "the run's duration is over")
         if reason := stop_reason(self._account.entry, now_ns):
-            self._ask_to_end("bankrupt", reason)
+            self._terminate("bankrupt", reason)
         if self._kill_at_ns is not None and now_ns >= self._kill_at_ns:
             self._kill_at_ns = None
-            self._keeping.kill()
+            self._supervisor.kill()
 
-    def _ask_to_end(self, outcome: Outcome, reason: str) -> None:
+    def _terminate(self, outcome: Outcome, reason: str) -> None:
         """Sends SIGTERM to the tree and schedules SIGKILL. Later calls do nothing."""
         if self._ending is None and self.status is None:
             self._end(outcome, reason)
             self._kill_at_ns = self._account.now_ns + GRACE_NS
-            self._keeping.signal(signal.SIGTERM, everybody=True)
+            self._supervisor.signal(signal.SIGTERM, everybody=True)
             # Stopped processes must resume to handle SIGTERM.
-            self._keeping.signal(signal.SIGCONT, everybody=True)
+            self._supervisor.signal(signal.SIGCONT, everybody=True)
 
     def _end(self, outcome: Outcome, reason: str) -> None:
         """Records the exit reason. The first outcome wins, but its reason can be updated."""
@@ -214,10 +214,10 @@ class CommandLife:
 
     # Exit status.
 
-    def _death(self) -> Death:
+    def _exit_status(self) -> ExitStatus:
         if self._ending is not None:
             outcome, reason = self._ending
-            return Death(outcome=outcome, reason=reason)
+            return ExitStatus(outcome=outcome, reason=reason)
         assert self.status is not None
-        outcome, reason, code = ending_of(self.status)
-        return Death(outcome=outcome, reason=reason, exit_code=code)
+        outcome, reason, code = classify_exit(self.status)
+        return ExitStatus(outcome=outcome, reason=reason, exit_code=code)

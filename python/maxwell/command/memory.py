@@ -8,7 +8,7 @@ from typing import Final
 
 from maxwell.command.kernel_files import read_whole
 
-CROWD: Final = 8
+RUNNABLE_PER_CORE_MAX: Final = 8
 """Runnable processes per core above which the host counts as overloaded."""
 _PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 
@@ -33,10 +33,10 @@ def proportional_bytes(pid: int) -> int:
     return resident_bytes(pid)
 
 
-def is_crowded(cores: int) -> bool:
+def is_host_overloaded(cores: int) -> bool:
     """Returns whether the run queue is long enough to cause scheduling delays."""
     try:
         running = int(read_whole("/proc/loadavg").split()[3].partition(b"/")[0])
     except (OSError, IndexError, ValueError):
         return False
-    return running > CROWD * cores
+    return running > RUNNABLE_PER_CORE_MAX * cores

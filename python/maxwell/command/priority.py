@@ -14,7 +14,7 @@ from maxwell.command.kernel_files import read_whole, write_whole
 
 SLICE_NS: Final = 100_000
 """The shortest time slice. Since Linux 6.12, shorter slices are scheduled sooner."""
-SPARED: Final = -900
+OOM_SCORE_ADJ: Final = -900
 """The supervisor's `oom_score_adj`; -1,000 would disable OOM kills entirely."""
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}
 
@@ -34,14 +34,14 @@ class _Attributes(ctypes.Structure):
     )
 
 
-def go_last() -> None:
+def lower_oom_score() -> None:
     """Makes this process a last choice for the OOM killer, if permitted."""
     path = "/proc/self/oom_score_adj"
     with suppress(OSError):
-        write_whole(path, str(min(SPARED, int(read_whole(path)))))
+        write_whole(path, str(min(OOM_SCORE_ADJ, int(read_whole(path)))))
 
 
-def come_first() -> bool:
+def raise_priority() -> bool:
     """Requests real-time scheduling, falling back to a short time slice.
 
     Returns:
@@ -59,6 +59,6 @@ def come_first() -> bool:
         number = _SCHED_SETATTR.get(os.uname().machine)
         if number is not None:
             nice = os.getpriority(os.PRIO_PROCESS, 0)
-            wish = _Attributes(ctypes.sizeof(_Attributes), nice=nice, runtime=SLICE_NS)
-            ctypes.CDLL(None).syscall(number, 0, ctypes.byref(wish), 0)
+            attributes = _Attributes(ctypes.sizeof(_Attributes), nice=nice, runtime=SLICE_NS)
+            ctypes.CDLL(None).syscall(number, 0, ctypes.byref(attributes), 0)
         return False

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from maxwell.command.groups import Hierarchy
 
-ANSWER_S_MAX: Final = 2
+TIMEOUT_S: Final = 2
 """Timeout for systemd, after which another metering backend is used."""
 _MANAGER: Final = (
     "org.freedesktop.systemd1",
@@ -45,7 +45,7 @@ def join_scope(place: Hierarchy | None) -> bool:
     properties = ("PIDs", "au", "1", str(os.getpid()), "Delegate", "b", "true")
     collected = ("CollectMode", "s", "inactive-or-failed")
     call = ("StartTransientUnit", "ssa(sv)a(sa(sv))", name, "fail", "3", *properties, *collected)
-    words = ("busctl", "--user", f"--timeout={ANSWER_S_MAX}", "call", *_MANAGER, *call, "0")
+    words = ("busctl", "--user", f"--timeout={TIMEOUT_S}", "call", *_MANAGER, *call, "0")
     return _succeeds(words, user) and _has_moved(name)
 
 
@@ -67,7 +67,7 @@ def _succeeds(words: tuple[str, ...], environ: Mapping[str, str]) -> bool:
 
 def _has_moved(name: str) -> bool:
     """Waits for this process to appear in the scope; returns False on timeout."""
-    deadline = time.monotonic() + ANSWER_S_MAX
+    deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         if f"/{name}\n".encode() in read_whole("/proc/self/cgroup"):
             return True

@@ -13,7 +13,7 @@ _FAULTS: Final = frozenset(
 )
 
 
-def ending_of(status: int) -> tuple[Outcome, str, int | None]:
+def classify_exit(status: int) -> tuple[Outcome, str, int | None]:
     """Converts an exit code or negated signal number to (outcome, reason, exit code)."""
     if status >= 0:
         return "finished", "it ended by itself", status

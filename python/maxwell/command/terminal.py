@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
 if TYPE_CHECKING:
-    from maxwell.command.keeping import Keeping
+    from maxwell.command.keeping import SupervisorHandle
 
 _SIGNALS: Final = (
     signal.SIGHUP,
@@ -37,13 +37,13 @@ _LEAVE_SCREEN: Final = "\x1b[?1047l\x1b[?25h\x1b[?1000l\x1b[?1002l\x1b[?1006l\x1
 class Foreground:
     """Forwards signals to a running command and restores the terminal afterwards."""
 
-    def __init__(self, keeping: Keeping, pid: int) -> None:
-        self._keeping = keeping
+    def __init__(self, supervisor: SupervisorHandle, pid: int) -> None:
+        self._supervisor = supervisor
         self._pid = pid
         self._terminal = next((fd for fd in range(3) if os.isatty(fd)), None)
         self._settings = None
         self._owner = -1
-        self._heard: list[signal.Signals] = []
+        self._handled: list[signal.Signals] = []
         self._mask: set[signal.Signals | int] = set()
 
     def __enter__(self) -> Self:
@@ -53,9 +53,11 @@ class Foreground:
                 self._settings = termios.tcgetattr(self._terminal)
                 self._owner = os.tcgetpgrp(self._terminal)
         # What was ignored when Maxwell was started is ignored by the command too.
-        self._heard = [number for number in _SIGNALS if signal.getsignal(number) != signal.SIG_IGN]
-        self._mask = set(signal.pthread_sigmask(signal.SIG_BLOCK, self._heard))
-        threading.Thread(target=self._hand_on, daemon=True).start()
+        self._handled = [
+            number for number in _SIGNALS if signal.getsignal(number) != signal.SIG_IGN
+        ]
+        self._mask = set(signal.pthread_sigmask(signal.SIG_BLOCK, self._handled))
+        threading.Thread(target=self._forward_signals, daemon=True).start()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -64,7 +66,7 @@ class Foreground:
             self._restore(self._terminal, self._settings)
         # Discard pending terminal signals, which were intended for the command.
         late: list[int] = []
-        while self._heard and (sent := signal.sigtimedwait(self._heard, 0)):
+        while self._handled and (sent := signal.sigtimedwait(self._handled, 0)):
             if sent.si_code <= 0:
                 late.append(sent.si_signo)
         signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
@@ -77,14 +79,14 @@ class Foreground:
             os.kill(os.getpid(), signal.SIGSTOP)
             # A shell resumes the whole group, but another sender may resume only Maxwell.
             if _is_stopped(self._pid):
-                self._keeping.signal(signal.SIGCONT)
+                self._supervisor.signal(signal.SIGCONT)
 
-    def _hand_on(self) -> None:
+    def _forward_signals(self) -> None:
         while True:
-            sent = signal.sigwaitinfo(self._heard)
+            sent = signal.sigwaitinfo(self._handled)
             # Signals from the kernel have already reached the whole group.
             if sent.si_code <= 0:
-                self._keeping.signal(sent.si_signo)
+                self._supervisor.signal(sent.si_signo)
 
     def _restore(self, terminal: int, settings: list[object]) -> None:
         ours = os.getpgrp()

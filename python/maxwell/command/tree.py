@@ -24,10 +24,10 @@ _IGNORES_CHILDREN: Final = 1 << (signal.SIGCHLD - 1)
 _LINKS_OF_ONE_THREAD: Final = 3
 
 
-class Tree:
+class ProcessTree:
     """The descendants of this process."""
 
-    words: Final = "process group"
+    label: Final = "process group"
     limits_processes: Final = False
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Tree:
             living_ns += used_ns
             parent = int(fields[1])
             if parent not in listens:
-                listens[parent] = _listens(parent)
+                listens[parent] = _receives_sigchld(parent)
             if not listens[parent]:
                 unheard[pid] = used_ns
         alive = set(pids)
@@ -117,7 +117,7 @@ def descendants() -> Iterator[int]:
     Children are listed after their parent is yielded, so a caller that stops or kills each process
     cannot miss a fork.
     """
-    children = _children if HAS_CHILDREN else _family()
+    children = _children if HAS_CHILDREN else _scan_children()
     seen: set[int] = set()
     waiting = [os.getpid()]
     for parent in waiting:
@@ -161,7 +161,7 @@ HAS_CHILDREN: Final = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 """Whether the kernel provides `/proc/PID/task/TID/children`."""
 
 
-def _family() -> Callable[[int], list[int]]:
+def _scan_children() -> Callable[[int], list[int]]:
     """Returns a replacement for `_children`, built from one scan of `/proc`."""
     family: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
@@ -194,7 +194,7 @@ def own_cpu_ns(pid: int, fields: list[bytes]) -> int:
         return (int(fields[11]) + int(fields[12])) * TICK_NS if fields else 0
 
 
-def _listens(pid: int) -> bool:
+def _receives_sigchld(pid: int) -> bool:
     """Returns False if a process ignores SIGCHLD."""
     try:
         ignored = int(read_whole(f"/proc/{pid}/status").partition(b"SigIgn:")[2].split()[0], 16)

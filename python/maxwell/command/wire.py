@@ -30,7 +30,7 @@ def send(descriptor: int, *message: object) -> None:
         rest = rest[os.write(descriptor, rest) :]
 
 
-class Inbox:
+class MessageReader:
     """Reads messages from a pipe.
 
     Attributes:
@@ -60,7 +60,7 @@ class Inbox:
             del self._buffer[:end]
         return messages
 
-    def one(self) -> Message | None:
+    def read_one(self) -> Message | None:
         """Reads one message, or None at EOF. Use only when no second message can be pending."""
         while not self.closed:
             for message in self.read():

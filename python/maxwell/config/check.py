@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from maxwell.config.mistakes import Mistakes
+from maxwell.config.mistakes import ErrorCollector
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.proof_options import is_proof
 from maxwell.errors import ConfigError, choices_hint
@@ -36,12 +36,12 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
     Raises:
         ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
     """
-    check = FleetCheck(fleet, Mistakes(), where=where)
+    check = FleetValidator(fleet, ErrorCollector(), where=where)
     check.references()
     check.rules(cpus)
 
 
-class FleetCheck:
+class FleetValidator:
     """Validates a fleet in two steps. `references` also accepts a partly parsed fleet.
 
     Args:
@@ -53,7 +53,7 @@ class FleetCheck:
     def __init__(
         self,
         fleet: FleetConfig,
-        mistakes: Mistakes,
+        errors: ErrorCollector,
         *,
         where: str = "fleet",
         tables: Mapping[tuple[str, str], Table] | None = None,
@@ -61,7 +61,7 @@ class FleetCheck:
         use: Use = "run",
     ) -> None:
         self._fleet = fleet
-        self._mistakes = mistakes
+        self._mistakes = errors
         self._where = where
         self._tables = tables or {}
         self._unread = frozenset(unread)
@@ -124,14 +124,14 @@ class FleetCheck:
                     "MX1006",
                     f"at most {BID_CAP_FACTOR} times the reserve, {bid_ppm_max}",
                 )
-        self._mistakes.check()
+        self._mistakes.raise_if_any()
 
     def _add(
         self, kind: str, name: str, key: str, text: str, code: str, hint: str | None = None
     ) -> None:
         """Records an error for a table, with its line number if known."""
         table = self._tables.get((kind, name))
-        place = self._where if table is None else table.place(key)
+        place = self._where if table is None else table.location(key)
         label = f"{kind} {name!r}" if name else f"[{kind}]"
         self._mistakes.add(ConfigError(f"{place}: {label}: {text}", code=code, hint=hint))
 
@@ -165,7 +165,7 @@ class FleetCheck:
             for name, count in Counter(name for _, name in names).items():
                 if count > 1 and name not in self._unread:
                     table = self._tables.get((last[name], name))
-                    place = self._where if table is None else table.place("name")
+                    place = self._where if table is None else table.location("name")
                     self._mistakes.add(
                         ConfigError(
                             f"{place}: two {kinds} are named {name!r}",
@@ -261,17 +261,17 @@ class FleetCheck:
                     hint="at most 1 in all; what no account has a share of is not minted",
                 )
             )
-        asked: Counter[str] = Counter()
+        requested: Counter[str] = Counter()
         for process in fleet.processes:
-            asked[process.account] += process.funds_uj
+            requested[process.account] += process.funds_uj
         for account in fleet.accounts:
-            if asked[account.name] > account.funds_uj and account.income_share_ppm == 0:
+            if requested[account.name] > account.funds_uj and account.income_share_ppm == 0:
                 self._add(
                     "account",
                     account.name,
                     "funds",
                     f"it opens with {format_energy(account.funds_uj, exact=True)}, and its "
-                    f"processes ask for {format_energy(asked[account.name], exact=True)}",
+                    f"processes ask for {format_energy(requested[account.name], exact=True)}",
                     "MX1011",
                     "raise the account's funds, or leave them out",
                 )

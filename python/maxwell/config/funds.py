@@ -48,7 +48,7 @@ class Funded(NamedTuple):
     """Names of the processes that received the default funds."""
 
 
-def settle_funds(
+def resolve_funds(
     accounts: Sequence[AccountDraft],
     drafts: Sequence[ProcessDraft],
     *,
@@ -60,13 +60,13 @@ def settle_funds(
         share_uj_max: cap on the account share given to a process that does not set `funds`.
     """
     given = {account.name: account for account in accounts}
-    shares = _open_shares(given, drafts, share_uj_max)
+    shares = _default_shares(given, drafts, share_uj_max)
     processes: list[ProcessConfig] = []
     by_default: list[str] = []
     for draft in drafts:
         account = given.get(draft.config.account)
         if account is not None and not draft.table.has("account"):
-            draft.table.refuse(
+            draft.table.report_error(
                 "name",
                 f"an account is named {account.name!r} too",
                 code="MX1007",
@@ -101,7 +101,7 @@ def settle_funds(
     return Funded(tuple(result), tuple(processes), frozenset(by_default))
 
 
-def _open_shares(
+def _default_shares(
     accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], most_uj: int | None
 ) -> dict[str, int]:
     """Returns, by account, the funds for each process that does not set `funds`.

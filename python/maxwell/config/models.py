@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.proof_options import BATCH_MAX
 from maxwell.config.records import ModelConfig
-from maxwell.proofs.profiles import SECURITIES
+from maxwell.proofs.profiles import SECURITY_LEVELS
 
 if TYPE_CHECKING:
     from maxwell.config.table import Table
@@ -24,14 +24,14 @@ def read_model(table: Table) -> ModelConfig:
     name = table.name()
     onnx, digest = table.text("onnx", default=""), table.text("digest", default="").lower()
     if not (onnx or digest):
-        table.refuse(
+        table.report_error(
             None,
             f"model {name!r} has neither onnx nor digest",
             code="MX1003",
             hint='such as onnx = "digits.onnx", or digest = "…" of a registered model',
         )
     if digest and not _DIGEST.fullmatch(digest):
-        table.refuse(
+        table.report_error(
             "digest",
             f"digest: not a digest: {digest[:80]!r}",
             code="MX1006",
@@ -40,15 +40,15 @@ def read_model(table: Table) -> ModelConfig:
     security = table.integer(
         "security",
         default=ModelConfig(name=name).security,
-        least=min(SECURITIES),
-        most=max(SECURITIES),
+        least=min(SECURITY_LEVELS),
+        most=max(SECURITY_LEVELS),
     )
-    if security not in SECURITIES:
-        table.refuse(
+    if security not in SECURITY_LEVELS:
+        table.report_error(
             "security",
             f"security: {security} bits are not offered",
             code="MX1006",
-            hint=" or ".join(map(str, SECURITIES)),
+            hint=" or ".join(map(str, SECURITY_LEVELS)),
         )
     return ModelConfig(
         name=name,

@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.mistakes import Mistakes
+from maxwell.config.mistakes import ErrorCollector
 from maxwell.config.records import (
     QUANTUM_FUEL_DEFAULT,
     RESERVE_PPM_DEFAULT,
@@ -63,7 +63,7 @@ def parse_node(
         ConfigError: MX1001 to MX1009.
     """
     processors = len(os.sched_getaffinity(0)) if cpus is None else cpus
-    mistakes = Mistakes(source.name)
+    mistakes = ErrorCollector(source.name)
     node = read_node(
         Table(
             data,
@@ -75,7 +75,7 @@ def parse_node(
         ),
         processors,
     )
-    mistakes.check()
+    mistakes.raise_if_any()
     return node
 
 
@@ -135,14 +135,14 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
     if deterministic and "deterministic" in table.overridden:
         return False, None  # The command line overrides the file's metering mode.
     if timed and deterministic:
-        table.refuse(
+        table.report_error(
             "metering",
             "a deterministic run counts what guests do",
             code="MX1009",
             hint='leave it out, or set metering = "counted"',
         )
     elif timed and counted_only:
-        table.refuse(
+        table.report_error(
             counted_only[0],
             "timed guests have no fuel",
             code="MX1009",
@@ -150,14 +150,14 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
         )
     slice_ns = table.duration_ns("slice", default=None, least=SLICE_NS_MIN)
     if slice_ns is not None and not timed:
-        table.refuse(
+        table.report_error(
             "slice",
             "only timed guests have slices of a given time",
             code="MX1009",
             hint='set metering = "timed", or set `slice_quanta`',
         )
     elif slice_ns is not None and slice_ns > SLICE_NS_MAX:
-        table.refuse(
+        table.report_error(
             "slice",
             "nobody else would run for too long",
             code="MX1006",

@@ -31,14 +31,14 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
         if table is None:
             continue  # the missing name is already reported
         if not reward.pays_credits:
-            table.refuse(
+            table.report_error(
                 "pays",
                 "pays: a multiple of its cost, and nobody is here to try it",
                 code="MX1021",
                 hint='say what it pays, such as pays = "5 mJ"',
             )
         if table.has("deadline"):
-            table.refuse(
+            table.report_error(
                 "deadline",
                 "deadline: it counts from the start of a run, and a node starts again",
                 code="MX1009",
@@ -46,11 +46,11 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
             )
     for key, hint in _HINTS.items():
         if top.has(key):
-            top.refuse(key, f"the file of a node has no {key}", code="MX1009", hint=hint)
+            top.report_error(key, f"the file of a node has no {key}", code="MX1009", hint=hint)
     node = tables.by_name["node", ""]
     for key, why in _RUNS.items():
         if node.has(key):
-            node.refuse(
+            node.report_error(
                 key,
                 f"{key}: {why}",
                 code="MX1009",

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.config.check import FleetCheck
-from maxwell.config.funds import fit_budget, fund_default_budgets, read_account, settle_funds
+from maxwell.config.check import FleetValidator
+from maxwell.config.funds import fit_budget, fund_default_budgets, read_account, resolve_funds
 from maxwell.config.heat import HEAT_KEYS, read_heat
-from maxwell.config.mistakes import Mistakes
+from maxwell.config.mistakes import ErrorCollector
 from maxwell.config.models import read_model
 from maxwell.config.node import NODE_KEYS, read_node
 from maxwell.config.node_file import check_node_file
@@ -142,9 +142,9 @@ def parse_fleet(
         ConfigError: MX1001 to MX1015.
     """
     where = source or Source("fleet")
-    mistakes = Mistakes(where.name)
-    top = Table(data, source=where, path="", known=_TOP, mistakes=mistakes)
-    tables = Tables(top, where, mistakes)
+    errors = ErrorCollector(where.name)
+    top = Table(data, source=where, path="", known=_TOP, mistakes=errors)
+    tables = Tables(top, where, errors)
     processors = len(os.sched_getaffinity(0)) if cpus is None else cpus
     node = read_node(tables.one("node", NODE_KEYS, node_overrides), processors)
     rewards = tables.read("reward", _REWARD, _reward, open_keys=True)
@@ -153,7 +153,7 @@ def parse_fleet(
         own.setdefault(reward.sponsor, []).append(reward)
     heat = None
     if top.has("heat"):
-        with mistakes.kept():
+        with errors.collecting():
             heat = read_heat(tables.one("heat", HEAT_KEYS), base_dir)
     copies = tables.read(
         "process",
@@ -165,7 +165,7 @@ def parse_fleet(
     if use == "node":
         check_node_file(top, tables, rewards)
     elif top.raw("process") in ([], ()) if top.has("process") else not top.misspelt("process"):
-        top.refuse(
+        top.report_error(
             None,
             "no process",
             code="MX1003",
@@ -173,7 +173,7 @@ def parse_fleet(
         )
     drafts = [draft for drafts in copies for draft in drafts]
     accounts = tables.read("account", _ACCOUNT, read_account)
-    funded = settle_funds(accounts, drafts, share_uj_max=funds_uj_max)
+    funded = resolve_funds(accounts, drafts, share_uj_max=funds_uj_max)
     sponsors = tables.read("sponsor", _SPONSOR, lambda table: _sponsor(table, own))
     fleet = FleetConfig(
         node=node,
@@ -192,12 +192,12 @@ def parse_fleet(
     if use == "node":
         # Drop the derived budget: a daemon without a budget mints credits over time.
         fleet = msgspec.structs.replace(fleet, node=node)
-    check = FleetCheck(
-        fleet, mistakes, where=where.name, tables=tables.by_name, unread=tables.unread, use=use
+    check = FleetValidator(
+        fleet, errors, where=where.name, tables=tables.by_name, unread=tables.unread, use=use
     )
     check.references()
     # After a parse error, totals would be computed from placeholder values.
-    mistakes.check()
+    errors.raise_if_any()
     check.rules(processors)
     return fleet
 
@@ -217,8 +217,8 @@ def _reward(table: Table) -> RewardConfig:
     pay = read_pay(table)
     sponsor = table.name("sponsor")
     resolver = table.text("resolver", default="")
-    options = {key: _whole(value) for key, value in table.rest().items()}
-    with table.placed("resolver"):
+    options = {key: _int_if_integral(value) for key, value in table.rest().items()}
+    with table.collecting_at("resolver"):
         if is_question(resolver):
             parse_question(resolver, options, what="resolver")
         elif is_proof(resolver):
@@ -228,7 +228,7 @@ def _reward(table: Table) -> RewardConfig:
     return RewardConfig(sponsor=sponsor, name=name, resolver=resolver, options=options, **pay)
 
 
-def _whole(value: object) -> object:
+def _int_if_integral(value: object) -> object:
     """Converts an integral decimal such as 1e6 to `int`; leaves other values unchanged."""
     if not isinstance(value, Decimal) or not value.is_finite() or value.adjusted() > DIGITS_MAX:
         return value

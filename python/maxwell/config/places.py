@@ -38,7 +38,7 @@ _WORDS: Final = re.compile(
 TOML.
 """
 
-Place = tuple[str, int, str]
+KeyPath = tuple[str, int, str]
 """Table name, index in its array of tables, and key (empty for the table itself)."""
 
 
@@ -49,7 +49,7 @@ def deep_key_line(text: str) -> int | None:
     return _line_of(text, 1)
 
 
-def open_text_line(text: str) -> int | None:
+def unterminated_string_line(text: str) -> int | None:
     """Returns the line where the first unterminated string starts, or None."""
     return _line_of(text, 2)
 
@@ -59,13 +59,13 @@ def _line_of(text: str, group: int) -> int | None:
     return None if found is None else text.count("\n", 0, found.start()) + 1
 
 
-def find_places(text: str) -> dict[Place, int]:
+def find_key_lines(text: str) -> dict[KeyPath, int]:
     r"""Returns the line of each table and of each key in it; the first one of a key given twice.
 
-    >>> find_places('[node]\nseed = 7\n[[process]]\nname = "p"\n')["process", 0, "name"]
+    >>> find_key_lines('[node]\nseed = 7\n[[process]]\nname = "p"\n')["process", 0, "name"]
     4
     """
-    places: dict[Place, int] = {}
+    places: dict[KeyPath, int] = {}
     counts: dict[str, int] = {}
     header: list[str] = []
     at, line = 0, 1

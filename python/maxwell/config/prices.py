@@ -53,7 +53,7 @@ def read_pay(table: Table) -> Pay:
     ratio = _RATIO.fullmatch(given) if isinstance(given, str) else None
     if ratio is None:
         if trial:
-            table.refuse(
+            table.report_error(
                 "trial",
                 f"a trial of {trial!r}, and 'pays' is no multiple of a cost",
                 code="MX1009",
@@ -63,7 +63,7 @@ def read_pay(table: Table) -> Pay:
         return Pay(pays_credits=pays or 1, pays_over_cost_ppm=None, trial="", results=results)
     ppm = Decimal(ratio[1]) * PPM
     if not 1 <= ppm <= RATIO_MAX * PPM or ppm != int(ppm):
-        table.refuse(
+        table.report_error(
             "pays",
             f"pays: out of range: {given!r}",
             code="MX1006",

@@ -77,7 +77,7 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
     table.exclusive("urgency", "bid_ppm", hint="bid by rule (urgency) or by number; keep one")
     module = table.text("module", default="")
     if table.has("module") and table.raw("module") == "":
-        table.refuse("module", "module: empty", code="MX1003", hint='such as "x.wasm"')
+        table.report_error("module", "module: empty", code="MX1003", hint='such as "x.wasm"')
     funds = table.energy_uj("funds", default=funds_uj_default)
     start_after = table.duration_ns("start_after", default=0)
     assert funds is not None
@@ -113,9 +113,9 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         top_up=table.boolean("top_up", default=False),
     )
     count = table.integer("count", default=1, least=1, most=COUNT_MAX)
-    with table.kept():
+    with table.collecting():
         config = msgspec.structs.replace(config, dirs=read_dirs(table, base_dir))
-    with table.kept():
+    with table.collecting():
         given = read_stdin(table, base_dir)
         key = "stdin_data" if isinstance(given, bytes) else "stdin"
         config = msgspec.structs.replace(config, **{key: given})
@@ -142,7 +142,7 @@ def _check_module(table: Table) -> None:
     table.required("module", example='"x.wasm"')
     for key in ("confine", "folder", "env_only", "spend_max"):
         if table.has(key):
-            table.refuse(
+            table.report_error(
                 key,
                 f"{key}: not for a module",
                 code="MX1009",
@@ -155,7 +155,7 @@ def _check_command(table: Table) -> None:
     """Rejects an empty command and keys that apply only to modules."""
     for key in ("module", "args", "dirs", "requests", "models"):
         if table.has(key):
-            table.refuse(
+            table.report_error(
                 key,
                 f"{key}: not for a command",
                 code="MX1009",
@@ -163,7 +163,9 @@ def _check_command(table: Table) -> None:
                 "in a folder",
             )
     if not table.texts("command"):
-        table.refuse("command", "command: empty", code="MX1003", hint='such as ["gzip", "-k", "x"]')
+        table.report_error(
+            "command", "command: empty", code="MX1003", hint='such as ["gzip", "-k", "x"]'
+        )
 
 
 def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
@@ -191,9 +193,9 @@ def _read_environment(
     variables: dict[str, str] = {}
     for path in paths:
         if not os.path.isfile(path):
-            table.refuse("env_file", f"env_file: no such file: {path}", code="MX1015")
+            table.report_error("env_file", f"env_file: no such file: {path}", code="MX1015")
             continue
-        with table.placed("env_file"):
+        with table.collecting_at("env_file"):
             variables |= read_env_file(path)
     variables.update(table.pairs("env"))
     return tuple(map(str, paths)), tuple(sorted(variables.items()))
@@ -214,5 +216,5 @@ def _read_folder(table: Table, base_dir: Path) -> Path | None:
         return base_dir if table.has("command") else None
     folder = base_dir / Path(table.text("folder", default="")).expanduser()
     if not folder.is_dir():
-        table.refuse("folder", f"folder: no such folder: {folder}", code="MX1015")
+        table.report_error("folder", f"folder: no such folder: {folder}", code="MX1015")
     return folder

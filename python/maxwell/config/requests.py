@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.records import RequestConfig
 from maxwell.outbound.message import parse_target
-from maxwell.outbound.refused import Refused
+from maxwell.outbound.refused import OutboundError
 
 if TYPE_CHECKING:
     from maxwell.config.table import Table
@@ -34,7 +34,7 @@ def read_request(table: Table) -> RequestConfig:
     methods = table.texts("methods") if table.has("methods") else default.methods
     for method in methods:
         if not _METHOD.fullmatch(method) or method == "CONNECT":
-            table.refuse(
+            table.report_error(
                 "methods",
                 f"methods: not a method: {method!r}",
                 code="MX1006",
@@ -47,7 +47,7 @@ def read_request(table: Table) -> RequestConfig:
     assert per_kib is not None
     assert timeout is not None
     if timeout > TIMEOUT_NS_MAX:
-        table.refuse("timeout", "timeout: out of range", code="MX1006", hint="at most 10 min")
+        table.report_error("timeout", "timeout: out of range", code="MX1006", hint="at most 10 min")
     return RequestConfig(
         name=name,
         url=url,
@@ -69,13 +69,13 @@ def read_request(table: Table) -> RequestConfig:
 def _check_url(table: Table, url: str) -> None:
     try:
         target = parse_target(url)
-    except Refused as refused:
-        table.refuse(
+    except OutboundError as refused:
+        table.report_error(
             "url",
-            f"url: {url[:200]!r}: {refused.why}",
+            f"url: {url[:200]!r}: {refused.reason}",
             code="MX1006",
             hint='such as "https://api.example.com/v1/"',
         )
         return
     if "?" in target.path:
-        table.refuse("url", "url: a rule names a path, not a query", code="MX1006")
+        table.report_error("url", "url: a rule names a path, not a query", code="MX1006")

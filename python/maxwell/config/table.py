@@ -1,7 +1,7 @@
 """Typed access to one TOML table, rejecting unknown keys.
 
-Every error names the file, the line if known, the table and the key. Given `Mistakes`, a table
-records errors and returns placeholder values so that parsing can continue.
+Every error names the file, the line if known, the table and the key. Given `ErrorCollector`, a
+table records errors and returns placeholder values so that parsing can continue.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
-from maxwell.config.places import find_places
+from maxwell.config.places import find_key_lines
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
     format_bytes,
@@ -31,8 +31,8 @@ from maxwell.units import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.config.mistakes import Mistakes
-    from maxwell.config.places import Place
+    from maxwell.config.mistakes import ErrorCollector
+    from maxwell.config.places import KeyPath
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_FILES = frozenset({"module", "dirs", "stdin"})
@@ -54,9 +54,9 @@ class Source:
         self._text = text
 
     @cached_property
-    def _places(self) -> dict[Place, int]:
+    def _places(self) -> dict[KeyPath, int]:
         """Line numbers, computed on the first error so that valid files are scanned once."""
-        return {} if self._text is None else find_places(self._text)
+        return {} if self._text is None else find_key_lines(self._text)
 
     def locate(self, table: str, index: int | None, key: str | None) -> str:
         """Returns `file:line` of a key, falling back to its table and then to the file name.
@@ -97,7 +97,7 @@ class Table:
         known: Sequence[str],
         open_keys: bool = False,
         overridden: Collection[str] = (),
-        mistakes: Mistakes | None = None,
+        mistakes: ErrorCollector | None = None,
     ) -> None:
         self._data = data
         self._source = source
@@ -105,7 +105,7 @@ class Table:
         self._index = index
         self._known = known
         self.overridden = overridden
-        self._mistakes = mistakes
+        self._errors = mistakes
         self._open_keys = open_keys
         self.label = f"[{path}]" if index is None else f"[[{path}]] {index + 1}"
         name = data.get("name")
@@ -114,7 +114,7 @@ class Table:
         if not open_keys:
             for key in data:
                 if key not in known:
-                    self.refuse(
+                    self.report_error(
                         key,
                         f"unknown key {_short(key)}",
                         code="MX1001",
@@ -125,34 +125,36 @@ class Table:
         """Raises a `ConfigError` with the key's location, for errors that stop parsing."""
         raise ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint)
 
-    def refuse(self, key: str | None, text: str, *, code: str, hint: str | None = None) -> None:
+    def report_error(
+        self, key: str | None, text: str, *, code: str, hint: str | None = None
+    ) -> None:
         """Records a recoverable error, or raises it if there is no error collector."""
-        self._keep(ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint))
+        self._record(ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint))
 
     @contextmanager
-    def placed(self, key: str) -> Generator[None]:
+    def collecting_at(self, key: str) -> Generator[None]:
         """Records a `ConfigError` raised in the block, prefixed with the key's location."""
         try:
             yield
         except ConfigError as error:
-            self._keep_placed(key, error)
+            self._record_at(key, error)
 
     @contextmanager
-    def kept(self) -> Generator[None]:
+    def collecting(self) -> Generator[None]:
         """Records a `ConfigError` raised in the block so that parsing can continue."""
         try:
             yield
         except ConfigError as error:
-            self._keep(error)
+            self._record(error)
 
-    def _keep_placed(self, key: str, error: ConfigError) -> None:
+    def _record_at(self, key: str, error: ConfigError) -> None:
         text = f"{self.where(key)}: {error.message}"
-        self._keep(ConfigError(text, code=error.code, hint=error.hint))
+        self._record(ConfigError(text, code=error.code, hint=error.hint))
 
-    def _keep(self, error: ConfigError) -> None:
-        if self._mistakes is None:
+    def _record(self, error: ConfigError) -> None:
+        if self._errors is None:
             raise error
-        self._mistakes.add(error)
+        self._errors.add(error)
 
     def what(self, key: str) -> str:
         """Returns the name of a value for messages: file, line, table and key."""
@@ -173,7 +175,9 @@ class Table:
     def required(self, key: str, *, example: str) -> None:
         """Reports an error if the key is missing."""
         if key not in self._data and not self.misspelt(key):
-            self.refuse(None, f"{key!r} is missing", code="MX1003", hint=f"add {key} = {example}")
+            self.report_error(
+                None, f"{key!r} is missing", code="MX1003", hint=f"add {key} = {example}"
+            )
 
     def misspelt(self, key: str) -> bool:
         """Returns whether an already reported unknown key is a likely misspelling of `key`."""
@@ -185,7 +189,9 @@ class Table:
     def exclusive(self, key: str, other: str, *, hint: str) -> None:
         """Reports an error if both keys are set."""
         if key in self._data and other in self._data:
-            self.refuse(key, f"{key!r} and {other!r} exclude each other", code="MX1009", hint=hint)
+            self.report_error(
+                key, f"{key!r} and {other!r} exclude each other", code="MX1009", hint=hint
+            )
 
     def name(self, key: str = "name") -> str:
         """Returns a required name: letters, digits, `.`, `_` and `-`, up to 64."""
@@ -194,7 +200,7 @@ class Table:
             return ""
         text = self.text(key, default="")
         if isinstance(self._data[key], str) and NAME_PATTERN.fullmatch(text) is None:
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: not a name: {text[:80]!r}",
                 code="MX1006",
@@ -217,7 +223,7 @@ class Table:
         if word in words:
             return word
         hint = choices_hint(word, words)
-        self.refuse(key, f"{key}: not known: {_short(word)}", code="MX1008", hint=hint)
+        self.report_error(key, f"{key}: not known: {_short(word)}", code="MX1008", hint=hint)
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
@@ -234,7 +240,7 @@ class Table:
             self._wrong_type(key, value, expected="an integer")
             return default
         if not least <= value <= most:
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: out of range: {_short(value)}",
                 code="MX1006",
@@ -253,13 +259,13 @@ class Table:
             return default
         exact = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
         if not exact.is_finite() or not 0 <= exact <= 1:
-            self.refuse(
+            self.report_error(
                 key, f"{key}: out of range: {_short(value)}", code="MX1006", hint="from 0 to 1"
             )
             return default
         scaled = exact * scale
         if scaled != int(scaled):
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: finer than 1/{scale}: {_short(value)}",
                 code="MX1006",
@@ -289,7 +295,7 @@ class Table:
         value = self._quantity(key, parse_bytes, format_bytes, default=default, least=least)
         assert value is not None
         if value > most:
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: out of range: {_short(self._data.get(key))}",
                 code="MX1006",
@@ -332,7 +338,7 @@ class Table:
         pairs: list[tuple[str, str]] = []
         for name, text in given.items():
             if not name or "=" in name or "\0" in name:
-                self.refuse(
+                self.report_error(
                     key, f"{key}: not the name of a variable: {_short(name)}", code="MX1006"
                 )
             if not isinstance(text, str):
@@ -343,7 +349,7 @@ class Table:
             pairs.append((name, text))
         return tuple(sorted(pairs))
 
-    def place(self, key: str | None) -> str:
+    def location(self, key: str | None) -> str:
         """Returns the file and the line of a key, for messages."""
         if key in self.overridden:
             return "command line"
@@ -351,7 +357,7 @@ class Table:
 
     def where(self, key: str | None) -> str:
         """Returns file, line and table, for messages about a key."""
-        place = self.place(key)
+        place = self.location(key)
         return f"{place}: {self.label}" if self._path and key not in self.overridden else place
 
     def _quantity(
@@ -369,10 +375,10 @@ class Table:
         try:
             value = parse(given, what=key)
         except ConfigError as error:
-            self._keep_placed(key, error)
+            self._record_at(key, error)
             return default
         if value < least:
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: must be above zero: {_short(given)}"
                 if least == 1
@@ -386,7 +392,7 @@ class Table:
     def _fits(self, key: str, count: int) -> bool:
         """Returns whether a list is within the length limit, reporting an error if not."""
         if count > LIST_LENGTH_MAX:
-            self.refuse(
+            self.report_error(
                 key,
                 f"{key}: {count:,} items, too many",
                 code="MX1006",
@@ -397,12 +403,14 @@ class Table:
     def _check_plain(self, key: str, text: str) -> None:
         """Rejects a string that contains NUL, is too long or is not valid UTF-8."""
         if "\0" in text:
-            self.refuse(key, f"{key}: contains a NUL character", code="MX1006")
+            self.report_error(key, f"{key}: contains a NUL character", code="MX1006")
         if len(text) > TEXT_LENGTH_MAX:
-            self.refuse(key, f"{key}: longer than {TEXT_LENGTH_MAX:,} characters", code="MX1006")
+            self.report_error(
+                key, f"{key}: longer than {TEXT_LENGTH_MAX:,} characters", code="MX1006"
+            )
         elif key not in HOST_FILES and not is_unicode(text):
             # A command-line argument in another encoding.
-            self.refuse(
+            self.report_error(
                 key,
                 # Show the bytes in shell escape notation.
                 f"{key}: not UTF-8: {_short(text)}".replace("\\udc", "\\x"),
@@ -412,7 +420,7 @@ class Table:
             )
 
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
-        self.refuse(
+        self.report_error(
             key,
             f"{key}: expected {expected}, got {type(value).__name__}: {_short(value)}",
             code="MX1004",

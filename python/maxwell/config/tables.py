@@ -12,7 +12,7 @@ from maxwell.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config.mistakes import Mistakes
+    from maxwell.config.mistakes import ErrorCollector
 
 PROCESSES_MAX: Final = 4_096
 TABLES_MAX: Final = 4_096
@@ -29,7 +29,7 @@ class Tables:
         ConfigError: MX1006 if there are too many tables, before any is parsed.
     """
 
-    def __init__(self, top: Table, source: Source, mistakes: Mistakes) -> None:
+    def __init__(self, top: Table, source: Source, mistakes: ErrorCollector) -> None:
         self._top = top
         self._source = source
         self._mistakes = mistakes
@@ -67,7 +67,9 @@ class Tables:
         """
         value: object = self._top.raw(key) if self._top.has(key) else {}
         if not isinstance(value, Mapping):
-            self._top.refuse(key, f"{key!r} must be a table", code="MX1004", hint=f"write [{key}]")
+            self._top.report_error(
+                key, f"{key!r} must be a table", code="MX1004", hint=f"write [{key}]"
+            )
             value = {}
         data = dict(cast(Mapping[str, object], value))
         for name, given in (overrides or {}).items():
@@ -98,7 +100,7 @@ class Tables:
         records: list[Record] = []
         for index, item in enumerate(_items(self._top, key)):
             if not isinstance(item, Mapping):
-                self._top.refuse(
+                self._top.report_error(
                     key,
                     f"{key!r} must be a list of tables",
                     code="MX1004",

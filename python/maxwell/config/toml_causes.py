@@ -6,7 +6,7 @@ import re
 import unicodedata
 from typing import Final, NamedTuple
 
-from maxwell.config.places import open_text_line
+from maxwell.config.places import unterminated_string_line
 
 _POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _QUOTES: Final = "“”„‟‘’‚‛«»‹›″′´`"
@@ -31,27 +31,27 @@ def find_cause(text: str, error: Exception) -> Cause:
     position = _POSITION.search(str(error))
     if position is None:
         return Cause(None, str(error), None)
-    said = str(error)[: position.start()]
+    parser_message = str(error)[: position.start()]
     lines = text.split("\n")
     if position[1] is None:
-        return _at_the_end(text, lines, said)
+        return _at_the_end(text, lines, parser_message)
     number, column = int(position[1]), int(position[2])
     line = lines[number - 1]
-    why, hint = _in_line(line, column - 1, said)
+    why, hint = _in_line(line, column - 1, parser_message)
     return Cause(number, f"{why}: {_short(line)}", hint)
 
 
-def _at_the_end(text: str, lines: list[str], said: str) -> Cause:
+def _at_the_end(text: str, lines: list[str], parser_message: str) -> Cause:
     """Diagnoses an error at end of input: an unterminated string or a bad last line."""
-    opened = open_text_line(text)
+    opened = unterminated_string_line(text)
     if opened is not None:
         return Cause(opened, f"a text has no closing quote: {_short(lines[opened - 1])}", None)
     last = max((n for n, line in enumerate(lines, start=1) if line.strip()), default=1)
-    why, hint = _in_line(lines[last - 1], len(lines[last - 1]), said)
+    why, hint = _in_line(lines[last - 1], len(lines[last - 1]), parser_message)
     return Cause(last, f"{why}: {_short(lines[last - 1])}", hint)
 
 
-def _in_line(line: str, at: int, said: str) -> tuple[str, str | None]:
+def _in_line(line: str, at: int, parser_message: str) -> tuple[str, str | None]:
     """Returns a description and a hint for the syntax error at offset `at` of a line."""
     if line.lstrip().startswith(("```", "~~~")):
         return "a Markdown fence", "delete this line and the one that ends the block"
@@ -62,26 +62,26 @@ def _in_line(line: str, at: int, said: str) -> tuple[str, str | None]:
     if char and not char.isascii() and unicodedata.category(char) in {"Zs", "Zl", "Zp", "Cf"}:
         name = unicodedata.name(char, "a character that cannot be seen").lower()
         return f"{name} (U+{ord(char):04X}) in column {at + 1}", "put a plain blank in its place"
-    if "'\\n'" in said:
+    if "'\\n'" in parser_message:
         return "a text has no closing quote", None
-    if "after a key" in said and char == ":":
+    if "after a key" in parser_message and char == ":":
         value = line[at + 1 :].strip()
         return (
             "a colon after a key",
             f"write {_short(line[:at])} = {_short(value)}" if value else None,
         )
-    if said.startswith("Cannot "):
+    if parser_message.startswith("Cannot "):
         return "a key or a table that is there already", None
-    if "hex value" in said or "Unescaped" in said:
+    if "hex value" in parser_message or "Unescaped" in parser_message:
         return "a backslash in a text", "single quotes keep it: 'a\\b'"
-    if "Invalid value" in said:
-        return _no_value(key, rest.partition("#")[0].strip())
-    if "newline or end" in said:
-        return _too_much(line, at, key)
-    return f"{said} in column {at + 1}", None
+    if "Invalid value" in parser_message:
+        return _invalid_value(key, rest.partition("#")[0].strip())
+    if "newline or end" in parser_message:
+        return _trailing_text(line, at, key)
+    return f"{parser_message} in column {at + 1}", None
 
 
-def _no_value(key: str, value: str) -> tuple[str, str | None]:
+def _invalid_value(key: str, value: str) -> tuple[str, str | None]:
     """Diagnoses an invalid value after `=`."""
     if not value:
         return "a key without a value", None
@@ -92,7 +92,7 @@ def _no_value(key: str, value: str) -> tuple[str, str | None]:
     return "a text without quotes", f'write {_short(key)} = "{_short(value)}"'
 
 
-def _too_much(line: str, at: int, key: str) -> tuple[str, str | None]:
+def _trailing_text(line: str, at: int, key: str) -> tuple[str, str | None]:
     """Diagnoses trailing characters after a value."""
     value = line.partition("=")[2].partition("#")[0].strip()
     if re.fullmatch(r"[+-]?[0-9]+,[0-9]+", value):

@@ -11,34 +11,34 @@ from typing import Final
 HOUR_NS: Final = 3_600_000_000_000
 
 
-class Hours:
+class HourlyGapTracker:
     """Counts the hours since the meter started, and those with counter gaps.
 
     Args:
         each: whether to track hours separately; otherwise the whole run is one period.
 
     Attributes:
-        begun: number of hours started.
+        started: number of hours started.
         modelled: number of hours with a gap.
     """
 
     def __init__(self, *, each: bool) -> None:
         self._each = each
         self._last_gap: int | None = None
-        self.begun = 1
+        self.started = 1
         self.modelled = 0
 
-    def note(self, since_ns: int, now_ns: int, *, has_gap: bool) -> None:
+    def record(self, since_ns: int, now_ns: int, *, has_gap: bool) -> None:
         """Records the interval between two readings, in nanoseconds since the start."""
         if self._each:
-            self.begun = 1 + now_ns // HOUR_NS
+            self.started = 1 + now_ns // HOUR_NS
         if not has_gap:
             return
         first = since_ns // HOUR_NS if self._each else 0
         if self._last_gap is not None:
             first = max(first, self._last_gap + 1)
-        self._last_gap = self.begun - 1
-        self.modelled += max(0, self.begun - first)
+        self._last_gap = self.started - 1
+        self.modelled += max(0, self.started - first)
 
     @property
     def is_measured(self) -> bool:
@@ -46,4 +46,4 @@ class Hours:
 
         Including the previous hour covers everything settled in the last 60 minutes.
         """
-        return self._last_gap is None or self._last_gap + 2 <= self.begun - 1
+        return self._last_gap is None or self._last_gap + 2 <= self.started - 1

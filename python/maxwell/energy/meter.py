@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.energy.host import HostPaths
-from maxwell.energy.hours import Hours
+from maxwell.energy.hours import HourlyGapTracker
 from maxwell.energy.model import Provenance
 from maxwell.energy.sources.rapl import RAPL_INTERVAL_PPM, RaplSource
 from maxwell.errors import EnergyError, InternalError
@@ -100,7 +100,7 @@ class NodeMeter:
         self._filled_pj = 0
         self._unseen_pj = 0
         self._gaps = 0
-        self._hours = Hours(each=by_hour)
+        self._hours = HourlyGapTracker(each=by_hour)
         self._read_ns = 0
         self._gap_reasons: dict[str, int] = {}
         self._cpu_start = cpu_ns()
@@ -146,7 +146,7 @@ class NodeMeter:
         gaps = self._gaps
         metered_uj = self._count(step_pj)
         has_gap = self._rapl is None or self._gaps != gaps
-        self._hours.note(self._read_ns, elapsed_ns, has_gap=has_gap)
+        self._hours.record(self._read_ns, elapsed_ns, has_gap=has_gap)
         self._read_ns = elapsed_ns
         idle_uj = min(metered_uj, idle_pj // _PJ_PER_UJ)
         if self._learns_idle and self._rapl is not None:
@@ -162,7 +162,7 @@ class NodeMeter:
             gaps=self._gaps,
             filled_uj=self._filled_pj // _PJ_PER_UJ,
             counted_uj=self._counted_uj,
-            hours=self._hours.begun,
+            hours=self._hours.started,
             modelled_hours=self._hours.modelled,
         )
 

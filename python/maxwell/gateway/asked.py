@@ -40,7 +40,7 @@ class Attempt(NamedTuple):
     speed: str = ""
 
 
-class Asked(msgspec.Struct, kw_only=True):
+class ModelRequest(msgspec.Struct, kw_only=True):
     """A request for a paid endpoint. The protocol's adapter fills in the fields.
 
     Attributes:
@@ -92,7 +92,7 @@ class Asked(msgspec.Struct, kw_only=True):
         return any(attempt.model != self.model for attempt in self.attempts)
 
 
-def understand(api: Api, data: bytes, model: str | None = None) -> Asked:
+def parse_request(api: Api, data: bytes, model: str | None = None) -> ModelRequest:
     """Parses a request body; `model` is the name in the URL, if there is one.
 
     Raises:
@@ -106,7 +106,7 @@ def understand(api: Api, data: bytes, model: str | None = None) -> Asked:
     name = model or body.get("model")
     if not isinstance(name, str) or not name or not name.isprintable():
         raise Refusal("request", "the request names no model")
-    asked = Asked(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    asked = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
         asked.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
         for ttl in ("1h", "12h"):

@@ -7,7 +7,7 @@ from decimal import Decimal
 from math import ceil
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.gateway.asked import Asked, Attempt
+from maxwell.gateway.asked import Attempt, ModelRequest
 from maxwell.gateway.purse import Amount
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class CostBound:
 
     def __init__(
         self,
-        asked: Asked,
+        asked: ModelRequest,
         terms_of: Callable[[str | None], Terms],
         input_tokens: int,
         contexts: Sequence[dict[str, str]],

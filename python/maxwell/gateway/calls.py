@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from maxwell.gateway.apis import Route
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.tariff import Terms
-    from maxwell.gateway.till import Till
+    from maxwell.gateway.till import BudgetClient
     from maxwell.gateway.upstream import Upstream
 
-GONE_S_MAX: Final = 60.0
+DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
-STILL_S_MAX: Final = 60.0
+CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 """Client write timeout, so that a stalled client cannot hold a reservation forever."""
 _SSE: Final = "text/event-stream"
 _NDJSON: Final = "application/x-ndjson"
@@ -56,9 +56,9 @@ class Call:
         self,
         request: web.BaseRequest,
         route: Route,
-        asked: Asked,
+        asked: ModelRequest,
         upstream: Upstream,
-        till: Till,
+        till: BudgetClient,
         *,
         probe_terms: Terms | None = None,
     ) -> None:
@@ -94,7 +94,7 @@ class Call:
         self._body = OutgoingBody(self._api, self._asked, self._upstream, self._reserved)
         address = self._upstream.address
         try:
-            if _has_gone(self._request):
+            if _is_disconnected(self._request):
                 self._settle_unbilled()
                 return web.Response()
             return await self._forward()
@@ -159,7 +159,7 @@ class Call:
                 if watch.state.complete:
                     self._settle_reported(watch.state, answer.content.total_bytes)
                 await client.write(passed)
-                if client.gone_s > GONE_S_MAX:
+                if client.gone_s > DRAIN_TIMEOUT_S:
                     break
             else:
                 await client.write(watch.take(events.rest()))
@@ -237,11 +237,11 @@ class _Client:
 
     async def _try(self, step: Awaitable[object]) -> None:
         try:
-            async with asyncio.timeout(STILL_S_MAX):
+            async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S):
                 await step
         except (ConnectionError, aiohttp.ClientError, TimeoutError):
             self.cut()
 
 
-def _has_gone(request: web.BaseRequest) -> bool:
+def _is_disconnected(request: web.BaseRequest) -> bool:
     return request.transport is None or request.transport.is_closing()

@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from maxwell.gateway.apis import CHAT, EMBEDDINGS, Route
-from maxwell.gateway.asked import Asked
+from maxwell.gateway.asked import ModelRequest
 from maxwell.gateway.calls import Call
 from maxwell.gateway.prices import own_prices
 from maxwell.gateway.published import Joules
 from maxwell.gateway.tariff import Terms
-from maxwell.gateway.wire import OwnModel
+from maxwell.gateway.wire import TariffEntry
 
 if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.json_values import Json
-    from maxwell.gateway.till import Till
+    from maxwell.gateway.till import BudgetClient
     from maxwell.gateway.upstream import Upstream
 
 _INPUT_TOKENS: Final = 64
 _OUTPUT_TOKENS: Final = 16
-_HIGHEST: Final = OwnModel(
+_HIGHEST: Final = TariffEntry(
     input_microusd=75_000_000, output_microusd=150_000_000, source="upper bound"
 )
 """The highest list prices of a chat model, GPT-4.5's."""
@@ -34,7 +34,12 @@ _TERMS: Final = Terms(own_prices("probe", _HIGHEST, {}), Joules(0, 50_000_000, _
 
 
 async def identify_deployment(
-    request: web.BaseRequest, route: Route, name: str, upstream: Upstream, till: Till, purse: int
+    request: web.BaseRequest,
+    route: Route,
+    name: str,
+    upstream: Upstream,
+    till: BudgetClient,
+    purse: int,
 ) -> web.StreamResponse | None:
     """Probes an unknown deployment once; returns a provider error that the client should see."""
     async with upstream.lock(f"deployment {name}"):
@@ -49,7 +54,7 @@ async def identify_deployment(
                 prefix += f"/deployments/{quote(name, safe='').lstrip('.')}"
             route = route._replace(api=CHAT, path=f"{prefix}/chat/completions")
             body = {"model": name, "messages": [{"role": "user", "content": "."}]}
-        asked = Asked(
+        asked = ModelRequest(
             body=body, model=name, input_tokens=_INPUT_TOKENS, output_tokens=_OUTPUT_TOKENS
         )
         response = await Call(request, route, asked, upstream, till, probe_terms=_TERMS).run(purse)

@@ -28,7 +28,7 @@ from msgspec.structs import astuple
 
 from maxwell.gateway.bill import Bill, CallRecord, CallStep
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
-from maxwell.gateway.own_table import read_own_table, tariff_file
+from maxwell.gateway.own_table import read_tariff_file, tariff_file
 from maxwell.gateway.owner import PurseOwner
 from maxwell.gateway.purse import NOTHING, Amount, Purse, Reservation
 from maxwell.gateway.wire import (
@@ -124,7 +124,7 @@ class Gateway:
             ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
-        own = read_own_table(path, wanted=self._tariff is not None)
+        own = read_tariff_file(path, wanted=self._tariff is not None)
         granted = self._purses[0]
         known = providers(environ)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
@@ -212,7 +212,7 @@ class Gateway:
         while (control := self._control) is not None:
             left = max(0.0, deadline - time.monotonic()) if self._held else 0.0
             if not select.select([control], [], [], left)[0]:
-                self._lose()
+                self._reap_process()
             else:
                 self._read()
         self._epoll.close()
@@ -272,7 +272,7 @@ class Gateway:
             start_new_session=True,
         )
 
-    def _lose(self) -> None:
+    def _reap_process(self) -> None:
         """Kills and reaps the gateway process, charging calls in flight in full."""
         assert self._control is not None
         assert self._process is not None
@@ -319,7 +319,7 @@ class Gateway:
         except OSError:
             data = b""
         if not data or len(self._buffer) > LINE_BYTES_MAX:
-            self._lose()
+            self._reap_process()
             if self._listeners:
                 self._await_first()
             return
@@ -327,10 +327,10 @@ class Gateway:
         *lines, rest = self._buffer.split(b"\n")
         self._buffer = rest
         for line in lines:
-            self._take(bytes(line))
+            self._handle_message(bytes(line))
         self._serve_waiting()
 
-    def _take(self, line: bytes) -> None:
+    def _handle_message(self, line: bytes) -> None:
         match read_by_owner(line):
             case Reserve() as asked:
                 self._waiting[asked.id] = asked

@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from maxwell.gateway.apis import RESPONSES, Route
-from maxwell.gateway.asked import understand
+from maxwell.gateway.asked import parse_request
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.passing import read_answer, read_request, to_client
 from maxwell.gateway.refusal import Refusal
@@ -35,7 +35,7 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
         return (await _send(request, route, upstream, data))[0]
     items = msgspec.json.encode({"input": as_object(decode(data)).get("items")})
     # Any model may read the items later; this one has the highest token count per image.
-    added = understand(RESPONSES, items, "gpt-4o-mini")
+    added = parse_request(RESPONSES, items, "gpt-4o-mini")
     name = match["id"]
     async with upstream.lock(name) if name else nullcontext():
         size = upstream.history.forget(name) if name else 0

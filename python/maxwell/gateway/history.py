@@ -11,7 +11,7 @@ import msgspec
 from maxwell.gateway.json_values import as_list
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
 
 ENTRIES_MAX: Final = 20_000
 _RECENT_MESSAGES: Final = 64
@@ -40,7 +40,7 @@ class TokenHistory:
         return self._sizes.pop(key, None)
 
 
-def prefix_digests(asked: Asked, history_key: str) -> list[tuple[str, list[object]]]:
+def prefix_digests(asked: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
     """Returns digests of a request and of the earlier turns that it may extend, longest first.
 
     Each digest comes with the messages that it does not cover.

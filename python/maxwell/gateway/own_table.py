@@ -13,11 +13,11 @@ from typing import Final, cast
 
 import platformdirs
 
-from maxwell.config.mistakes import Mistakes
+from maxwell.config.mistakes import ErrorCollector
 from maxwell.config.table import Source, Table
 from maxwell.config.toml_file import read_toml
 from maxwell.errors import ConfigError
-from maxwell.gateway.wire import OwnModel
+from maxwell.gateway.wire import TariffEntry
 from maxwell.units import parse_cost_microusd
 
 VARIABLE: Final = "MAXWELL_TARIFF"
@@ -42,7 +42,7 @@ def tariff_file(environ: Mapping[str, str]) -> Path:
     return Path(given) if given else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
 
 
-def read_own_table(file: Path, *, wanted: bool) -> dict[str, OwnModel]:
+def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
     """Loads tariff entries by lower-case model name. The file must exist if `wanted`.
 
     Raises:
@@ -60,10 +60,10 @@ def read_own_table(file: Path, *, wanted: bool) -> dict[str, OwnModel]:
     if len(data) > MODELS_MAX:
         raise ConfigError(f"{file}: more than {MODELS_MAX:,} models", code="MX1006")
     source = Source(str(file), text)
-    mistakes = Mistakes(str(file))
-    models: dict[str, OwnModel] = {}
+    mistakes = ErrorCollector(str(file))
+    models: dict[str, TariffEntry] = {}
     for name, value in data.items():
-        with mistakes.kept():
+        with mistakes.collecting():
             if not isinstance(value, Mapping):
                 raise ConfigError(
                     f"{source.locate(name, None, None)}: {name[:80]!r}: expected a table, got "
@@ -74,13 +74,13 @@ def read_own_table(file: Path, *, wanted: bool) -> dict[str, OwnModel]:
                 )
             given = cast(Mapping[str, object], value)
             models[name.lower()] = _read_model(name, given, source, mistakes)
-    mistakes.check()
+    mistakes.raise_if_any()
     return models
 
 
 def _read_model(
-    name: str, data: Mapping[str, object], source: Source, mistakes: Mistakes
-) -> OwnModel:
+    name: str, data: Mapping[str, object], source: Source, mistakes: ErrorCollector
+) -> TariffEntry:
     for key, value in data.items():
         if isinstance(value, Mapping) and key not in _KEYS:
             raise ConfigError(
@@ -92,7 +92,7 @@ def _read_model(
 
     def money(key: str) -> int | None:
         if table.has(key):
-            with table.kept():
+            with table.collecting():
                 return parse_cost_microusd(cast(str, table.raw(key)), what=table.what(key))
         return None
 
@@ -106,11 +106,11 @@ def _read_model(
             table.required(key, example='"0 USD"')
     has_energy = any(energy is not None for energy in energies.values())
     if not data.keys() - {"source"}:
-        table.refuse(
+        table.report_error(
             None, "it says nothing", code="MX1003", hint=f"add {MONEY_EXAMPLE} or {ENERGY_EXAMPLE}"
         )
     said = table.text("source", default="")
-    return OwnModel(
+    return TariffEntry(
         input_microusd=prices["input"],
         cached_microusd=prices["cached_input"],
         cache_write_microusd=prices["cache_write"],

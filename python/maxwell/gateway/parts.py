@@ -18,7 +18,7 @@ from maxwell.gateway.refusal import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
-    from maxwell.gateway.till import Till
+    from maxwell.gateway.till import BudgetClient
     from maxwell.gateway.wire import Setup
 
 PATH: Final = "/parts"
@@ -31,20 +31,20 @@ class Account(NamedTuple):
     requires: tuple[bool, bool]
 
 
-class Wish(msgspec.Struct, forbid_unknown_fields=True):
+class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
     """Requested sub-budget limits. An omitted limit is shared with the parent."""
 
     budget: str | None = None
     spend_max: str | None = None
 
 
-class Parts:
+class SubBudgets:
     """Maps gateway keys to purses."""
 
-    def __init__(self, setup: Setup, till: Till) -> None:
+    def __init__(self, setup: Setup, till: BudgetClient) -> None:
         self._till = till
         self._variables = setup.variables
-        self._whole = setup.key
+        self._root_key = setup.key
         self._accounts = {setup.key: Account(0, setup.requires)}
 
     def find(self, key: str) -> Account | None:
@@ -58,7 +58,7 @@ class Parts:
             Refusal: The request is invalid or funds are insufficient.
         """
         try:
-            wish = msgspec.json.decode(data or b"{}", type=Wish)
+            wish = msgspec.json.decode(data or b"{}", type=SubBudgetRequest)
             energy = wish.budget and parse_energy_uj(wish.budget, what="budget")
             cost = wish.spend_max and parse_cost_microusd(wish.spend_max, what="spend_max")
         except msgspec.DecodeError as error:
@@ -77,7 +77,7 @@ class Parts:
         needs_price |= bool(cost)
         needs_energy |= bool(energy) and not needs_price
         self._accounts[part] = Account(answer.purse, (needs_energy, needs_price))
-        return {name: text.replace(self._whole, part) for name, text in self._variables.items()}
+        return {name: text.replace(self._root_key, part) for name, text in self._variables.items()}
 
     def join(self, key: str) -> None:
         """Releases a sub-budget and revokes its key.
@@ -85,6 +85,6 @@ class Parts:
         Raises:
             Refusal: The key is the run's root key.
         """
-        if key == self._whole:
+        if key == self._root_key:
             raise Refusal("request", "this is the key of the whole run, not of a part")
         self._till.join(self._accounts.pop(key).purse)

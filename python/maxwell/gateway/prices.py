@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from datetime import datetime
 
-    from maxwell.gateway.wire import OwnModel
+    from maxwell.gateway.wire import TariffEntry
 
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
@@ -103,7 +103,7 @@ class Prices:
         return rate or Decimal(0)
 
 
-def own_prices(name: str, entry: OwnModel, tiers: Mapping[str, OwnModel]) -> Prices:
+def own_prices(name: str, entry: TariffEntry, tiers: Mapping[str, TariffEntry]) -> Prices:
     """Builds a price list from a tariff file's entry and its entries for service tiers."""
     variants = [
         PriceVariant({setting: tier}, _model_price(prices))
@@ -115,7 +115,7 @@ def own_prices(name: str, entry: OwnModel, tiers: Mapping[str, OwnModel]) -> Pri
     return Prices(model, entry.source, caches_implicitly=is_implicit)
 
 
-def _model_price(entry: OwnModel) -> ModelPrice:
+def _model_price(entry: TariffEntry) -> ModelPrice:
     def usd(microusd: int | None, default: Decimal = Decimal(0)) -> Decimal:
         return default if microusd is None else Decimal(microusd) / _MILLION
 

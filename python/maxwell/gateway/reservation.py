@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.gateway.asked import HIDDEN_TOKENS, understand
+from maxwell.gateway.asked import HIDDEN_TOKENS, parse_request
 from maxwell.gateway.bounds import CostBound
 from maxwell.gateway.history import prefix_digests
 from maxwell.gateway.purse import Amount
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.apis import Route
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.bill import CallRecord
     from maxwell.gateway.tariff import Terms
-    from maxwell.gateway.till import Till
+    from maxwell.gateway.till import BudgetClient
     from maxwell.gateway.upstream import Upstream
     from maxwell.gateway.wire import ReserveMode
 
@@ -73,7 +73,7 @@ class Reserver:
         self,
         request: web.BaseRequest,
         route: Route,
-        asked: Asked,
+        asked: ModelRequest,
         upstream: Upstream,
         terms_of: Callable[[str | None], Terms],
     ) -> None:
@@ -97,7 +97,7 @@ class Reserver:
         self.at = datetime.now(UTC)
         self.digest = self._digests[0][0] if self._digests else ""
 
-    async def reserve(self, till: Till, purse: int, record: CallRecord) -> Reserved:
+    async def reserve(self, till: BudgetClient, purse: int, record: CallRecord) -> Reserved:
         """Holds funds for the call, waiting for calls in flight if they are in the way.
 
         Raises:
@@ -182,6 +182,6 @@ class Reserver:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):
                     data = msgspec.json.encode({self._api.history_key: added})
-                    new = understand(self._api, data, self._asked.model).input_tokens
+                    new = parse_request(self._api, data, self._asked.model).input_tokens
                     return known + new - HIDDEN_TOKENS + _MARGIN_TOKENS + self._stored_tokens
         return None

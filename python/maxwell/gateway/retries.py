@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.protocols.base import Api
     from maxwell.gateway.reservation import Reserved
     from maxwell.gateway.upstream import Upstream
@@ -32,7 +32,9 @@ class OutgoingBody:
         is_lowered: whether `limit` is below what the client and the model allow.
     """
 
-    def __init__(self, api: Api, asked: Asked, upstream: Upstream, reserved: Reserved) -> None:
+    def __init__(
+        self, api: Api, asked: ModelRequest, upstream: Upstream, reserved: Reserved
+    ) -> None:
         self._api = api
         self._asked = asked
         self._facts = upstream.facts(asked.model)

@@ -10,20 +10,20 @@ import aiohttp
 from aiohttp import web
 
 from maxwell.gateway.apis import SERVED, Route, find_route
-from maxwell.gateway.asked import understand
+from maxwell.gateway.asked import parse_request
 from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.calls import Call
 from maxwell.gateway.deployments import identify_deployment
 from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.json_values import as_object, as_text, decode
-from maxwell.gateway.parts import PATH, Account, Parts
+from maxwell.gateway.parts import PATH, Account, SubBudgets
 from maxwell.gateway.passing import KEY_HEADERS, read_request, refusal_response
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.published import NAME_LENGTH_MAX, load
 from maxwell.gateway.refusal import Refusal
 from maxwell.gateway.tariff import Tariff
-from maxwell.gateway.till import Till
+from maxwell.gateway.till import BudgetClient
 from maxwell.gateway.upstream import Upstream
 
 if TYPE_CHECKING:
@@ -41,10 +41,10 @@ _END_S_MAX: Final = 0.5
 class Server:
     """Answers clients of one run."""
 
-    def __init__(self, setup: Setup, till: Till, session: aiohttp.ClientSession) -> None:
+    def __init__(self, setup: Setup, till: BudgetClient, session: aiohttp.ClientSession) -> None:
         self._till = till
         self._is_confined = setup.is_confined
-        self._parts = Parts(setup, till)
+        self._parts = SubBudgets(setup, till)
         self._tariff = Tariff(setup.own, setup.tariff_file)
         self._upstreams = {
             name: Upstream(name, provider, session, self._tariff)
@@ -105,7 +105,7 @@ class Server:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
         upstream = self._upstream(route)
-        asked = understand(route.api, data, route.model)
+        asked = parse_request(route.api, data, route.model)
         if upstream.has_deployments and any(account.requires):
             error = await identify_deployment(
                 request, route, asked.model, upstream, self._till, account.purse
@@ -158,7 +158,7 @@ def run(control: socket.socket, listeners: list[socket.socket]) -> None:
 
 
 async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None:
-    till, setup = await Till.open(control)
+    till, setup = await BudgetClient.open(control)
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=_CONNECT_S_MAX, sock_read=setup.silence_s_max
     )

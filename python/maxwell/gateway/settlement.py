@@ -13,13 +13,13 @@ from maxwell.gateway.purse import Amount
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.protocols.base import Usage
     from maxwell.gateway.tariff import Terms
     from maxwell.gateway.upstream import Upstream
 
 
-def remember(upstream: Upstream, asked: Asked, usage: Usage, digest: str) -> None:
+def remember(upstream: Upstream, asked: ModelRequest, usage: Usage, digest: str) -> None:
     """Records what a response reveals about stored input, account defaults and deployments."""
     upstream.history.forget(asked.conversation)
     for name, tokens in usage.stored.items():
@@ -36,7 +36,7 @@ def remember(upstream: Upstream, asked: Asked, usage: Usage, digest: str) -> Non
             facts.deployed = usage.model
 
 
-def price_usage(upstream: Upstream, asked: Asked, usage: Usage, at: datetime) -> CallRecord:
+def price_usage(upstream: Upstream, asked: ModelRequest, usage: Usage, at: datetime) -> CallRecord:
     """Returns the record of a call, with its cost rounded up once.
 
     Raises:
@@ -72,7 +72,7 @@ def price_usage(upstream: Upstream, asked: Asked, usage: Usage, at: datetime) ->
     )
 
 
-def _resolve(upstream: Upstream, asked: Asked, reported: str) -> tuple[str, Terms]:
+def _resolve(upstream: Upstream, asked: ModelRequest, reported: str) -> tuple[str, Terms]:
     """Returns the name and terms under which to bill the model that a response names."""
     requested = upstream.terms(asked.model)
     if reported != asked.model and _is_name(reported):

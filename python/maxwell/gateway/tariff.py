@@ -20,7 +20,7 @@ from maxwell.gateway.published import (
     nearest_joules,
 )
 from maxwell.gateway.refusal import Refusal
-from maxwell.gateway.wire import OwnModel
+from maxwell.gateway.wire import TariffEntry
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _CACHED_MODELS: Final = 1_000
 _TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
-_LOCAL: Final = own_prices("local", OwnModel(input_microusd=0, source="local model"), {})
+_LOCAL: Final = own_prices("local", TariffEntry(input_microusd=0, source="local model"), {})
 
 
 class Terms(NamedTuple):
@@ -77,7 +77,7 @@ class Tariff:
         terms: returns a model's terms, given its name, its provider and the provider's address.
     """
 
-    def __init__(self, own: Mapping[str, OwnModel], file: str) -> None:
+    def __init__(self, own: Mapping[str, TariffEntry], file: str) -> None:
         self._own = own
         self._file = file
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)

@@ -28,17 +28,17 @@ if TYPE_CHECKING:
     from maxwell.gateway.purse import Amount
 
 
-class Till:
+class BudgetClient:
     """Sends budget requests to the purse owner over the control socket."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
         self._numbers = count(1)
-        self._asked: dict[int, asyncio.Future[Granted]] = {}
+        self._pending: dict[int, asyncio.Future[Granted]] = {}
 
     @classmethod
-    async def open(cls, control: socket.socket) -> tuple[Till, Setup]:
+    async def open(cls, control: socket.socket) -> tuple[BudgetClient, Setup]:
         """Returns a connected client and the owner's initial `Setup` message."""
         reader, writer = await asyncio.open_unix_connection(sock=control, limit=LINE_BYTES_MAX)
         setup = read_by_gateway(await reader.readline())
@@ -50,7 +50,7 @@ class Till:
         while line := await self._reader.readline():
             granted = read_by_gateway(line)
             assert isinstance(granted, Granted)
-            asked = self._asked.pop(granted.id)
+            asked = self._pending.pop(granted.id)
             if not asked.done():
                 asked.set_result(granted)
 
@@ -59,24 +59,24 @@ class Till:
     ) -> Granted:
         """Requests a reservation, possibly waiting for other calls to release funds."""
         number = next(self._numbers)
-        return await self._ask(Reserve(number, purse, most, least, call, mode), number)
+        return await self._request(Reserve(number, purse, most, least, call, mode), number)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
         """Requests a sub-budget."""
         number = next(self._numbers)
-        return await self._ask(Split(number, purse, energy_uj, cost_microusd), number)
+        return await self._request(Split(number, purse, energy_uj, cost_microusd), number)
 
     def settle(self, number: int, call: CallRecord) -> None:
         """Reports a reserved call's actual cost."""
-        self._say(Settle(number, call))
+        self._send(Settle(number, call))
 
     def refused(self, call: CallRecord) -> None:
         """Reports a call that was rejected before it was forwarded."""
-        self._say(Refused(call))
+        self._send(Refused(call))
 
     def join(self, purse: int) -> None:
         """Releases a sub-budget."""
-        self._say(Join(purse))
+        self._send(Join(purse))
 
     async def close(self) -> None:
         """Flushes pending messages and closes the connection."""
@@ -84,11 +84,11 @@ class Till:
         self._writer.close()
         await self._writer.wait_closed()
 
-    async def _ask(self, message: ToOwner, number: int) -> Granted:
+    async def _request(self, message: ToOwner, number: int) -> Granted:
         answer = asyncio.get_running_loop().create_future()
-        self._asked[number] = answer
-        self._say(message)
+        self._pending[number] = answer
+        self._send(message)
         return await answer
 
-    def _say(self, message: ToOwner) -> None:
+    def _send(self, message: ToOwner) -> None:
         self._writer.write(write(message))

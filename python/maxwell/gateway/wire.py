@@ -17,7 +17,7 @@ LINE_BYTES_MAX: Final = 4 << 20
 """Message size limit. Only `Setup`, which includes the tariff file, can be large."""
 
 
-class OwnModel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A tariff file entry. Prices are per million tokens, energy per token or call."""
 
     input_microusd: int | None = None
@@ -69,7 +69,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     requires: tuple[bool, bool]
     """Whether a model needs an energy figure to be served, and whether it needs a price."""
     providers: dict[str, Provider]
-    own: dict[str, OwnModel]
+    own: dict[str, TariffEntry]
     tariff_file: str
     """Tariff file path, for error messages."""
     silence_s_max: float

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 MODEL_MARGIN_K: Final = 3.0
 """Safety margin for inlet heating by neighbours and for error in the thermal resistance."""
-DEALS_MAX: Final = 64
+RESERVATIONS_MAX: Final = 64
 RESERVE_TTL_MS: Final = 10_000
 
 
-class Deal:
+class Reservation:
     """Power capacity reserved for a peer, with an expiry time."""
 
     __slots__ = ("expires_ms", "left_w", "other")
@@ -32,7 +32,7 @@ class Deal:
         self.expires_ms = expires_ms
 
 
-class Admission:
+class AdmissionControl:
     """Tracks a node's headroom, reservations and migration rate limit."""
 
     __slots__ = ("_at_ms", "_next_deal", "_settings", "_tokens_w", "closed", "deals", "ramp")
@@ -42,7 +42,7 @@ class Admission:
         self._at_ms = 0
         self._tokens_w = settings.token_w_max
         self._next_deal = 1
-        self.deals: dict[int, Deal] = {}
+        self.deals: dict[int, Reservation] = {}
         self.closed = False
         self.ramp = 1.0
         """Fraction of the headroom available while recovering from distress, 0 to 1."""
@@ -57,8 +57,8 @@ class Admission:
         self._at_ms = now_ms
         self._tokens_w = refilled_w(self._settings, self._tokens_w, headroom_w, dt)
         if self.deals:
-            for number in [n for n, d in self.deals.items() if d.expires_ms <= now_ms]:
-                del self.deals[number]
+            for reservation_id in [n for n, d in self.deals.items() if d.expires_ms <= now_ms]:
+                del self.deals[reservation_id]
 
     def headroom_w(
         self, *, inlet_c: float, resistance_k_per_w: float, power_w: float, load_w: float
@@ -68,23 +68,23 @@ class Admission:
         full_w = settings.idle_w + settings.dynamic_w_max
         if settings.shared_w_max and inlet_c + resistance_k_per_w * full_w <= target_c(settings):
             return max(settings.shared_w_max - load_w, 0.0) * self.ramp
-        whole = room_w(
+        headroom = power_headroom_w(
             settings,
             inlet_c=inlet_c,
             resistance_k_per_w=resistance_k_per_w,
             power_w=power_w,
             load_w=load_w,
         )
-        return whole * self.ramp
+        return headroom * self.ramp
 
-    def promise(self, other: int, watts: float, expires_ms: int) -> int | None:
+    def reserve(self, other: int, watts: float, expires_ms: int) -> int | None:
         """Creates a reservation and returns its ID, or None if the table is full."""
-        if len(self.deals) >= DEALS_MAX:
+        if len(self.deals) >= RESERVATIONS_MAX:
             return None
-        number = self._next_deal
+        reservation_id = self._next_deal
         self._next_deal = self._next_deal % 0xFFFFFFFF + 1
-        self.deals[number] = Deal(other, watts, expires_ms)
-        return number
+        self.deals[reservation_id] = Reservation(other, watts, expires_ms)
+        return reservation_id
 
     def request(self, now_ms: int, other: int, watts: float, free_w: float) -> int | None:
         """Reserves capacity for a voluntary migration for ten seconds.
@@ -98,12 +98,12 @@ class Admission:
         """
         if self.closed or self._tokens_w <= 0 or watts > free_w:
             return None
-        number = self.promise(other, watts, now_ms + RESERVE_TTL_MS)
-        if number is not None:
+        reservation_id = self.reserve(other, watts, now_ms + RESERVE_TTL_MS)
+        if reservation_id is not None:
             self._tokens_w -= watts
-        return number
+        return reservation_id
 
-    def arrive(self, other: int, number: int, watts: float) -> bool:
+    def redeem(self, other: int, number: int, watts: float) -> bool:
         """Charges an arriving process to a reservation; returns False if none covers it."""
         deal = self.deals.get(number)
         if deal is None or deal.other != other or deal.left_w + 1.0 < watts:
@@ -127,7 +127,7 @@ def target_c(settings: HeatSettings) -> float:
     return settings.trip_c - settings.absorber_margin_k - MODEL_MARGIN_K
 
 
-def room_w(
+def power_headroom_w(
     settings: HeatSettings, *, inlet_c: Number, resistance_k_per_w: Number, power_w: Number,
     load_w: Number,
 ) -> Number:  # fmt: skip

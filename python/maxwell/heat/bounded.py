@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 Number = TypeVar("Number", float, "NDArray[np.float64]")
 """A scalar for one node, or an array with one element per node."""
-Truth: TypeAlias = "bool | NDArray[np.bool_]"
+BoolLike: TypeAlias = "bool | NDArray[np.bool_]"
 """The result of comparing `Number` values."""
 
 
@@ -32,6 +32,6 @@ def at_most(value: Number, limit: Number | float) -> Number:
     return value.clip(max=limit)
 
 
-def filtered(value: Number, new: Number, dt_s: float, tau_s: float) -> Number:
+def low_pass(value: Number, new: Number, dt_s: float, tau_s: float) -> Number:
     """Advances a first-order low-pass filter with time constant `tau_s` by one sample."""
     return value + (new - value) * dt_s / (tau_s + dt_s)

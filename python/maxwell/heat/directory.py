@@ -12,12 +12,12 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from struct import Struct
 from typing import Final
 
-from maxwell.heat.signing import KEYS_MAX, KeyRing, node_number
+from maxwell.heat.signing import KEYS_MAX, KeyRing, derive_node_id
 
 RECORD: Final = Struct("<32s16sH")
 RECORD_BYTES: Final = 50
 RECORDS_MAX: Final = 8
-WHO: Final = Struct("<Q")
+KEY_REQUEST: Final = Struct("<Q")
 
 Address = tuple[str, int]
 
@@ -36,7 +36,7 @@ def unpack_address(packed: bytes, port: int) -> Address:
     return str(host.ipv4_mapped or host), port
 
 
-class Directory:
+class PeerDirectory:
     """Maps node IDs to public keys and addresses.
 
     Args:
@@ -51,7 +51,7 @@ class Directory:
         """Returns a node's last known address, or None."""
         return self._addresses.get(node)
 
-    def seen_at(self, node: int, address: Address) -> None:
+    def set_address(self, node: int, address: Address) -> None:
         """Records a node's source address."""
         self._addresses[node] = address
         self._addresses.move_to_end(node)
@@ -66,21 +66,21 @@ class Directory:
         packed, port = pack_address(address)
         return RECORD.pack(key, packed, port)
 
-    def learn(self, payload: bytes) -> list[int] | None:
+    def add_records(self, payload: bytes) -> list[int] | None:
         """Stores received records and returns their node IDs, or None if malformed."""
         if not payload or len(payload) % RECORD_BYTES or len(payload) > RECORDS_MAX * RECORD_BYTES:
             return None
         nodes: list[int] = []
         for at in range(0, len(payload), RECORD_BYTES):
             key, packed, port = RECORD.unpack_from(payload, at)
-            node = node_number(key)
+            node = derive_node_id(key)
             if node not in self.keys:
                 try:
                     self.keys.add(key)
                 except ValueError:
                     return None
             if node not in self._addresses and port:
-                self.seen_at(node, unpack_address(packed, port))
+                self.set_address(node, unpack_address(packed, port))
             nodes.append(node)
         return nodes
 

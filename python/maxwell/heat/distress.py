@@ -82,7 +82,7 @@ def alarm_copies(nodes: int) -> int:
     return max(ALARM_COPIES_MIN, ceil(4 * log10(nodes + 1)))
 
 
-class DistressPlane:
+class DistressGossip:
     """Queues, deduplicates and relays distress messages and zone alarms for one node.
 
     Args:
@@ -130,7 +130,7 @@ class DistressPlane:
         """Whether any messages are queued for the next tick."""
         return bool(self._queue)
 
-    def knows(self, node: int, boot: int, seq: int) -> bool:
+    def has_seen(self, node: int, boot: int, seq: int) -> bool:
         """Returns whether the given message has been received."""
         return (node, boot, seq) in self._seen
 
@@ -171,12 +171,12 @@ class DistressPlane:
         if not 0 < count <= PER_PACKET_MAX or len(data) != HEADER_BYTES + count * RUMOUR_BYTES:
             counters.malformed += 1
             return []
-        news: list[Rumour] = []
+        new_rumours: list[Rumour] = []
         for at in range(HEADER_BYTES, len(data), RUMOUR_BYTES):
             key = IDENTITY.unpack_from(data, at)[3:]
             if key in self._seen or key[0] == self._node:
                 counters.stale += 1
-                self._heard_again(key)
+                self._on_duplicate(key)
                 continue
             rumour = self._read(now_ms, data, at)
             if rumour is None:
@@ -187,12 +187,12 @@ class DistressPlane:
             if not self._admit(now_ms, rumour.entry):
                 continue
             counters.rumours += 1
-            news.append(rumour)
+            new_rumours.append(rumour)
             if rumour.copies > 0:
                 self._push(rumour)
-        return news
+        return new_rumours
 
-    def _heard_again(self, key: tuple[int, int, int]) -> None:
+    def _on_duplicate(self, key: tuple[int, int, int]) -> None:
         """Cancels one retransmission of a duplicate distress message. Alarms are exempt."""
         for rumour in self._queue:
             entry = rumour.entry
@@ -248,7 +248,7 @@ class DistressPlane:
         chosen = self._queue[:PER_PACKET_MAX]
         # The originator sends to nine peers so that sixteen are reached within three rounds.
         own = any(rumour.hops == 0 for rumour in chosen)
-        targets = self._deal(peers, OWN_FAN_OUT if own else FAN_OUT)
+        targets = self._select_peers(peers, OWN_FAN_OUT if own else FAN_OUT)
         messages: list[tuple[int, bytes, int]] = []
         for target in targets:
             parts: list[bytes] = []
@@ -264,19 +264,19 @@ class DistressPlane:
         self._queue = [rumour for rumour in self._queue if rumour.copies > 0]
         return messages
 
-    def _deal(self, peers: Sequence[int], wanted: int) -> list[int]:
+    def _select_peers(self, peers: Sequence[int], wanted: int) -> list[int]:
         """Selects peers in shuffled round-robin order, skipping any that have left.
 
         The order is reshuffled after every peer has been selected once.
         """
-        here = set(peers)
+        current_peers = set(peers)
         targets: list[int] = []
         for _ in range(2):
             while self._deck and len(targets) < wanted:
                 peer = self._deck.pop()
-                if peer in here and peer not in targets:
+                if peer in current_peers and peer not in targets:
                     targets.append(peer)
-            if len(targets) == min(wanted, len(here)):
+            if len(targets) == min(wanted, len(current_peers)):
                 break
             self._deck = list(peers)
             self._rng.shuffle(self._deck)

@@ -35,13 +35,13 @@ from maxwell.heat.entry import (
     plausible,
 )
 from maxwell.heat.settings import (
-    CALLS,
     ENTRIES_MAX,
     ENTRIES_PER_MESSAGE,
     ENTRY_TTL_MS,
     FAN_OUT,
     FRESH_MIN,
     FRESH_MS,
+    HEARTBEATS_PER_ROUND,
     VIEW_MAX,
     VIEW_SLACK,
 )
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 SEEN_MAX: Final = 1_024
 BANS_MAX: Final = 256
-GOOD_MAX: Final = 65_536
+VERIFIED_CACHE_MAX: Final = 65_536
 HOTTEST: Final = 2
 NEAR_RETRY: Final = 1 / 8
 """Probability of contacting a scheduled thermal neighbour that is missing from the view."""
@@ -65,7 +65,7 @@ SENT_PER_MS: Final = 1 / 1_000
 """Relay priority weight: one second of age counts as one previous transmission."""
 
 
-class Known:
+class PeerEntry:
     """A peer's latest entry, with its wire bytes and creation time on the local clock."""
 
     __slots__ = ("birth_ms", "boot", "entry", "node", "sent", "seq", "wire")
@@ -87,7 +87,7 @@ _age = AGE.unpack_from
 _birth = attrgetter("birth_ms")
 
 
-class HeatPlane:
+class GossipView:
     """Maintains a node's partial view of the cluster and builds its gossip messages.
 
     Args:
@@ -127,7 +127,7 @@ class HeatPlane:
         self._zone = zone
         self.near = near
         self._near_set = frozenset(near)
-        self.table: dict[int, Known] = {}
+        self.table: dict[int, PeerEntry] = {}
         self._verifier = verifier
         self._rng = rng
         self._counters = counters
@@ -163,11 +163,11 @@ class HeatPlane:
             return 0
         # Locals are faster than attributes. Each node runs this function six times per second, and
         # the loop body 21 times.
-        table, seen, good, myself = self.table, self._seen, self.good, self._node
-        news = stale = 0
+        table, seen, good, local_id = self.table, self._seen, self.good, self._node
+        accepted = stale = 0
         for at in range(offset, len(data), ENTRY_BYTES):
             node, boot, seq = _subject(data, at)
-            if node == myself:
+            if node == local_id:
                 continue
             known = table.get(node)
             if known is not None:
@@ -175,7 +175,7 @@ class HeatPlane:
                 if seq <= known.seq and boot == known.boot:
                     stale += 1
                     if seq == known.seq and not data.startswith(known.wire, at):
-                        self._differs(known.wire, data[at : at + SIGNED_BYTES])
+                        self._check_conflict(known.wire, data[at : at + SIGNED_BYTES])
                     continue
                 if boot < known.boot:
                     stale += 1
@@ -206,16 +206,16 @@ class HeatPlane:
                     continue
                 found = wire, entry
                 if good is not None:
-                    if len(good) >= GOOD_MAX:
+                    if len(good) >= VERIFIED_CACHE_MAX:
                         good.clear()
                     good[wire] = found
-            news += 1
-            self.keep(now_ms - age_ms, found[0], found[1], known)
+            accepted += 1
+            self.upsert(now_ms - age_ms, found[0], found[1], known)
         counters.stale += stale
-        counters.accepted += news
+        counters.accepted += accepted
         if len(table) > VIEW_MAX:
             self._shrink()
-        return news
+        return accepted
 
     def _verified(self, node: int, wire: bytes) -> Entry | None:
         """Parses and verifies an entry. On failure, counts the cause and returns None."""
@@ -235,12 +235,12 @@ class HeatPlane:
             counters.forged += 1
         return None
 
-    def keep(self, birth_ms: int, wire: bytes, entry: Entry, known: Known | None) -> None:
+    def upsert(self, birth_ms: int, wire: bytes, entry: Entry, known: PeerEntry | None) -> None:
         """Inserts or updates a peer's entry in the view."""
         if birth_ms < self._oldest_ms:
             self._oldest_ms = birth_ms
         if known is None:
-            self.table[entry.node] = Known(wire, entry, birth_ms)
+            self.table[entry.node] = PeerEntry(wire, entry, birth_ms)
             return
         known.wire = wire
         known.entry = entry
@@ -256,11 +256,11 @@ class HeatPlane:
         others = sorted([k for k in table.values() if k.node not in near], key=_birth)
         excess = len(table) - (VIEW_MAX - VIEW_SLACK)
         for known in others[:excess]:
-            self._forget(known)
+            self._evict(known)
         if excess < len(others):
             self._floor_ms = others[excess].birth_ms
 
-    def _forget(self, known: Known) -> None:
+    def _evict(self, known: PeerEntry) -> None:
         node, seen = known.node, self._seen
         del self.table[node]
         seen[node] = (known.boot, known.seq)
@@ -268,7 +268,7 @@ class HeatPlane:
         if len(seen) > SEEN_MAX:
             seen.popitem(last=False)
 
-    def _differs(self, first: bytes, second: bytes) -> None:
+    def _check_conflict(self, first: bytes, second: bytes) -> None:
         """Checks two entries with the same sequence number for conflicting bodies."""
         if first[:BODY_BYTES] != second[:BODY_BYTES]:
             self._equivocation(first, second)
@@ -312,7 +312,7 @@ class HeatPlane:
             limit = now_ms - ENTRY_TTL_MS
         for known in old:
             if known.birth_ms < limit:
-                self._forget(known)
+                self._evict(known)
         self._floor_ms = limit
 
     def messages(self, now_ms: int, own: bytes) -> list[tuple[int, bytes, int]]:
@@ -330,7 +330,7 @@ class HeatPlane:
         if len(hot) > HOTTEST:
             hot.sort(key=_hottest, reverse=True)
             del hot[HOTTEST:]
-        targets = self._targets(FAN_OUT + CALLS)
+        targets = self._targets(FAN_OUT + HEARTBEATS_PER_ROUND)
         own_part = own + AGE.pack(0)
         messages: list[tuple[int, bytes, int]] = []
         turn = 0
@@ -376,12 +376,12 @@ class HeatPlane:
             self._rng.shuffle(self._deck)
         return targets
 
-    def values(self) -> Iterable[Known]:
+    def values(self) -> Iterable[PeerEntry]:
         """The entries in view, in no particular order."""
         return self.table.values()
 
 
-def _hottest(known: Known) -> tuple[int, int]:
+def _hottest(known: PeerEntry) -> tuple[int, int]:
     return known.entry.t_hat_cc, known.birth_ms
 
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 from math import isfinite
 from typing import Final
 
-from maxwell.heat.bounded import Number, at_least, at_most, filtered
+from maxwell.heat.bounded import Number, at_least, at_most, low_pass
 
 LOOK_AHEAD_S: Final = 3.0
-BRAKE_K: Final = 2.5
+THROTTLE_MARGIN_K: Final = 2.5
 """Margin below the trip point at which throttling starts; half covers sensor error."""
 RELEASE_K: Final = 6.0
 FILTER_S: Final = 0.4
@@ -64,27 +64,27 @@ class Guard:
             self._t_c, self._slope = t_c, 0.0
             return self.cap_w
         before = self._t_c
-        self._t_c = filtered(before, t_c, dt, FILTER_S)
-        self._slope = filtered(self._slope, (self._t_c - before) / dt, dt, SLOPE_FILTER_S)
-        over = over_brake_k(self._t_c, self._slope, self._trip_c)
+        self._t_c = low_pass(before, t_c, dt, FILTER_S)
+        self._slope = low_pass(self._slope, (self._t_c - before) / dt, dt, SLOPE_FILTER_S)
+        over = over_threshold_k(self._t_c, self._slope, self._trip_c)
         if over > 0:
-            self.cap_w = braked_w(at_most(self.cap_w, load_w), over, dt)
+            self.cap_w = throttled_cap_w(at_most(self.cap_w, load_w), over, dt)
         elif self.braking and self._t_c < self._trip_c - RELEASE_K:
-            self.cap_w = released_w(self.cap_w, self._dynamic_w_max, dt)
+            self.cap_w = recovered_cap_w(self.cap_w, self._dynamic_w_max, dt)
         return self.cap_w
 
 
-def over_brake_k(t_c: Number, slope_k_per_s: Number, trip_c: float) -> Number:
+def over_threshold_k(t_c: Number, slope_k_per_s: Number, trip_c: float) -> Number:
     """Returns how far the predicted temperature exceeds the throttle threshold."""
-    return t_c + LOOK_AHEAD_S * at_least(slope_k_per_s, 0.0) - (trip_c - BRAKE_K)
+    return t_c + LOOK_AHEAD_S * at_least(slope_k_per_s, 0.0) - (trip_c - THROTTLE_MARGIN_K)
 
 
-def braked_w(drawn_w: Number, over_k: Number, dt_s: float) -> Number:
+def throttled_cap_w(drawn_w: Number, over_k: Number, dt_s: float) -> Number:
     """Returns the reduced power cap of a node above the throttle threshold."""
     fall = at_most(0.06 * over_k, FALL_MAX) * dt_s / 0.1
     return at_least(drawn_w * (1 - at_most(fall, 1.0)), 0.0)
 
 
-def released_w(cap_w: Number, dynamic_w_max: float, dt_s: float) -> Number:
+def recovered_cap_w(cap_w: Number, dynamic_w_max: float, dt_s: float) -> Number:
     """Returns the increased power cap of a node that has cooled down."""
     return at_most(cap_w + RISE_PER_S * dt_s * dynamic_w_max, dynamic_w_max)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.wire import DEAL, HEADER_BYTES, Deal, Kind
+from maxwell.heat.wire import DEAL, HEADER_BYTES, Kind, ReservationMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from maxwell.heat.node import HeatNode
     from maxwell.heat.records import Move
 
-TRIES: Final = 6
-TAKEN_MAX: Final = 4_096
+RETRIES_MAX: Final = 6
+ACCEPTED_MAX: Final = 4_096
 
 
-class HandOvers:
+class HandoverProtocol:
     """Runs one node's incoming and outgoing migration handshakes.
 
     Args:
@@ -33,21 +33,21 @@ class HandOvers:
         self,
         node: HeatNode,
         *,
-        take: Callable[[int, Deal], bool],
+        take: Callable[[int, ReservationMessage], bool],
         done: Callable[[Move, bool], None],
     ) -> None:
         self._node = node
         self._take = take
         self._done = done
-        self._open: dict[int, tuple[Move, int]] = {}
-        self._taken: dict[tuple[int, int, int], None] = {}
+        self._pending: dict[int, tuple[Move, int]] = {}
+        self._accepted: dict[tuple[int, int, int], None] = {}
 
     def start(self, move: Move) -> None:
         """Sends a handover request to the migration target."""
-        self._open[move.process] = (move, 0)
-        self._name(move)
+        self._pending[move.process] = (move, 0)
+        self._send_request(move)
 
-    def _name(self, move: Move) -> None:
+    def _send_request(self, move: Move) -> None:
         process = self._node.hosted.get(move.process)
         if process is not None:
             milli = max(-32_768, min(32_766, round(process.ln_value * 1_000)))
@@ -56,33 +56,33 @@ class HandOvers:
             self._node.send_signed(move.target, Kind.HANDOVER, payload)
 
     def retry(self) -> None:
-        """Retries unanswered requests up to `TRIES` times. Call once per sensor reading."""
-        for number, (move, tries) in list(self._open.items()):
-            if tries >= TRIES:
-                del self._open[number]
+        """Retries unanswered requests up to `RETRIES_MAX` times. Call once per sensor reading."""
+        for number, (move, tries) in list(self._pending.items()):
+            if tries >= RETRIES_MAX:
+                del self._pending[number]
                 self._done(move, False)
             else:
-                self._open[number] = (move, tries + 1)
+                self._pending[number] = (move, tries + 1)
                 if tries:
-                    self._name(move)
+                    self._send_request(move)
 
     def receive(self, kind: int, sender: int, data: bytes) -> None:
         """Handles a handover request or response."""
-        deal = Deal._make(DEAL.unpack_from(data, HEADER_BYTES))
+        deal = ReservationMessage._make(DEAL.unpack_from(data, HEADER_BYTES))
         if deal.other != self._node.node:
             return
         if kind == Kind.TAKEN:
-            found = self._open.get(deal.process)
+            found = self._pending.get(deal.process)
             if found is not None and found[0].target == sender:
-                del self._open[deal.process]
+                del self._pending[deal.process]
                 self._done(found[0], deal.deal != 0)
             return
         # Include the reservation ID: the same process may return under a new reservation.
-        named = (sender, deal.deal, deal.process)
-        taken = named in self._taken or self._take(sender, deal)
+        request_key = (sender, deal.deal, deal.process)
+        taken = request_key in self._accepted or self._take(sender, deal)
         if taken:
-            self._taken[named] = None
-            if len(self._taken) > TAKEN_MAX:
-                del self._taken[next(iter(self._taken))]
+            self._accepted[request_key] = None
+            if len(self._accepted) > ACCEPTED_MAX:
+                del self._accepted[next(iter(self._accepted))]
         payload = DEAL.pack(sender, deal.process, deal.watts, 0, int(taken))
         self._node.send_signed(sender, Kind.TAKEN, payload)

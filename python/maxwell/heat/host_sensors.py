@@ -24,12 +24,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import EnergyError
-from maxwell.heat.sensor import READING_C_MAX, READING_C_MIN, read_little, read_sensor
+from maxwell.heat.sensor import READING_C_MAX, READING_C_MIN, read_sensor, read_small_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-CLASSES: Final = Path("/sys/class")
+SYS_CLASS: Final = Path("/sys/class")
 SENSORS_MAX: Final = 4_096
 """64 sockets with 64 inputs each."""
 PROCESSOR_C_MAX: Final = 125.0
@@ -38,7 +38,7 @@ PROCESSOR_C_MAX: Final = 125.0
 _PACKAGE, _CHIPLET, _PROCESSOR, _CHIP, _ZONE, _LABELLED, _BOARD = range(7)
 _DRIVERS: Final = frozenset({"coretemp", "k10temp", "k8temp", "zenpower", "via_cputemp"})
 _CPU: Final = re.compile(r"cpu|x86_pkg|soc|cluster|peci|tsi\d", re.IGNORECASE)
-_OTHERS: Final = re.compile(
+_EXCLUDED_DEVICES: Final = re.compile(
     r"drivetemp|nvme|scsi"
     r"|amdgpu|gpu|nouveau|radeon|i915|xe$"
     r"|iwlwifi|ath|mt7|phy|wl|en[ops]|eth|r8169|igb|ixgbe|i40e|ice$|tg3|bnx|mlx|nfp|sfp"
@@ -83,7 +83,7 @@ class Thermometer:
         return max((t_c for t_c in readings if math.isfinite(t_c)), default=math.nan)
 
 
-def processor_thermometer(classes: Path = CLASSES) -> Thermometer:
+def processor_thermometer(classes: Path = SYS_CLASS) -> Thermometer:
     """Returns a reader for the best available CPU sensors; it reads NaN if none exist.
 
     Args:
@@ -91,8 +91,8 @@ def processor_thermometer(classes: Path = CLASSES) -> Thermometer:
     """
     found = sorted([*_inputs(classes / "hwmon"), *_zones(classes / "thermal")])[:SENSORS_MAX]
     for rank in range(_BOARD + 1):
-        alike = (HostSensor(name, path) for at, path, name in found if at == rank)
-        usable = tuple(s for s in alike if READING_C_MIN <= s.read() < PROCESSOR_C_MAX)
+        candidates = (HostSensor(name, path) for at, path, name in found if at == rank)
+        usable = tuple(s for s in candidates if READING_C_MIN <= s.read() < PROCESSOR_C_MAX)
         if usable:
             return Thermometer(usable)
     return Thermometer(())
@@ -109,7 +109,7 @@ def _inputs(hwmon: Path) -> Iterator[tuple[int, Path, str]]:
                 yield _PACKAGE, path, name
             else:
                 yield _CHIPLET if label.startswith("Tccd") else _PROCESSOR, path, name
-        elif not _OTHERS.match(chip):
+        elif not _EXCLUDED_DEVICES.match(chip):
             at = _CHIP if _CPU.search(chip) else _LABELLED if _CPU.search(label) else _BOARD
             yield at, path, name
 
@@ -118,12 +118,12 @@ def _zones(thermal: Path) -> Iterator[tuple[int, Path, str]]:
     """Yields the rank, path and name of each eligible thermal zone."""
     for path in thermal.glob("thermal_zone*/temp"):
         kind = _text(path.with_name("type"))
-        if not _OTHERS.match(kind):
+        if not _EXCLUDED_DEVICES.match(kind):
             yield _ZONE if _CPU.search(kind) else _BOARD, path, kind or path.parent.name
 
 
 def _text(path: Path) -> str:
-    return read_little(path).decode("utf-8", "replace").strip()
+    return read_small_file(path).decode("utf-8", "replace").strip()
 
 
 def usable(t_c: float) -> bool:

@@ -18,21 +18,21 @@ import numpy as np
 from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError, HeatError
 from maxwell.files import read_file, write_file
-from maxwell.heat.directory import Address, Directory
+from maxwell.heat.directory import Address, PeerDirectory
 from maxwell.heat.entry import State
-from maxwell.heat.handover import HandOvers
+from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.records import Distress, Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
-from maxwell.heat.seal import Seal
+from maxwell.heat.seal import PacketCipher
 from maxwell.heat.settings import GUARD_PERIOD_MS, READING_PERIOD_MS
 from maxwell.heat.signing import Ed25519Signer, KeyRing
-from maxwell.heat.sim.experiment import maker
+from maxwell.heat.sim.experiment import node_factory
 from maxwell.heat.sim.policy import policy_named
 from maxwell.heat.thermal import Plant, PlantModel
-from maxwell.heat.transport.udp import UdpHeat
+from maxwell.heat.transport.udp import UdpTransport
 
 if TYPE_CHECKING:
     from maxwell.heat.records import Decision
-    from maxwell.heat.wire import Deal
+    from maxwell.heat.wire import ReservationMessage
 
 STEP_S: Final = 0.1
 SECRET_FILE_BYTES_MAX: Final = 4_096
@@ -98,29 +98,31 @@ class LiveNode:
         keys = KeyRing()
         keys.add(signer.public_key)
         rng = random.Random(config.identity)  # noqa: S311
-        self.node = maker(policy_named(config.policy))(
+        self.node = node_factory(policy_named(config.policy))(
             signer, keys, rng, zone=config.zone, boot=config.boot, nodes=config.nodes
         )
         seed = int.from_bytes(config.identity[:8], "little")
         self.plant = Plant(1, PlantModel(), np.random.Generator(np.random.PCG64(seed)))
-        self._hands = HandOvers(self.node, take=self._take, done=self._handed)
-        self.udp = UdpHeat(
+        self._handovers = HandoverProtocol(
+            self.node, take=self._accept_handover, done=self._on_handover_result
+        )
+        self.udp = UdpTransport(
             self.node,
             signer.public_key,
-            Seal(config.cluster_key, signer.node, config.boot),
-            Directory(keys),
+            PacketCipher(config.cluster_key, signer.node, config.boot),
+            PeerDirectory(keys),
             seeds=config.seeds,
             on_decision=self._decide,
-            on_other=self._hands.receive,
+            on_other=self._handovers.receive,
             loss=config.loss,
             rng=rng,
         )
         self.events: list[str] = []
         self._stepped_ms = 0
         self._rng = rng
-        self._fill(rng)
+        self._create_workload(rng)
 
-    def _fill(self, rng: random.Random) -> None:
+    def _create_workload(self, rng: random.Random) -> None:
         """Creates processes of about 22 W each up to the configured load."""
         number = self.node.node & 0xFFFFFFFF
         left = self.config.load_w
@@ -184,7 +186,7 @@ class LiveNode:
         if tick % (READING_PERIOD_MS // GUARD_PERIOD_MS) == 0:
             watts = float(power[0])
             node.on_reading(now, Reading(float(die[0]), watts, float(inlet[0]), watts))
-            self._hands.retry()
+            self._handovers.retry()
             self.udp.drain()
         if tick % 10 == 0 and self.config.status is not None:
             self._write_status(self.config.status, now)
@@ -197,7 +199,7 @@ class LiveNode:
 
     def _decide(self, decision: Decision) -> None:
         if isinstance(decision, Move):
-            self._hands.start(decision)
+            self._handovers.start(decision)
         elif isinstance(decision, Distress):
             self._log(f"distress {decision.reason} {decision.wanted_w:.0f}")
         elif isinstance(decision, Freeze | Thaw):
@@ -205,7 +207,7 @@ class LiveNode:
         elif isinstance(decision, Suspend | Wake):
             self._log(type(decision).__name__.lower())
 
-    def _handed(self, move: Move, taken: bool) -> None:
+    def _on_handover_result(self, move: Move, taken: bool) -> None:
         """Completes an outgoing migration that the target accepted or rejected."""
         if taken:
             self.node.remove(move.process)
@@ -214,7 +216,7 @@ class LiveNode:
             self.node.bounced(self.udp.now_ms(), move.process)
             self._log(f"bounce {move.process}")
 
-    def _take(self, sender: int, deal: Deal) -> bool:
+    def _accept_handover(self, sender: int, deal: ReservationMessage) -> bool:
         """Admits an incoming process if it has a valid reservation."""
         if not self.node.arrive(sender, deal.deal, deal.watts):
             return False

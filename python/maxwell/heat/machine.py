@@ -11,24 +11,24 @@ from typing import TYPE_CHECKING, Final
 from maxwell.heat.entry import State
 
 if TYPE_CHECKING:
-    from maxwell.heat.bounded import Number, Truth
+    from maxwell.heat.bounded import BoolLike, Number
     from maxwell.heat.sensor import ThermalEstimate
     from maxwell.heat.settings import HeatSettings
 
 WAKE_BACKOFF_MAX: Final = 16
 
 
-def is_hot(settings: HeatSettings, t_c: Number) -> Truth:
+def is_hot(settings: HeatSettings, t_c: Number) -> BoolLike:
     """Returns whether the temperature alone is close enough to trip to trigger distress."""
     return t_c > settings.trip_c - settings.distress_below_trip_k
 
 
-def is_warming(settings: HeatSettings, t_c: Number, slope_k_per_s: Number) -> Truth:
+def is_warming(settings: HeatSettings, t_c: Number, slope_k_per_s: Number) -> BoolLike:
     """Returns whether the node is warm and heating fast enough to check its time to trip."""
     return (t_c > settings.distress_floor_c) & (slope_k_per_s > settings.distress_slope_k_per_s)
 
 
-class DistressMachine:
+class DistressStateMachine:
     """Tracks a node's thermal state and recovery backoff."""
 
     __slots__ = (
@@ -50,7 +50,7 @@ class DistressMachine:
         self._cool_since_ms: int | None = None
         self._ramp_from_ms: int | None = None
 
-    def why_distress(self, estimate: ThermalEstimate) -> str:
+    def distress_reason(self, estimate: ThermalEstimate) -> str:
         """Returns the reason to enter distress, or an empty string if there is none."""
         settings = self._settings
         if not estimate.ready:
@@ -90,7 +90,7 @@ class DistressMachine:
         held_s = (now_ms - self._cool_since_ms) / 1_000
         return held_s >= settings.exit_hold_s * self.backoff
 
-    def come_back(self, now_ms: int) -> None:
+    def recover(self, now_ms: int) -> None:
         """Transitions to OK and starts ramping up admission."""
         self.enter(now_ms, State.OK, "cooled")
         self.backoff = min(self.backoff * 2, WAKE_BACKOFF_MAX)

@@ -33,7 +33,7 @@ SUSPICION_MULTIPLIER: Final = 4
 HEALTH_MAX: Final = 8
 MEMBERS_MAX: Final = 64
 UPDATES_MAX: Final = 4
-COPIES: Final = 8
+RETRANSMISSIONS: Final = 8
 """Transmissions per membership update: SWIM's 4·log10(n + 1) for a full view of 64."""
 UPDATE: Final = Struct("<QIB")
 ALIVE, SUSPECT, DEAD = 0, 1, 2
@@ -150,7 +150,7 @@ class Swim:
                 if self._indirect_sent:
                     return []
                 self._indirect_sent = True
-                return self._ask_others(self._target)
+                return self._probe_indirectly(self._target)
             self._fail(now_ms, self._target)
         if now_ms < self._period_end_ms:
             return []
@@ -177,7 +177,7 @@ class Swim:
         """Builds a probe packet about `subject`, with piggybacked membership updates."""
         return to, kind, PROBE.pack(subject, self.incarnation) + self._gossip(to)
 
-    def _ask_others(self, target: int) -> list[Message]:
+    def _probe_indirectly(self, target: int) -> list[Message]:
         others = [n for n, m in self._members.items() if n != target and m.status == ALIVE]
         chosen = self._rng.sample(others, min(INDIRECT, len(others)))
         return [self._message(other, Kind.PING_REQUEST, target) for other in chosen]
@@ -205,7 +205,7 @@ class Swim:
         shortest = SUSPICION_MULTIPLIER * max(1.0, log10(max(2, len(self._members)))) * PERIOD_MS
         share = log10(len(member.witnesses)) / log10(INDIRECT + 1)
         member.deadline_ms = member.since_ms + int(shortest * (1 + self.health) * (2 - share))
-        self._tell(node)
+        self._queue_update(node)
 
     def _expire(self, now_ms: int) -> None:
         for node in list(self._ill):
@@ -215,14 +215,14 @@ class Swim:
             elif member.status == SUSPECT and now_ms >= member.deadline_ms:
                 member.status = DEAD
                 member.since_ms = now_ms
-                self._tell(node)
+                self._queue_update(node)
             elif member.status == DEAD and now_ms - member.since_ms > 60_000:
                 del self._members[node]
                 del self._ill[node]
 
-    def _tell(self, node: int) -> None:
+    def _queue_update(self, node: int) -> None:
         """Queues a node's status for piggybacking on the next few packets."""
-        self._updates[node] = COPIES
+        self._updates[node] = RETRANSMISSIONS
         while len(self._updates) > MEMBERS_MAX:
             del self._updates[next(iter(self._updates))]
 
@@ -233,29 +233,29 @@ class Swim:
             self._updates = {to: self._updates.get(to, 1), **self._updates}
         parts: list[bytes] = []
         for node, copies in list(self._updates.items()):
-            told = self._told(node, copies)
-            if len(parts) + len(told) > UPDATES_MAX:
+            updates = self._encode_status(node, copies)
+            if len(parts) + len(updates) > UPDATES_MAX:
                 break
-            parts += told
+            parts += updates
             self._updates[node] = copies - 1
             if copies <= 1:
                 del self._updates[node]
         return b"".join(parts)
 
-    def _told(self, node: int, copies: int) -> list[bytes]:
+    def _encode_status(self, node: int, copies: int) -> list[bytes]:
         """Encodes a node's status, plus a witness marker if another node observed it."""
         if node == self._node:
             return [UPDATE.pack(node, self.incarnation, ALIVE)]
         member = self._members.get(node)
         if member is None or (member.incarnation, member.status) == _WITNESS:
             return []
-        told = [UPDATE.pack(node, member.incarnation, member.status)]
+        updates = [UPDATE.pack(node, member.incarnation, member.status)]
         if member.status != ALIVE:
             # Rotate through the witnesses so that all of them propagate.
             witness = member.witnesses[copies % len(member.witnesses)]
             if witness != self._node:
-                told.append(UPDATE.pack(witness, *_WITNESS))
-        return told
+                updates.append(UPDATE.pack(witness, *_WITNESS))
+        return updates
 
     def receive(self, now_ms: int, kind: int, sender: int, data: bytes) -> list[Message] | None:
         """Returns the responses to a packet, or None if it is malformed."""
@@ -264,12 +264,12 @@ class Swim:
         if rest < 0 or rest % UPDATE.size or rest > UPDATES_MAX * UPDATE.size:
             return None
         subject, incarnation = PROBE.unpack_from(body)
-        told = list(UPDATE.iter_unpack(body[PROBE.size :]))
-        for (node, told_incarnation, status), (witness, *says) in zip_longest(
-            told, told[1:], fillvalue=(sender, *_WITNESS)
+        updates = list(UPDATE.iter_unpack(body[PROBE.size :]))
+        for (node, update_incarnation, status), (witness, *marker) in zip_longest(
+            updates, updates[1:], fillvalue=(sender, *_WITNESS)
         ):
-            by = witness if tuple(says) == _WITNESS else sender
-            self._update(now_ms, by, node, told_incarnation, status)
+            by = witness if tuple(marker) == _WITNESS else sender
+            self._update(now_ms, by, node, update_incarnation, status)
         self._alive(sender, incarnation)
         if kind == Kind.PING:
             return [self._message(sender, Kind.ACK, self._node)]
@@ -280,9 +280,9 @@ class Swim:
         if subject == self._target and not self._acked:
             self._acked = True
             self.health = max(0, self.health - 1)
-        asker = self._relays.pop(subject, None)
-        if asker is not None and asker != self._node:
-            return [self._message(asker, Kind.ACK, subject)]
+        requester = self._relays.pop(subject, None)
+        if requester is not None and requester != self._node:
+            return [self._message(requester, Kind.ACK, subject)]
         return []
 
     def _alive(self, node: int, incarnation: int) -> None:
@@ -295,7 +295,7 @@ class Swim:
             member.status = ALIVE
         elif member.status == SUSPECT:
             # The suspect can only refute a suspicion that it knows about.
-            self._tell(node)
+            self._queue_update(node)
 
     def _update(self, now_ms: int, by: int, node: int, incarnation: int, status: int) -> None:
         if node == self._node:
@@ -303,7 +303,7 @@ class Swim:
                 # Refute the suspicion. Lifeguard also treats it as a sign of local slowness.
                 self.incarnation = min(incarnation + 1, 0xFFFFFFFF)
                 self.health = min(self.health + 1, HEALTH_MAX)
-                self._tell(node)
+                self._queue_update(node)
             return
         member = self._members.get(node)
         if member is None or incarnation < member.incarnation:
@@ -312,7 +312,7 @@ class Swim:
             member.status = ALIVE
             member.incarnation = incarnation
             # Propagate the refutation to the nodes that received the suspicion.
-            self._tell(node)
+            self._queue_update(node)
         elif status == SUSPECT and member.status != DEAD:
             member.incarnation = incarnation
             self._suspect(now_ms, node, member, by)

@@ -11,8 +11,8 @@ from __future__ import annotations
 from math import isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.leaving import Leaver
-from maxwell.heat.control.voice import Setup
+from maxwell.heat.control.leaving import EvacuationLayer
+from maxwell.heat.control.voice import HeatNodeParams
 from maxwell.heat.entry import LN_PRICE_CLOSED
 from maxwell.heat.records import Outputs, Packet, Reading, Timer, TimerKind
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings
@@ -21,10 +21,10 @@ from maxwell.heat.wire import (
     HEADER_BYTES,
     SIGNED_KINDS,
     WITNESS,
-    Deal,
     Header,
     Kind,
-    header_of,
+    ReservationMessage,
+    parse_header,
 )
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ HEAT: Final = int(Kind.HEAT)
 """The kind of about 90 % of packets, as a plain int for faster comparison."""
 
 
-class HeatNode(Leaver):
+class HeatNode(EvacuationLayer):
     """One node's thermal controller.
 
     Args:
@@ -66,7 +66,7 @@ class HeatNode(Leaver):
         membership: Membership | None = None,
     ) -> None:
         super().__init__(
-            Setup(
+            HeatNodeParams(
                 signer, verifier, rng, zone=zone, boot=boot, near=near, seeds=seeds, nodes=nodes,
                 settings=settings or HeatSettings(), membership=membership,
             )
@@ -98,7 +98,7 @@ class HeatNode(Leaver):
         """Updates estimate, price and state."""
         dt, h = self.measure(now_ms, reading)
         self.plane.expire(now_ms)
-        self._states(now_ms, dt, h, self.load_w())
+        self._update_state(now_ms, dt, h, self.load_w())
         self._price_out(now_ms)
 
     def on_timer(self, now_ms: int, kind: TimerKind, argument: int = 0) -> None:
@@ -125,7 +125,7 @@ class HeatNode(Leaver):
         """Handles a received packet. Never raises on malformed input."""
         counters = self.counters
         counters.packets_in += 1
-        header = header_of(data)
+        header = parse_header(data)
         if header is None:
             counters.malformed += 1
             return
@@ -140,8 +140,8 @@ class HeatNode(Leaver):
                 plane.unknown.clear()
         elif kind == Kind.DISTRESS:
             for rumour in self.rumours.receive(now_ms, data, header.entries):
-                self._heard(now_ms, rumour)
-            self._tick_soon(now_ms)
+                self._on_rumour(now_ms, rumour)
+            self._schedule_distress_tick(now_ms)
         elif Kind.PING <= kind <= Kind.ACK:
             answers = self.membership.receive(now_ms, kind, sender, data)
             if answers is None:
@@ -162,11 +162,11 @@ class HeatNode(Leaver):
             return
         if header.kind == Kind.WITNESS:
             accused, _ = WITNESS.unpack_from(data, HEADER_BYTES)
-            if self.quarantine.news(now_ms, header.sender, accused):
+            if self.quarantine.is_new_accusation(now_ms, header.sender, accused):
                 self._accuse(now_ms, header.sender, accused)
-                self._pass_on(data)
+                self._relay_accusation(data)
             return
-        deal = Deal._make(DEAL.unpack_from(data, HEADER_BYTES))
+        deal = ReservationMessage._make(DEAL.unpack_from(data, HEADER_BYTES))
         if deal.other != self.node:
             self.counters.malformed += 1
         elif header.kind == Kind.OFFER:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
 OFFERS_MAX: Final = 64
-FREEZE_REST_S: Final = 10.5
+FREEZE_DEADLINE_S: Final = 10.5
 """Deadline for freezing unplaced processes, so the host can suspend within twelve seconds."""
 
 
@@ -53,7 +53,7 @@ class OfferBook:
         if any(o.node == offer.node and o.deal == offer.deal for o in self.offers):
             return False
         self.offers.append(offer)
-        self.offers.sort(key=_cheapness)  # stable: equal prices stay in order of arrival
+        self.offers.sort(key=_price_key)  # stable: equal prices stay in order of arrival
         return True
 
     def expire(self, now_ms: int) -> None:
@@ -82,7 +82,7 @@ class OfferBook:
         return released
 
 
-def _cheapness(offer: Offer) -> float:
+def _price_key(offer: Offer) -> float:
     return offer.ln_price
 
 
@@ -91,7 +91,9 @@ def offered_w(settings: HeatSettings, free_w: float) -> int:
     return int(min(settings.offer_headroom_ratio * free_w, settings.offer_w_max))
 
 
-def leaving_now(budget: float, processes: int, dt_s: float, settings: HeatSettings) -> float:
+def refill_evacuation_budget(
+    budget: float, processes: int, dt_s: float, settings: HeatSettings
+) -> float:
     """Refills the migration budget, by default at 25 % of the initial processes a second."""
     return budget + settings.leave_per_s * dt_s * processes
 
@@ -109,7 +111,7 @@ def freeze_count(
     """
     if processes == 0:
         return 0
-    if in_distress_s >= FREEZE_REST_S:
+    if in_distress_s >= FREEZE_DEADLINE_S:
         return processes
     near = (
         time_to_trip_s < settings.freeze_time_to_trip_s

@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import HeatError
 from maxwell.heat import records
-from maxwell.heat.directory import Directory
+from maxwell.heat.directory import PeerDirectory
 from maxwell.heat.entry import State
-from maxwell.heat.handover import HandOvers
+from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.host_sensors import sensor_reader
 from maxwell.heat.node import HeatNode
 from maxwell.heat.price import LN_PRICE_MAX, PPM
 from maxwell.heat.scale import UNIT_MW, node_settings
-from maxwell.heat.seal import SEAL_BYTES, Seal
+from maxwell.heat.seal import SEAL_BYTES, PacketCipher
 from maxwell.heat.settings import READING_PERIOD_MS
 from maxwell.heat.signing import Ed25519Signer, KeyRing
-from maxwell.heat.thermometer import PartSensor
-from maxwell.heat.transport.link import HELLO_MS, Link
+from maxwell.heat.thermometer import TemperatureSource
+from maxwell.heat.transport.link import HELLO_MS, DatagramLink
 from maxwell.heat.wire import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from maxwell.config.records import HeatConfig
     from maxwell.heat.directory import Address
     from maxwell.heat.records import Timer
-    from maxwell.heat.wire import Deal
+    from maxwell.heat.wire import ReservationMessage
 
-MOVE_MS: Final = 60_000
+MIGRATION_TIMEOUT_MS: Final = 60_000
 """Timeout for a migrating job to leave its source or start on its target."""
 DATAGRAM_BYTES_MAX: Final = PACKET_BYTES_MAX + SEAL_BYTES + 1
 """Receive buffer size. Longer datagrams are truncated and fail authentication."""
@@ -53,9 +53,9 @@ LN_VALUE_MIN: Final = 0.5
 Prices among cool nodes differ by less than this. Jobs that cannot afford a hot node wait in its
 auctions.
 """
-COMING_MAX: Final = 1_024
+INCOMING_MAX: Final = 1_024
 """Maximum number of pending incoming migrations."""
-MAIL_MAX: Final = 1_024
+DATAGRAMS_PER_POLL_MAX: Final = 1_024
 """Maximum datagrams read per poll. A node with 48 peers receives about ten per second."""
 
 
@@ -81,7 +81,7 @@ class Thaw(NamedTuple):
 Decision = Move | Freeze | Thaw
 
 
-class Pilot:
+class ThermalController:
     """Decides which of a node's jobs to freeze, thaw or migrate.
 
     Args:
@@ -126,15 +126,17 @@ class Pilot:
         self._full_mw = full_mw
         self._power_mw = power_mw
         read = None if heat.simulated else sensor_reader(heat.sensor)
-        self.sensor = PartSensor(heat, read, idle_mw=idle_mw, full_mw=full_mw)
+        self.sensor = TemperatureSource(heat, read, idle_mw=idle_mw, full_mw=full_mw)
         self._inlet_c = float(heat.inlet_c)
-        self._hands = HandOvers(self.core, take=self._take, done=self._handed)
-        self.link = Link(
+        self._handovers = HandoverProtocol(
+            self.core, take=self._accept_handover, done=self._on_handover_result
+        )
+        self.link = DatagramLink(
             self.core,
             signer.public_key,
-            Seal(cluster_key, signer.node, boot),
-            Directory(keys),
-            on_other=self._hands.receive,
+            PacketCipher(cluster_key, signer.node, boot),
+            PeerDirectory(keys),
+            on_other=self._handovers.receive,
             rng=rng,
         )
         self._socket: socket.socket | None = None
@@ -143,9 +145,9 @@ class Pilot:
         self._now_ms = 0
         self._read_ms: int | None = None
         self._hello_ms = 0
-        self._decided: list[Decision] = []
-        self._leaving: dict[int, int] = {}
-        self._coming: dict[int, int] = {}
+        self._decisions: list[Decision] = []
+        self._outgoing: dict[int, int] = {}
+        self._incoming: dict[int, int] = {}
         self._drained = False
 
     # --- jobs -------------------------------------------------------------------------------
@@ -160,7 +162,7 @@ class Pilot:
             pinned: whether migration is forbidden, e.g. because the job must not restart.
         """
         hosted = self.core.hosted.get(job)
-        is_new = hosted is None or self._coming.pop(job, None) is not None
+        is_new = hosted is None or self._incoming.pop(job, None) is not None
         if hosted is None:
             hosted = records.Hosted(job, 0.0, 0.0, self._now_ms)
             self.core.add(self._now_ms, hosted)
@@ -170,25 +172,25 @@ class Pilot:
         hosted.ln_value = max(LN_VALUE_MIN, log(max(value_ppm, 1) / PPM))
         hosted.pinned = pinned
         if is_new and hosted.frozen:
-            self._decided.append(Freeze(job))
+            self._decisions.append(Freeze(job))
 
     def drop(self, job: int) -> None:
         """Removes a job that exited or migrated away."""
         self.core.remove(job)
-        self._leaving.pop(job, None)
-        self._coming.pop(job, None)
+        self._outgoing.pop(job, None)
+        self._incoming.pop(job, None)
 
     def drain(self) -> None:
         """Stops accepting jobs and evacuates the node at the operator's request."""
         self._drained = True
-        self._empty()
+        self._start_drain()
 
     def resume(self) -> None:
         """Ends a drain so that the node accepts jobs again."""
         self._drained = False
         self.core.set_feed_limit(self._now_ms, inf)
 
-    def _empty(self) -> None:
+    def _start_drain(self) -> None:
         core = self.core
         if core.machine.state in (State.OK, State.WARM):
             core.set_feed_limit(self._now_ms, core.settings.idle_w)
@@ -208,16 +210,16 @@ class Pilot:
         if self._read_ms is None:
             self._read_ms = now_ms
             core.start(now_ms)
-            if self.sensor.part is not None:
+            if self.sensor.simulated_cpu is not None:
                 # The node may have been under load long before the first poll.
-                self.sensor.part.settle(self._draws_mw() / 1_000)
-        for _ in range(MAIL_MAX):
-            if not self._take_datagram():
+                self.sensor.simulated_cpu.settle(self._current_power_mw() / 1_000)
+        for _ in range(DATAGRAMS_PER_POLL_MAX):
+            if not self._receive_datagram():
                 break
         while self._timers and self._timers[0][0] <= now_ms:
             _, _, timer = heappop(self._timers)
             core.on_timer(now_ms, timer.kind, timer.argument)
-            self._drain()
+            self._flush_outputs()
         if now_ms >= self._hello_ms:
             self._hello_ms = now_ms + HELLO_MS
             self.link.hello()
@@ -228,43 +230,43 @@ class Pilot:
         if now_ms >= self._read_ms:
             self._read_ms = now_ms + READING_PERIOD_MS
             if self._drained and core.load_w() > 0:
-                self._empty()
+                self._start_drain()
             core.on_reading(now_ms, records.Reading(t_c, power, self._inlet_c, power))
-            self._hands.retry()
-            self._give_up(now_ms)
-        self._drain()
-        decided, self._decided = self._decided, []
+            self._handovers.retry()
+            self._expire_migrations(now_ms)
+        self._flush_outputs()
+        decided, self._decisions = self._decisions, []
         return decided
 
     def _sense(self, now_ms: int) -> tuple[float, float]:
         """Returns the temperature in °C and the power in multiples of `UNIT_MW`."""
-        power_mw = self._draws_mw()
+        power_mw = self._current_power_mw()
         return self.sensor.read(now_ms, power_mw / 1_000), power_mw / UNIT_MW
 
-    def _draws_mw(self) -> float:
+    def _current_power_mw(self) -> float:
         if self._power_mw is None:
             # Outgoing jobs still draw power; incoming jobs do not yet.
-            here = [p for p in self.core.hosted.values() if p.process not in self._coming]
+            here = [p for p in self.core.hosted.values() if p.process not in self._incoming]
             jobs_mw = UNIT_MW * sum(p.watts for p in here if not p.frozen)
             return min(self._idle_mw + jobs_mw, self._full_mw)
         return max(0, self._power_mw())
 
-    def _give_up(self, now_ms: int) -> None:
+    def _expire_migrations(self, now_ms: int) -> None:
         """Cancels timed-out migrations, and freezes outgoing jobs if a trip is imminent."""
-        for job in [job for job, until in self._leaving.items() if until <= now_ms]:
-            del self._leaving[job]
+        for job in [job for job, until in self._outgoing.items() if until <= now_ms]:
+            del self._outgoing[job]
             self.core.stay(now_ms, job)
-        for job in [job for job, until in self._coming.items() if until <= now_ms]:
+        for job in [job for job, until in self._incoming.items() if until <= now_ms]:
             self.drop(job)
         if self.core.is_near_trip:
             # Outgoing jobs run until they leave, which is too late this close to the trip point.
-            told = {decision.job for decision in self._decided}
+            pending_jobs = {decision.job for decision in self._decisions}
             for hosted in self.core.hosted.values():
-                if hosted.moving and not hosted.frozen and hosted.process not in told:
+                if hosted.moving and not hosted.frozen and hosted.process not in pending_jobs:
                     hosted.frozen = True
-                    self._decided.append(Freeze(hosted.process))
+                    self._decisions.append(Freeze(hosted.process))
 
-    def _drain(self) -> None:
+    def _flush_outputs(self) -> None:
         """Processes the core's packets, timers and decisions until none remain."""
         out = self.core.out
         while out.packets or out.timers or out.decisions:
@@ -281,36 +283,36 @@ class Pilot:
 
     def _decide(self, decision: records.Decision) -> None:
         if isinstance(decision, records.Move):
-            if decision.process in self._coming:
+            if decision.process in self._incoming:
                 self.core.stay(self._now_ms, decision.process)
             else:
-                self._hands.start(decision)
-        elif isinstance(decision, records.Freeze) and decision.process not in self._coming:
-            self._decided.append(Freeze(decision.process))
-        elif isinstance(decision, records.Thaw) and decision.process not in self._coming:
-            self._decided.append(Thaw(decision.process))
+                self._handovers.start(decision)
+        elif isinstance(decision, records.Freeze) and decision.process not in self._incoming:
+            self._decisions.append(Freeze(decision.process))
+        elif isinstance(decision, records.Thaw) and decision.process not in self._incoming:
+            self._decisions.append(Thaw(decision.process))
 
-    def _handed(self, move: records.Move, taken: bool) -> None:
+    def _on_handover_result(self, move: records.Move, taken: bool) -> None:
         """Handles the target's acceptance or rejection of an outgoing job."""
         if move.process not in self.core.hosted:
             return
         if taken:
-            self._leaving[move.process] = self._now_ms + MOVE_MS
-            self._decided.append(Move(move.process, move.target))
+            self._outgoing[move.process] = self._now_ms + MIGRATION_TIMEOUT_MS
+            self._decisions.append(Move(move.process, move.target))
         else:
             self.core.stay(self._now_ms, move.process)
 
-    def _take(self, sender: int, deal: Deal) -> bool:
+    def _accept_handover(self, sender: int, deal: ReservationMessage) -> bool:
         """Accepts an incoming job against its reservation and starts counting its load."""
         core, now_ms = self.core, self._now_ms
-        if deal.process in core.hosted or len(self._coming) >= COMING_MAX:
+        if deal.process in core.hosted or len(self._incoming) >= INCOMING_MAX:
             return False
         watts = float(max(deal.watts, 1))
         if not core.arrive(sender, deal.deal, watts):
             return False
         ln_value = deal.ln_price_milli / 1_000
         core.add(now_ms, records.Hosted(deal.process, watts, ln_value, now_ms))
-        self._coming[deal.process] = now_ms + MOVE_MS
+        self._incoming[deal.process] = now_ms + MIGRATION_TIMEOUT_MS
         return True
 
     # Status.
@@ -353,26 +355,26 @@ class Pilot:
         """
         assert self._socket is None, "a pilot has one socket"
         family = socket.AF_INET6 if ":" in bind[0] else socket.AF_INET
-        made = socket.socket(family, socket.SOCK_DGRAM)
+        sock = socket.socket(family, socket.SOCK_DGRAM)
         try:
-            made.bind(bind)
+            sock.bind(bind)
         except OSError as error:
-            made.close()
+            sock.close()
             raise HeatError(
                 f"cannot listen on {bind[0]}:{bind[1]}: {error.strerror}",
                 code="MX1801",
                 hint="another node may have the port; port 0 takes a free one",
             ) from error
-        made.setblocking(False)
-        self._socket = made
-        self.link.own = made.getsockname()[:2]
+        sock.setblocking(False)
+        self._socket = sock
+        self.link.local_address = sock.getsockname()[:2]
         self.link.send = self._send
         self.meet(*seeds)
-        return self.link.own
+        return self.link.local_address
 
     def meet(self, *seeds: Address) -> None:
         """Adds seed addresses for peer discovery."""
-        self.link.meet(seeds)
+        self.link.add_seeds(seeds)
 
     async def close(self) -> None:
         """Closes the socket. Local thermal control continues."""
@@ -387,7 +389,7 @@ class Pilot:
             if self._socket is not None:
                 self._socket.sendto(data, address)
 
-    def _take_datagram(self) -> bool:
+    def _receive_datagram(self) -> bool:
         """Receives one datagram; returns False if none was waiting."""
         if self._socket is None:
             return False
@@ -398,5 +400,5 @@ class Pilot:
         except OSError:
             return True  # Delivery error from an earlier send.
         self.link.receive(self._now_ms, data, address[:2])
-        self._drain()
+        self._flush_outputs()
         return True

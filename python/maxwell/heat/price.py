@@ -36,7 +36,7 @@ def target_ln_price(settings: HeatSettings, h: Number, h_reference: float) -> Nu
     return _barrier(settings, h) + settings.kappa * (h - h_reference)
 
 
-def own_effect_ln(settings: HeatSettings, h: Number, rise: Number) -> Number:
+def price_impact_ln(settings: HeatSettings, h: Number, rise: Number) -> Number:
     """Returns the log price increase when relative heat grows from `h` by `rise`."""
     after = _barrier(settings, h + rise)
     return after - _barrier(settings, h) + settings.believed_kappa * rise

@@ -28,14 +28,14 @@ WINDOW_BITS: Final = 64
 assert SEAL_BYTES == 40, "the sealing is part of the wire contract"
 
 
-class Opened(NamedTuple):
+class DecryptedPacket(NamedTuple):
     """A decrypted and authenticated packet."""
 
     sender: int
     data: bytes
 
 
-class _Sender:
+class _SenderState:
     __slots__ = ("boot", "cipher", "highest", "seen")
 
     def __init__(self, boot: int, cipher: ChaCha20Poly1305) -> None:
@@ -61,7 +61,7 @@ class _Sender:
             self.seen |= 1 << (self.highest - counter)
 
 
-class Seal:
+class PacketCipher:
     """Encrypts one node's outgoing packets and decrypts its incoming packets.
 
     Args:
@@ -78,7 +78,7 @@ class Seal:
         self._key_id = key_id
         self._counter = 0
         self._own = self._cipher(node, boot)
-        self._senders: OrderedDict[int, _Sender] = OrderedDict()
+        self._senders: OrderedDict[int, _SenderState] = OrderedDict()
         self.refused_replay = 0
         self.refused_forged = 0
         self.refused_key = 0
@@ -95,7 +95,7 @@ class Seal:
         self._counter += 1
         return prefix + self._own.encrypt(nonce, data, prefix)
 
-    def open(self, sealed: bytes) -> Opened | None:
+    def open(self, sealed: bytes) -> DecryptedPacket | None:
         """Decrypts a packet. Counts and returns None for a forgery, replay or wrong key ID."""
         if len(sealed) < SEAL_BYTES:
             self.refused_forged += 1
@@ -109,7 +109,7 @@ class Seal:
             self.refused_replay += 1
             return None
         if sender is None or boot > sender.boot:
-            sender = _Sender(boot, self._cipher(node, boot))
+            sender = _SenderState(boot, self._cipher(node, boot))
         elif not sender.fresh(counter):
             self.refused_replay += 1
             return None
@@ -125,4 +125,4 @@ class Seal:
         self._senders.move_to_end(node)
         if len(self._senders) > SENDERS_MAX:
             self._senders.popitem(last=False)
-        return Opened(node, data)
+        return DecryptedPacket(node, data)

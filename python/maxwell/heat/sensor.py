@@ -17,7 +17,7 @@ import stat
 from math import inf, isfinite, log, nan
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.bounded import Number, Truth, at_least, at_most, filtered
+from maxwell.heat.bounded import BoolLike, Number, at_least, at_most, low_pass
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -45,12 +45,12 @@ RISE_K_MIN: Final = 0.1
 def read_sensor(path: Path) -> float:
     """Reads a millidegree file as °C, or NaN on failure. Does not check the range."""
     try:
-        return int(read_little(path)) / 1_000
+        return int(read_small_file(path)) / 1_000
     except ValueError:
         return nan
 
 
-def read_little(path: Path) -> bytes:
+def read_small_file(path: Path) -> bytes:
     """Reads a small regular file, or returns empty bytes on any failure.
 
     The read is bounded and never blocks, even if the path is a pipe or device.
@@ -140,11 +140,11 @@ class ThermalEstimate:
             self._restart(now_ms, t_c, sink)
             return 0.0
         self._at_ms = now_ms
-        self.t_c = filtered(self.t_c, t_c, dt, settings.filter_s)
+        self.t_c = low_pass(self.t_c, t_c, dt, settings.filter_s)
         before = self._sink_c
-        self._sink_c = filtered(before, sink, dt, settings.filter_s)
+        self._sink_c = low_pass(before, sink, dt, settings.filter_s)
         slope = (self._sink_c - before) / dt
-        self.slope_k_per_s = filtered(self.slope_k_per_s, slope, dt, settings.slope_filter_s)
+        self.slope_k_per_s = low_pass(self.slope_k_per_s, slope, dt, settings.slope_filter_s)
         self.t_hat_c = self.t_c + settings.lead_s * self.slope_k_per_s
         self._learn(dt)
         return dt
@@ -170,7 +170,7 @@ class ThermalEstimate:
             self._last_raw = t_c
             self._power_then_w = self.power_w
             self._stuck_s = 0.0
-        elif abs(model - t_c) > STUCK_K and self._moved_k() > STUCK_K:
+        elif abs(model - t_c) > STUCK_K and self._expected_change_k() > STUCK_K:
             self._stuck_s += dt_s if self.ready else 0.0
         else:
             self._stuck_s = 0.0
@@ -181,7 +181,7 @@ class ThermalEstimate:
         self.trusted = True
         return t_c
 
-    def _moved_k(self) -> float:
+    def _expected_change_k(self) -> float:
         """Returns the temperature change expected from power since the reading last changed.
 
         Under constant load, a working sensor with 1 K resolution can stay unchanged for minutes
@@ -246,8 +246,8 @@ class ThermalEstimate:
 
 def measured_resistance(settings: HeatSettings, rise_k: Number, power_w: Number) -> Number:
     """Returns the die-to-inlet resistance implied by a steady state, clamped."""
-    least, most = settings.resistance_min_k_per_w, settings.resistance_max_k_per_w
-    return at_most(at_least(rise_k / power_w, least), most)
+    minimum, maximum = settings.resistance_min_k_per_w, settings.resistance_max_k_per_w
+    return at_most(at_least(rise_k / power_w, minimum), maximum)
 
 
 def momentary_resistance(
@@ -261,7 +261,7 @@ def momentary_resistance(
 
 def cooling_fails(
     settings: HeatSettings, momentary: Number, learnt: Number, inlet_c: Number, power_w: Number
-) -> Truth:
+) -> BoolLike:
     """Returns whether cooling has degraded sharply and cannot sustain the current power."""
     worse = momentary > settings.fault_resistance_ratio * learnt
     return worse & (inlet_c + momentary * power_w > settings.trip_c)

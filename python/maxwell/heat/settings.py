@@ -16,7 +16,7 @@ FAN_OUT: Final = 3
 ENTRIES_PER_MESSAGE: Final = 6
 ENTRIES_MAX: Final = 8
 """Maximum entries in a valid gossip message."""
-CALLS: Final = 3
+HEARTBEATS_PER_ROUND: Final = 3
 """Messages per second that carry only the sender's entry, in addition to the full ones."""
 HEAT_PERIOD_MS: Final = 1_000
 HEAT_JITTER: Final = 0.2

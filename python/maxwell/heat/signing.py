@@ -52,7 +52,7 @@ class Verifier(Protocol):
         ...
 
 
-def node_number(public_key: bytes) -> int:
+def derive_node_id(public_key: bytes) -> int:
     """Derives a node ID from a 32-byte public key."""
     return int.from_bytes(hashlib.blake2b(public_key, digest_size=8).digest(), "little")
 
@@ -66,7 +66,7 @@ class Ed25519Signer:
         """Creates a signer from a 32-byte private key."""
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.public_key: bytes = self._key.public_key().public_bytes_raw()
-        self._node = node_number(self.public_key)
+        self._node = derive_node_id(self.public_key)
 
     @property
     def node(self) -> int:
@@ -95,7 +95,7 @@ class KeyRing:
     def add(self, public_key: bytes) -> int:
         """Caches a public key and returns its node ID."""
         key = Ed25519PublicKey.from_public_bytes(public_key)
-        node = node_number(public_key)
+        node = derive_node_id(public_key)
         self._keys[node] = key
         self._keys.move_to_end(node)
         if len(self._keys) > KEYS_MAX:

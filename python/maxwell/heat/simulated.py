@@ -25,7 +25,7 @@ DEAD_FAN_RATIO: Final = 5.0
 """Factor by which fan failure raises the heat sink resistance, as in `PlantModel`."""
 
 
-class SimulatedPart:
+class SimulatedCpu:
     """A simulated CPU die and heat sink.
 
     Args:
@@ -53,11 +53,11 @@ class SimulatedPart:
         self.t_c = self._sink_c + self._r_die * power_w
         """Temperature of the die."""
 
-    def lose_fan(self) -> None:
+    def fail_fan(self) -> None:
         """Simulates a fan failure, which cuts heat dissipation to a fifth."""
         self._r_sink *= DEAD_FAN_RATIO
 
-    def follow(self, now_ms: int, power_w: float) -> float:
+    def advance(self, now_ms: int, power_w: float) -> float:
         """Advances the model and returns the die temperature.
 
         `power_w` is the mean since the previous call. A backward clock step counts as zero elapsed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.heat.host_sensors import Thermometer
-from maxwell.heat.simulated import SimulatedPart
+from maxwell.heat.simulated import SimulatedCpu
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from maxwell.config.records import HeatConfig
 
 
-class PartSensor:
+class TemperatureSource:
     """The temperature source of a node's thermal controller.
 
     Args:
@@ -21,7 +21,7 @@ class PartSensor:
         read: reads a real sensor in °C; None selects simulation.
 
     Attributes:
-        part: the simulated CPU, if any.
+        simulated_cpu: the simulated CPU, if any.
         name: the real sensor's name, if any.
     """
 
@@ -30,9 +30,9 @@ class PartSensor:
     ) -> None:
         self._read = read
         self.name = read.name if isinstance(read, Thermometer) else None
-        self.part: SimulatedPart | None = None
+        self.simulated_cpu: SimulatedCpu | None = None
         if read is None:
-            self.part = SimulatedPart(
+            self.simulated_cpu = SimulatedCpu(
                 inlet_c=float(heat.inlet_c),
                 peak_c=float(heat.peak_c),
                 full_w=max(full_mw, 1) / 1_000,
@@ -46,7 +46,7 @@ class PartSensor:
             now_ms: monotonic time.
             power_w: mean power since the previous call.
         """
-        if self.part is not None:
-            return self.part.follow(now_ms, power_w)
+        if self.simulated_cpu is not None:
+            return self.simulated_cpu.advance(now_ms, power_w)
         assert self._read is not None, "a real part has a sensor"
         return self._read()

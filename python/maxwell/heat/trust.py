@@ -37,43 +37,43 @@ class Quarantine:
         self._until_ms: dict[int, int] = {}
         self._doubted_ms: dict[int, int] = {}
 
-    def convict(self, now_ms: int, node: int) -> bool:
+    def add(self, now_ms: int, node: int) -> bool:
         """Quarantines a node on local evidence; returns False if already quarantined."""
-        if self.holds(now_ms, node):
+        if self.is_quarantined(now_ms, node):
             return False
         _bounded(self._until_ms, node, now_ms + QUARANTINE_MS)
         return True
 
     def accuse(self, now_ms: int, accuser: int, accused: int) -> bool:
         """Records an accusation; returns True if the accused becomes distrusted."""
-        if accuser == accused or self.doubts(now_ms, accused):
+        if accuser == accused or self.is_distrusted(now_ms, accused):
             return False
         if accused not in self._accusations and len(self._accusations) >= ACCUSED_MAX:
             del self._accusations[next(iter(self._accusations))]
-        heard = self._accusations.setdefault(accused, {})
-        heard[accuser] = now_ms
-        for node in [n for n, at in heard.items() if now_ms - at > WINDOW_MS]:
-            del heard[node]
-        while len(heard) > 2 * WITNESSES:
-            del heard[next(iter(heard))]
-        if len(heard) < WITNESSES:
+        accusers = self._accusations.setdefault(accused, {})
+        accusers[accuser] = now_ms
+        for node in [n for n, at in accusers.items() if now_ms - at > WINDOW_MS]:
+            del accusers[node]
+        while len(accusers) > 2 * WITNESSES:
+            del accusers[next(iter(accusers))]
+        if len(accusers) < WITNESSES:
             return False
         del self._accusations[accused]
         _bounded(self._doubted_ms, accused, now_ms + QUARANTINE_MS)
         return True
 
-    def news(self, now_ms: int, accuser: int, accused: int) -> bool:
+    def is_new_accusation(self, now_ms: int, accuser: int, accused: int) -> bool:
         """Returns whether an accusation is new and its target is not yet distrusted."""
-        if self.doubts(now_ms, accused):
+        if self.is_distrusted(now_ms, accused):
             return False
         at = self._accusations.get(accused, {}).get(accuser)
         return at is None or now_ms - at > WINDOW_MS
 
-    def holds(self, now_ms: int, node: int) -> bool:
+    def is_quarantined(self, now_ms: int, node: int) -> bool:
         """Whether a node is in quarantine."""
         return bool(self._until_ms) and self._until_ms.get(node, 0) > now_ms
 
-    def doubts(self, now_ms: int, node: int) -> bool:
+    def is_distrusted(self, now_ms: int, node: int) -> bool:
         """Returns whether a node is distrusted because of peers' accusations."""
         return bool(self._doubted_ms) and self._doubted_ms.get(node, 0) > now_ms
 
@@ -84,7 +84,7 @@ def _bounded(table: dict[int, int], node: int, until_ms: int) -> None:
     table[node] = until_ms
 
 
-class OutletWitness:
+class PowerReportChecker:
     """Compares neighbours' reported power with their metered outlets.
 
     Reports are filtered and up to 2.5 s old, so even honest ones lag a changing load. They are

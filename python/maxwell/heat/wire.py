@@ -85,7 +85,7 @@ _KIND_MIN: Final = int(Kind.HEAT)
 _KIND_MAX: Final = int(Kind.TAKEN)
 
 
-class Deal(NamedTuple):
+class ReservationMessage(NamedTuple):
     """The payload of reservation and handover packets."""
 
     other: int
@@ -95,7 +95,7 @@ class Deal(NamedTuple):
     deal: int
 
 
-def header_of(data: bytes) -> Header | None:
+def parse_header(data: bytes) -> Header | None:
     """Parses a packet header; returns None for an invalid size, version or kind."""
     if not HEADER_BYTES <= len(data) <= PACKET_BYTES_MAX:
         return None

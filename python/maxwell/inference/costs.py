@@ -26,23 +26,23 @@ FUEL_PER_MAC: Final = 8
 _RUN_FIXED_NS: Final = 200_000
 _RUN_NS_PER_KMAC: Final = 2_000
 _PROVE_FIXED_NS: Final = 10_000_000
-_PROVE_NS_PER_CELL: Final = 1_500
+_PROVE_NS_PER_ELEMENT: Final = 1_500
 _PROVE_NS_PER_MAC: Final = 8
 _CHECK_FIXED_NS: Final = 1_000_000
 """Time for two signatures, one canonical encoding and two small tensor commitments."""
-_COMMIT_NS_PER_CELL: Final = 10
+_COMMIT_NS_PER_ELEMENT: Final = 10
 """Time to range-check and hash (SHA-256) one input or output element."""
 _VERIFY_FIXED_NS: Final = 1_500_000
-_VERIFY_NS_PER_CELL: Final = 100
-_AUDIT_NS_PER_CELL: Final = 200
+_VERIFY_NS_PER_ELEMENT: Final = 100
+_AUDIT_NS_PER_ELEMENT: Final = 200
 _SECRET_FIXED_NS: Final = 2_000_000
 _SECRET_NS_PER_WEIGHT: Final = 20
 """Time per weight to regenerate the secret vectors, paid by the job that failed its audit."""
-REFUSAL_NS: Final = 100_000
+REJECTION_NS: Final = 100_000
 """CPU time for the node to parse, reject and report a delivery without using the prover."""
 
 
-class Shapes(msgspec.Struct, frozen=True, kw_only=True):
+class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):
     """Per-inference model dimensions used to estimate costs."""
 
     macs: int
@@ -55,7 +55,7 @@ class Shapes(msgspec.Struct, frozen=True, kw_only=True):
     """Total accumulator elements that a process submits at tier T1."""
 
     @classmethod
-    def of(cls, model: ProofModel) -> Shapes:
+    def of(cls, model: ProofModel) -> ModelDimensions:
         shapes = model.shapes()
         weighted = zip(shapes[1:], model.weights, strict=True)
         return cls(
@@ -74,9 +74,9 @@ class Shapes(msgspec.Struct, frozen=True, kw_only=True):
 
     def prove_ns(self, batch: int) -> int:
         """Estimates the CPU time to prove a batch."""
-        each = _PROVE_NS_PER_CELL * self.activations + _PROVE_NS_PER_MAC * self.macs
+        per_input_ns = _PROVE_NS_PER_ELEMENT * self.activations + _PROVE_NS_PER_MAC * self.macs
         # Opening the weight commitment costs the same for any batch size.
-        return _PROVE_FIXED_NS + _PROVE_NS_PER_MAC * self.macs + each * batch
+        return _PROVE_FIXED_NS + _PROVE_NS_PER_MAC * self.macs + per_input_ns * batch
 
     def check_ns(self, tier: Tier, batch: int, *, is_refused: bool = True) -> int:
         """Estimates the CPU time to verify a claim at the given tier.
@@ -87,15 +87,15 @@ class Shapes(msgspec.Struct, frozen=True, kw_only=True):
         fixed_ns = _CHECK_FIXED_NS + self._commit_ns(batch)
         if tier is Tier.SECRET_VECTOR:
             secret_ns = _SECRET_FIXED_NS + _SECRET_NS_PER_WEIGHT * self.weights if is_refused else 0
-            audit_ns = _AUDIT_NS_PER_CELL * (self.activations + self.sums) * batch
+            audit_ns = _AUDIT_NS_PER_ELEMENT * (self.activations + self.sums) * batch
             return fixed_ns + secret_ns + audit_ns
         if tier.has_proof:
-            cells = (self.input_cells + self.output_cells) * batch
-            return fixed_ns + _VERIFY_FIXED_NS + _VERIFY_NS_PER_CELL * cells
+            elements = (self.input_cells + self.output_cells) * batch
+            return fixed_ns + _VERIFY_FIXED_NS + _VERIFY_NS_PER_ELEMENT * elements
         return fixed_ns
 
     def _commit_ns(self, batch: int) -> int:
-        return _COMMIT_NS_PER_CELL * (self.input_cells + self.output_cells) * batch
+        return _COMMIT_NS_PER_ELEMENT * (self.input_cells + self.output_cells) * batch
 
     def infer_ns(self, tier: Tier, batch: int) -> int:
         """Estimates the CPU time to run a batch and, if the tier requires it, prove it."""

@@ -31,7 +31,7 @@ NO_BUYER: Final = bytes(32)
 """Buyer nonce used for claims that do not belong to an order."""
 
 
-class Desk:
+class ClaimSigner:
     """Creates and signs inference claims.
 
     Args:
@@ -129,13 +129,13 @@ class Desk:
         )
         return claim, SignedClaim.sign(claim, key)
 
-    def forget(self, pid: int) -> None:
+    def discard_key(self, pid: int) -> None:
         """Discards the key of an exited process."""
         self._keys.pop(pid, None)
 
     def _key(self, pid: int) -> Ed25519PrivateKey:
-        known = self._keys.get(pid)
-        if known is None:
+        key = self._keys.get(pid)
+        if key is None:
             seed = self._entropy(f"process key {pid}")
-            known = self._keys[pid] = Ed25519PrivateKey.from_private_bytes(seed)
-        return known
+            key = self._keys[pid] = Ed25519PrivateKey.from_private_bytes(seed)
+        return key

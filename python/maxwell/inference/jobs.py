@@ -43,7 +43,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """Accumulators as little-endian int64, for an `audit` job."""
 
 
-class Done(msgspec.Struct, frozen=True, kw_only=True):
+class JobResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a prover job."""
 
     cpu_ns: int
@@ -57,19 +57,19 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     output_commitment: bytes = b""
 
 
-Received = TypeVar("Received", Job, Done)
+Received = TypeVar("Received", Job, JobResult)
 
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
-def send(to: socket.socket, message: Job | Done) -> None:
+def send(sock: socket.socket, message: Job | JobResult) -> None:
     """Sends one message, blocking until it is fully written.
 
     Raises:
         OSError: The peer disconnected.
     """
     body = _encoder.encode(message)
-    to.sendall(len(body).to_bytes(_LENGTH_BYTES, "little") + body)
+    sock.sendall(len(body).to_bytes(_LENGTH_BYTES, "little") + body)
 
 
 def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -> Received:
@@ -79,13 +79,13 @@ def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -
         OSError: The peer disconnected.
         ValueError: The message is malformed or too large.
     """
-    length = int.from_bytes(_exactly(source, _LENGTH_BYTES), "little")
+    length = int.from_bytes(_recv_exactly(source, _LENGTH_BYTES), "little")
     if length > FRAME_BYTES_MAX:
         raise ValueError(f"a frame of {length} bytes")
-    return decoder.decode(_exactly(source, length))
+    return decoder.decode(_recv_exactly(source, length))
 
 
-def _exactly(source: socket.socket, count: int) -> bytes:
+def _recv_exactly(source: socket.socket, count: int) -> bytes:
     data = bytearray()
     while len(data) < count:
         part = source.recv(min(1 << 20, count - len(data)))

@@ -23,11 +23,11 @@ from maxwell.proofs.claims import CLAIM_BYTES_MAX
 from maxwell.proofs.tiers import Tier
 
 if TYPE_CHECKING:
-    from maxwell.inference.orders import Issued
+    from maxwell.inference.orders import IssuedOrder
 
 _ORDER: Final = struct.Struct("<IIIIQQ32s32s")
 ORDER_HEAD_BYTES: Final = _ORDER.size
-_ANSWER: Final = struct.Struct("<IIII")
+_RESPONSE: Final = struct.Struct("<IIII")
 _PAID: Final = struct.Struct("<Q")
 PROOF_BYTES_MAX: Final = 2 << 20
 CALL_BYTES_MAX: Final = 16 << 20
@@ -43,7 +43,7 @@ TIER_NUMBERS: Final = {
 }
 
 
-class Delivered(msgspec.Struct, frozen=True, kw_only=True):
+class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     """A claim submitted by a guest, with its output and proof."""
 
     output: bytes
@@ -51,7 +51,7 @@ class Delivered(msgspec.Struct, frozen=True, kw_only=True):
     proof: bytes
 
 
-def pack_order(issued: Issued, *, left_ns: int) -> bytes:
+def pack_order(issued: IssuedOrder, *, left_ns: int) -> bytes:
     """Encodes an order for the guest."""
     return (
         _ORDER.pack(
@@ -68,22 +68,22 @@ def pack_order(issued: Issued, *, left_ns: int) -> bytes:
     )
 
 
-def pack_answer(*, output: bytes, claim: bytes, proof: bytes) -> bytes:
+def pack_response(*, output: bytes, claim: bytes, proof: bytes) -> bytes:
     """Encodes the response to `infer`."""
-    return _ANSWER.pack(len(output), len(claim), len(proof), 0) + output + claim + proof
+    return _RESPONSE.pack(len(output), len(claim), len(proof), 0) + output + claim + proof
 
 
-def parse_delivery(data: bytes) -> Delivered | None:
+def parse_delivery(data: bytes) -> Delivery | None:
     """Parses a `deliver` payload; returns None if it is malformed."""
-    if len(data) < _ANSWER.size:
+    if len(data) < _RESPONSE.size:
         return None
-    output, claim, proof, zero = _ANSWER.unpack_from(data)
+    output, claim, proof, zero = _RESPONSE.unpack_from(data)
     if zero or claim > CLAIM_BYTES_MAX or proof > PROOF_BYTES_MAX:
         return None
-    if len(data) != _ANSWER.size + output + claim + proof:
+    if len(data) != _RESPONSE.size + output + claim + proof:
         return None
-    begin = _ANSWER.size
-    return Delivered(
+    begin = _RESPONSE.size
+    return Delivery(
         output=data[begin : begin + output],
         claim=data[begin + output : begin + output + claim],
         proof=data[begin + output + claim :],
@@ -97,5 +97,5 @@ def pack_paid(credits: int, output: bytes) -> bytes:
 
 def delivery_bytes_max(*, output_cells: int, sums: int, batch: int) -> int:
     """Returns the maximum `deliver` payload size for a batch."""
-    claim = _ANSWER.size + 2 * output_cells * batch + CLAIM_BYTES_MAX + PROOF_BYTES_MAX
+    claim = _RESPONSE.size + 2 * output_cells * batch + CLAIM_BYTES_MAX + PROOF_BYTES_MAX
     return max(claim, 8 * sums * batch)

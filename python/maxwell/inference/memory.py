@@ -35,7 +35,7 @@ _FRACTION: Final = {False: 128, True: 224}
 """Bytes of fraction tree per padded lookup, keyed by whether the proof is hiding."""
 _COLUMN: Final = {False: 64, True: 128}
 """Bytes per committed element, covering its value, codeword and hashes."""
-_CELL: Final = 32
+_ELEMENT_BYTES: Final = 32
 """Bytes per tensor element, covering the copies used for execution and for binding."""
 _JOB_FIXED: Final = 32 << 20
 _MODEL_FIXED: Final = 8 << 20
@@ -43,9 +43,11 @@ _MODEL_FIXED: Final = 8 << 20
 
 def memory_bytes_max(host: HostPaths | None = None) -> int:
     """Returns the prover's limit: half the host or cgroup memory, up to `MEMORY_BYTES_MAX`."""
-    there = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    physical_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     limit = group_limits(host).memory_bytes
-    return min(MEMORY_BYTES_MAX, (there if limit is None else min(there, limit)) // 2)
+    return min(
+        MEMORY_BYTES_MAX, (physical_bytes if limit is None else min(physical_bytes, limit)) // 2
+    )
 
 
 def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -> int:
@@ -58,8 +60,10 @@ def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -
     weights = _padded_weights(model)
     if not openings:
         return _PLAIN_WEIGHT * weights + _MODEL_FIXED
-    longer = openings * (_OPENING_FIXED + _OPENING_ROW * isqrt(weights))
-    return _MODEL_FIXED + 2 * (_HIDING_WEIGHT * weights + _scaled(longer, security))
+    codeword_bytes = openings * (_OPENING_FIXED + _OPENING_ROW * isqrt(weights))
+    return _MODEL_FIXED + 2 * (
+        _HIDING_WEIGHT * weights + _scale_for_security(codeword_bytes, security)
+    )
 
 
 def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 100) -> int:
@@ -68,19 +72,23 @@ def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 1
     `openings` is 0 for a non-hiding model. `security` (in bits) determines the challenge size.
     """
     shapes = model.shapes()
-    look_ups = sum(_ceil_2(len(table.values)) for table in model.tables) + 256
-    columns = look_ups
+    lookups = sum(_next_power_of_two(len(table.values)) for table in model.tables) + 256
+    columns = lookups
     for op, shape in zip(model.ops, shapes[1:], strict=True):
         cells, limbs = _padded(shape, batch), op.requant.shift // 8
-        look_ups += (1 + limbs) * cells
+        lookups += (1 + limbs) * cells
         columns += (2 + limbs) * cells
     hides = openings > 0
-    tensors = _CELL * sum(_padded(shape, batch) for shape in shapes)
-    grows = openings * _OPENING_FIXED + _FRACTION[hides] * _ceil_2(look_ups)
-    return _JOB_FIXED + _scaled(grows + _COLUMN[hides] * columns, security) + tensors
+    tensors = _ELEMENT_BYTES * sum(_padded(shape, batch) for shape in shapes)
+    variable_bytes = openings * _OPENING_FIXED + _FRACTION[hides] * _next_power_of_two(lookups)
+    return (
+        _JOB_FIXED
+        + _scale_for_security(variable_bytes + _COLUMN[hides] * columns, security)
+        + tensors
+    )
 
 
-def _scaled(count: int, security: int) -> int:
+def _scale_for_security(count: int, security: int) -> int:
     """Scales an estimate for 100-bit security; 128 bits uses cubic-extension challenges."""
     return count * 3 // 2 if security > SECURITY_DEFAULT else count
 
@@ -91,19 +99,19 @@ def _padded_weights(model: ProofModel) -> int:
     for op in model.ops:
         shape = shapes[op.input]
         if isinstance(op, Dense):
-            total += op.n * _product_2(shape[op.row_axes :])
+            total += op.n * _padded_product(shape[op.row_axes :])
         elif isinstance(op, Conv2d):
-            total += op.o * _product_2((shape[0], *op.kernel))
+            total += op.o * _padded_product((shape[0], *op.kernel))
     return total
 
 
 def _padded(shape: Iterable[int], batch: int) -> int:
-    return _product_2((batch, *shape))
+    return _padded_product((batch, *shape))
 
 
-def _product_2(sizes: Iterable[int]) -> int:
-    return prod(_ceil_2(size) for size in sizes)
+def _padded_product(sizes: Iterable[int]) -> int:
+    return prod(_next_power_of_two(size) for size in sizes)
 
 
-def _ceil_2(size: int) -> int:
+def _next_power_of_two(size: int) -> int:
     return 1 << max(0, size - 1).bit_length()

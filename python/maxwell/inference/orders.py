@@ -25,8 +25,8 @@ import numpy as np
 from maxwell.config.proof_options import is_proof, parse_proof
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.models import RunModel
-from maxwell.market.resolvers import Memory
-from maxwell.proofs.arrays import load_array, load_packed
+from maxwell.market.resolvers import ResolverState
+from maxwell.proofs.arrays import load_array, load_npz_array
 from maxwell.proofs.backend import to_bytes
 from maxwell.proofs.claims import Claim, Order, Payments, commit_tensor
 from maxwell.proofs.tiers import Tier
@@ -44,11 +44,11 @@ if TYPE_CHECKING:
 
 MACS_PER_PAYMENT: Final = 1_000_000
 """Number of multiplications that a reward's `pays` amount buys."""
-TRIES_MAX: Final = 3
+ATTEMPTS_MAX: Final = 3
 """Maximum attempts by one process at the same order."""
 SCAN_MAX: Final = 32
 """Maximum requeued orders scanned per call; the next call continues the scan."""
-UNDELIVERED_MAX: Final = SCAN_MAX * TRIES_MAX
+UNDELIVERED_MAX: Final = SCAN_MAX * ATTEMPTS_MAX
 """Consecutive undelivered orders after which a process is excluded from a reward."""
 INPUT_BYTES_MAX: Final = 64 << 20
 """Size limit for all inputs of one reward."""
@@ -68,7 +68,7 @@ class NoOrder(Exception):
         self.is_unpaid = is_unpaid
 
 
-class Issued(msgspec.Struct, kw_only=True):
+class IssuedOrder(msgspec.Struct, kw_only=True):
     """An order assigned to a process."""
 
     number: int
@@ -98,7 +98,7 @@ class Payment(msgspec.Struct, frozen=True, kw_only=True):
     """The order's price."""
 
 
-class _Reward(Memory):
+class _RewardQueue(ResolverState):
     """Queue of unassigned orders and attempt counts for one reward."""
 
     def __init__(self, config: RewardConfig, options: ProofOptions, model: RunModel) -> None:
@@ -108,22 +108,22 @@ class _Reward(Memory):
         self.model = model
         self.tier = Tier(options.tier)
         self.batches: Sequence[bytes] = ()
-        self.bound: dict[int, tuple[bytes, bytes]] = {}
+        self.commitments: dict[int, tuple[bytes, bytes]] = {}
         """Buyer nonce and input commitment, keyed by order index."""
-        self.returned: deque[int] = deque()
-        self.tries: dict[int, dict[int, int]] = {}
+        self.requeued: deque[int] = deque()
+        self.attempts: dict[int, dict[int, int]] = {}
         """Attempts at each undelivered order, keyed by order index and then PID."""
-        self.used_up: Counter[int] = Counter()
+        self.exhausted: Counter[int] = Counter()
         """Number of undelivered orders for which each process has no attempts left."""
         self.undelivered: Counter[int] = Counter()
         """Number of orders each process has returned since it was last paid."""
         self.next = 0
         self.paid = 0
-        self._had: dict[int, set[int]] = {}
+        self._attempted: dict[int, set[int]] = {}
         """Indices of the undelivered orders each process has attempted."""
         self._keys: list[str] = []
         """Content-based batch keys, stable across restarts even if the input file changes."""
-        self._bought: set[int] = set()
+        self._previously_paid: set[int] = set()
         """Indices of orders paid before the node restarted."""
 
     def recall(self, known: Mapping[str, str]) -> None:
@@ -134,19 +134,21 @@ class _Reward(Memory):
             counts[digest] += 1
             self._keys.append(f"{digest.hex()}:{counts[digest]}")
         if known:
-            self._bought = {place for place in range(self.count) if self._key(place) in known}
-            self.paid = len(self._bought)
+            self._previously_paid = {
+                index for index in range(self.count) if self._key(index) in known
+            }
+            self.paid = len(self._previously_paid)
 
-    def _key(self, place: int) -> str:
-        turn, batch = divmod(place, len(self.batches))
-        return f"{self._keys[batch]}:{turn}"
+    def _key(self, index: int) -> str:
+        round_index, batch = divmod(index, len(self.batches))
+        return f"{self._keys[batch]}:{round_index}"
 
     def forget(self, process: int | str) -> None:
         """Discards the state of an exited process."""
         pid = int(process)
-        for place in self._had.pop(pid, ()):
-            self.tries.get(place, {}).pop(pid, None)
-        self.used_up.pop(pid, None)
+        for index in self._attempted.pop(pid, ()):
+            self.attempts.get(index, {}).pop(pid, None)
+        self.exhausted.pop(pid, None)
         self.undelivered.pop(pid, None)
 
     @property
@@ -157,48 +159,48 @@ class _Reward(Memory):
         """Assigns an order and returns its index, or None if a bounded scan finds none."""
         if self.undelivered[pid] >= UNDELIVERED_MAX:
             return None
-        place = self._take_returned(pid)
-        if place is None:
-            while self.next in self._bought:
-                self._bought.remove(self.next)
+        index = self._take_requeued(pid)
+        if index is None:
+            while self.next in self._previously_paid:
+                self._previously_paid.remove(self.next)
                 self.next += 1
             if self.next >= self.count:
                 return None
-            place, self.next = self.next, self.next + 1
-        tries = self.tries.setdefault(place, {})
+            index, self.next = self.next, self.next + 1
+        tries = self.attempts.setdefault(index, {})
         tries[pid] = tries.get(pid, 0) + 1
-        self._had.setdefault(pid, set()).add(place)
-        self.used_up[pid] += tries[pid] == TRIES_MAX
-        return place
+        self._attempted.setdefault(pid, set()).add(index)
+        self.exhausted[pid] += tries[pid] == ATTEMPTS_MAX
+        return index
 
-    def _take_returned(self, pid: int) -> int | None:
-        for _ in range(min(SCAN_MAX, len(self.returned))):
-            place = self.returned.popleft()
-            if self.tries[place].get(pid, 0) < TRIES_MAX:
-                return place
-            self.returned.append(place)
+    def _take_requeued(self, pid: int) -> int | None:
+        for _ in range(min(SCAN_MAX, len(self.requeued))):
+            index = self.requeued.popleft()
+            if self.attempts[index].get(pid, 0) < ATTEMPTS_MAX:
+                return index
+            self.requeued.append(index)
         return None
 
-    def is_over(self, pid: int) -> bool:
+    def is_exhausted(self, pid: int) -> bool:
         """Returns whether an idle process can receive no more orders from this reward."""
-        left = self.count - self.paid - self.used_up[pid]
+        left = self.count - self.paid - self.exhausted[pid]
         return left == 0 or self.undelivered[pid] >= UNDELIVERED_MAX
 
-    def give_back(self, pid: int, place: int) -> None:
+    def requeue(self, pid: int, place: int) -> None:
         """Requeues an order that the process did not deliver."""
-        self.returned.append(place)
+        self.requeued.append(place)
         self.undelivered[pid] += 1
 
-    def close(self, pid: int, place: int) -> None:
+    def mark_paid(self, pid: int, place: int) -> None:
         """Marks an order as paid to the given process."""
         self.paid += 1
         self.undelivered.pop(pid, None)
-        self.bound.pop(place, None)
-        for other, tries in self.tries.pop(place).items():
-            self.used_up[other] -= tries == TRIES_MAX
-            self._had[other].discard(place)
+        self.commitments.pop(place, None)
+        for other, tries in self.attempts.pop(place).items():
+            self.exhausted[other] -= tries == ATTEMPTS_MAX
+            self._attempted[other].discard(place)
         if self._keys:
-            self._note(self._key(place), "")
+            self._record_change(self._key(place), "")
 
     @property
     def price_credits(self) -> int:
@@ -239,12 +241,12 @@ class OrderBook:
         self._node_key = node_key
         self._entropy = entropy
         self._payments = Payments()
-        self._rewards: dict[str, _Reward] = {}
-        self._held: dict[int, Issued] = {}
+        self._rewards: dict[str, _RewardQueue] = {}
+        self._assigned: dict[int, IssuedOrder] = {}
         self._issued = 0
         for config in rewards:
             if is_proof(config.resolver):
-                self._rewards[config.name] = _open(config, models, base_dir)
+                self._rewards[config.name] = _load_reward(config, models, base_dir)
 
     def model_of(self, reward: str) -> RunModel | None:
         """Returns the model of a reward that pays for inferences."""
@@ -258,7 +260,7 @@ class OrderBook:
     def options_of(self, reward: str) -> ProofOptions:
         return self._rewards[reward].options
 
-    def memories(self) -> Iterator[tuple[str, Memory]]:
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and its record of paid orders."""
         yield from self._rewards.items()
 
@@ -267,13 +269,13 @@ class OrderBook:
         for reward in self._rewards.values():
             reward.forget(pid)
 
-    def held(self, pid: int) -> Issued | None:
+    def assigned_order(self, pid: int) -> IssuedOrder | None:
         """Returns the order assigned to a process, whether or not it has been paid."""
-        return self._held.get(pid)
+        return self._assigned.get(pid)
 
     def issue(
         self, pid: int, process_id: bytes, reward: str, *, payee: bytes, epoch: int, epochs: int
-    ) -> Issued:
+    ) -> IssuedOrder:
         """Assigns a process its next order, requeueing any order it has not delivered.
 
         Args:
@@ -287,34 +289,34 @@ class OrderBook:
         Raises:
             NoOrder: No order is available, or the escrow cannot cover another one.
         """
-        self.give_back(pid)
-        asked = self._rewards[reward]
-        sponsor, price_credits = asked.config.sponsor, asked.price_credits
+        self.release(pid)
+        queue = self._rewards[reward]
+        sponsor, price_credits = queue.config.sponsor, queue.price_credits
         if self._ledger.sponsor_balance(sponsor) < max(1, price_credits):
             raise NoOrder(is_final=True, is_unpaid=True)
         if self._ledger.free_balance(sponsor) < price_credits:
             # Funds may be released if other processes fail to deliver their orders.
-            raise NoOrder(is_final=asked.is_over(pid))
-        place = asked.take(pid)
-        if place is None:
-            raise NoOrder(is_final=asked.is_over(pid))
+            raise NoOrder(is_final=queue.is_exhausted(pid))
+        index = queue.take(pid)
+        if index is None:
+            raise NoOrder(is_final=queue.is_exhausted(pid))
         self._ledger.promise(sponsor, price_credits)
         self._issued += 1
-        data = asked.batches[place % len(asked.batches)]
-        if place not in asked.bound:
-            nonce = self._entropy(f"buyer {reward} {place}")
-            ints = np.frombuffer(data, "<i2").reshape(asked.options.batch, -1)
-            asked.bound[place] = nonce, commit_tensor(b"in", ints, nonce)
-        buyer_nonce, input_commitment = asked.bound[place]
-        issued = Issued(
+        data = queue.batches[index % len(queue.batches)]
+        if index not in queue.commitments:
+            nonce = self._entropy(f"buyer {reward} {index}")
+            ints = np.frombuffer(data, "<i2").reshape(queue.options.batch, -1)
+            queue.commitments[index] = nonce, commit_tensor(b"in", ints, nonce)
+        buyer_nonce, input_commitment = queue.commitments[index]
+        issued = IssuedOrder(
             number=self._issued,
             reward=reward,
             sponsor=sponsor,
-            model=asked.model,
-            tier=asked.tier,
-            batch=asked.options.batch,
+            model=queue.model,
+            tier=queue.tier,
+            batch=queue.options.batch,
             input=data,
-            place=place,
+            place=index,
             price_credits=price_credits,
             order=Order(
                 cluster_id=self._cluster_id,
@@ -322,17 +324,17 @@ class OrderBook:
                 process_id=process_id,
                 nonce=self._entropy(f"order {self._issued}"),
                 buyer_nonce=buyer_nonce,
-                model_digest=bytes.fromhex(asked.model.digest),
+                model_digest=bytes.fromhex(queue.model.digest),
                 input_commitment=input_commitment,
-                batch=asked.options.batch,
-                tier=asked.tier,
+                batch=queue.options.batch,
+                tier=queue.tier,
                 # Credits per million multiplications equal ppm of a credit per multiplication.
-                price_ppm=asked.config.pays_credits,
+                price_ppm=queue.config.pays_credits,
                 payee=payee,
                 expires_epoch=epoch + epochs,
             ),
         )
-        self._held[pid] = issued
+        self._assigned[pid] = issued
         return issued
 
     def pay(self, pid: int, signed: SignedClaim, *, verified: bytes, epoch: int) -> Payment:
@@ -347,7 +349,7 @@ class OrderBook:
         Raises:
             ProofError: MX1711 to MX1714 or MX1706, as for `Payments.accept`. Nothing is paid.
         """
-        issued = self._held[pid]
+        issued = self._assigned[pid]
 
         def verify(claim: Claim) -> None:
             if claim.digest() != verified:
@@ -356,7 +358,7 @@ class OrderBook:
         claim = self._payments.accept(signed, issued.order, epoch=epoch, verify=verify)
         # The order stays assigned until the process takes another, to detect duplicate claims.
         issued.nullifier = claim.nullifier
-        self._rewards[issued.reward].close(pid, issued.place)
+        self._rewards[issued.reward].mark_paid(pid, issued.place)
         paid = self._ledger.reward(pid, issued.sponsor, issued.price_credits, promised=True)
         if paid != issued.price_credits:
             raise InternalError(
@@ -365,9 +367,9 @@ class OrderBook:
             )
         return Payment(claim=claim, credits=paid)
 
-    def give_back(self, pid: int) -> None:
+    def release(self, pid: int) -> None:
         """Unassigns the process's order and requeues it if it is unpaid."""
-        issued = self._held.pop(pid, None)
+        issued = self._assigned.pop(pid, None)
         if issued is None:
             return
         if issued.nullifier:
@@ -375,17 +377,17 @@ class OrderBook:
             self._payments.forget(issued.nullifier)
         else:
             self._ledger.release(issued.sponsor, issued.price_credits)
-            self._rewards[issued.reward].give_back(pid, issued.place)
+            self._rewards[issued.reward].requeue(pid, issued.place)
 
     def expire(self, epoch: int) -> None:
         """Requeues orders that were not delivered by their deadline."""
         late = [
             pid
-            for pid, issued in self._held.items()
+            for pid, issued in self._assigned.items()
             if not (issued.nullifier or issued.is_checked) and epoch > issued.order.expires_epoch
         ]
         for pid in late:
-            self.give_back(pid)
+            self.release(pid)
 
 
 def payee_id(account: str) -> bytes:
@@ -393,38 +395,40 @@ def payee_id(account: str) -> bytes:
     return hashlib.sha256(b"maxwell payee v1\0" + account.encode()).digest()
 
 
-def _open(config: RewardConfig, models: Mapping[str, RunModel], base_dir: Path) -> _Reward:
-    what = f"reward {config.name!r}"
-    options = parse_proof(config.options, what=what)
+def _load_reward(
+    config: RewardConfig, models: Mapping[str, RunModel], base_dir: Path
+) -> _RewardQueue:
+    label = f"reward {config.name!r}"
+    options = parse_proof(config.options, what=label)
     model = models[options.model]
-    reward = _Reward(config, options, model)
+    reward = _RewardQueue(config, options, model)
     if (reward.tier is Tier.ZERO_KNOWLEDGE) != model.hiding and reward.tier.has_proof:
         raise ConfigError(
-            f"{what}: tier {options.tier} with model {model.name!r}, which "
+            f"{label}: tier {options.tier} with model {model.name!r}, which "
             f"{'hides' if model.hiding else 'does not hide'} its weights",
             code="MX1731",
             hint="tier T4 goes with hiding = true of the [[model]], tier T3 without",
         )
     if options.batch > model.batch_max:
         raise ConfigError(
-            f"{what}: batch {options.batch}, model {model.name!r} takes {model.batch_max}",
+            f"{label}: batch {options.batch}, model {model.name!r} takes {model.batch_max}",
             code="MX1731",
             hint="lower batch, or raise batch_max of the [[model]]",
         )
-    ints = model.network.to_ints(read_inputs(base_dir / options.inputs, options.array, what))
-    whole = len(ints) // options.batch
-    if whole == 0:
+    ints = model.network.to_ints(read_inputs(base_dir / options.inputs, options.array, label))
+    batch_count = len(ints) // options.batch
+    if batch_count == 0:
         raise ProofError(
-            f"{what}: {len(ints)} inputs are no batch of {options.batch}",
+            f"{label}: {len(ints)} inputs are no batch of {options.batch}",
             code="MX1705",
             hint="lower batch, or give more inputs",
         )
-    parts = np.split(ints[: whole * options.batch], whole)
+    parts = np.split(ints[: batch_count * options.batch], batch_count)
     reward.batches = [to_bytes(part) for part in parts]
     return reward
 
 
-def read_inputs(path: Path, array: str, what: str) -> NDArray[np.generic]:
+def read_inputs(path: Path, array: str, label: str) -> NDArray[np.generic]:
     """Reads a reward's inputs from a `.npy` file or one array of an `.npz` file.
 
     Raises:
@@ -433,6 +437,6 @@ def read_inputs(path: Path, array: str, what: str) -> NDArray[np.generic]:
     if not array:
         return load_array(path, bytes_max=INPUT_BYTES_MAX)
     try:
-        return load_packed(path, array, bytes_max=INPUT_BYTES_MAX)
+        return load_npz_array(path, array, bytes_max=INPUT_BYTES_MAX)
     except ProofError as error:
-        raise ProofError(f"{what}: {error.message}", code=error.code, hint=error.hint) from error
+        raise ProofError(f"{label}: {error.message}", code=error.code, hint=error.hint) from error

@@ -19,29 +19,29 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from maxwell.energy.cpu_time import ProcessCpuClock
-from maxwell.inference.jobs import Done, Job, receive, send
+from maxwell.inference.jobs import Job, JobResult, receive, send
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
-DEATHS_MAX: Final = 16
+RESTARTS_MAX: Final = 16
 """Restart limit per hour. Once it is exceeded, jobs fail until the hour has passed."""
 HOUR_S: Final = 3_600.0
-JOB_S_MAX: Final = 120.0
+JOB_TIMEOUT_S: Final = 120.0
 """Job timeout. The prover process is killed when it expires."""
-END_S: Final = 5.0
-LOOK_S: Final = 0.1
+SHUTDOWN_TIMEOUT_S: Final = 5.0
+POLL_INTERVAL_S: Final = 0.1
 """Cancellation poll interval. A signal handler cannot notify the waiting thread, which may already
 hold the lock.
 """
 
-Key: TypeAlias = tuple[int, int]
+JobKey: TypeAlias = tuple[int, int]
 """Job identifier: PID and request number."""
 
 
 class Prover:
-    """Runs jobs in a subprocess. `fileno` becomes readable when `take` has results.
+    """Runs jobs in a subprocess. `fileno` becomes readable when `take_results` has results.
 
     Args:
         folder: Model store directory.
@@ -60,16 +60,16 @@ class Prover:
     ) -> None:
         self._arguments = [str(memory_bytes), str(folder), *digests]
         self._environ = dict(environ)
-        self._first: deque[tuple[Key, Job]] = deque()
-        self._lanes: dict[str, deque[tuple[Key, Job]]] = {}
-        self._done: deque[tuple[Key, Done]] = deque()
-        self._running: Key | None = None
+        self._priority_jobs: deque[tuple[JobKey, Job]] = deque()
+        self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}
+        self._done: deque[tuple[JobKey, JobResult]] = deque()
+        self._running: JobKey | None = None
         self._changed = threading.Condition()
-        self._deaths: deque[float] = deque(maxlen=DEATHS_MAX + 1)
+        self._crash_times: deque[float] = deque(maxlen=RESTARTS_MAX + 1)
         """Monotonic times of the prover's most recent crashes."""
         self._closing = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._decoder = msgspec.msgpack.Decoder(Done)
+        self._decoder = msgspec.msgpack.Decoder(JobResult)
         self._start()
         self._thread = threading.Thread(target=self._serve, name="maxwell-prover", daemon=True)
         self._thread.start()
@@ -78,7 +78,7 @@ class Prover:
         """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
-    def ask(self, key: Key, job: Job, *, lane: str, first: bool = False) -> None:
+    def submit(self, key: JobKey, job: Job, *, lane: str, first: bool = False) -> None:
         """Queues a job.
 
         Jobs are grouped by `lane`, and lanes are served round-robin so that one backlog cannot
@@ -86,12 +86,12 @@ class Prover:
         """
         with self._changed:
             if first:
-                self._first.append((key, job))
+                self._priority_jobs.append((key, job))
             else:
                 self._lanes.setdefault(lane, deque()).append((key, job))
             self._changed.notify_all()
 
-    def take(self) -> list[tuple[Key, Done]]:
+    def take_results(self) -> list[tuple[JobKey, JobResult]]:
         """Returns the results of jobs completed since the last call."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake_read, 4096)
@@ -100,7 +100,7 @@ class Prover:
             self._done.clear()
         return done
 
-    def cancel(self, key: Key) -> tuple[Done | None, bool]:
+    def cancel(self, key: JobKey) -> tuple[JobResult | None, bool]:
         """Cancels a job.
 
         Returns:
@@ -108,7 +108,7 @@ class Prover:
                 ignore the eventual result of a running job.
         """
         with self._changed:
-            for waiting in (self._first, *self._lanes.values()):
+            for waiting in (self._priority_jobs, *self._lanes.values()):
                 for item in [item for item in waiting if item[0] == key]:
                     waiting.remove(item)
             self._lanes = {lane: jobs for lane, jobs in self._lanes.items() if jobs}
@@ -118,7 +118,7 @@ class Prover:
                     return item[1], False
             return None, self._running == key
 
-    def finish(self, key: Key, *, give_up: Callable[[], bool] = bool) -> Done | None:
+    def wait(self, key: JobKey, *, give_up: Callable[[], bool] = bool) -> JobResult | None:
         """Blocks until a submitted job finishes, and consumes its result.
 
         `give_up` is polled ten times per second so that a signal can interrupt the wait. If it
@@ -130,7 +130,7 @@ class Prover:
                     if item[0] == key:
                         self._done.remove(item)
                         return item[1]
-                self._changed.wait(LOOK_S)
+                self._changed.wait(POLL_INTERVAL_S)
         return None
 
     def cpu_ns(self) -> int:
@@ -147,36 +147,36 @@ class Prover:
         """Kills the prover process and discards all unfinished jobs."""
         with self._changed:
             self._closing = True
-            self._first.clear()
+            self._priority_jobs.clear()
             self._lanes.clear()
             self._changed.notify_all()
         with contextlib.suppress(OSError):
             self._pipe.shutdown(socket.SHUT_RDWR)
-        self._thread.join(END_S)
+        self._thread.join(SHUTDOWN_TIMEOUT_S)
         with self._changed:
             self._reap()
         os.close(self._wake_read)
         os.close(self._wake_write)
 
     def _start(self) -> None:
-        self._pipe, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-        with theirs:
+        self._pipe, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        with child_socket:
             self._process = subprocess.Popen(  # noqa: S603 - fixed interpreter and module
                 [
                     sys.executable,
                     "-m",
                     "maxwell.inference.worker",
-                    str(theirs.fileno()),
+                    str(child_socket.fileno()),
                     *self._arguments,
                 ],
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(child_socket.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 env=self._environ,
                 process_group=0,  # Stay in the same session; see `maxwell.node.stops`.
             )
-        self._pipe.settimeout(JOB_S_MAX)
+        self._pipe.settimeout(JOB_TIMEOUT_S)
         self._clock = ProcessCpuClock(self._process.pid)
 
     def _reap(self) -> None:
@@ -186,12 +186,12 @@ class Prover:
         self._process.wait()
 
     def _has_jobs(self) -> bool:
-        return bool(self._first) or any(self._lanes.values())
+        return bool(self._priority_jobs) or any(self._lanes.values())
 
-    def _next(self) -> tuple[Key, Job]:
+    def _next(self) -> tuple[JobKey, Job]:
         """Pops the next job and moves its lane to the back of the rotation."""
-        if self._first:
-            return self._first.popleft()
+        if self._priority_jobs:
+            return self._priority_jobs.popleft()
         lane = next(name for name, jobs in self._lanes.items() if jobs)
         jobs = self._lanes.pop(lane)
         item = jobs.popleft()
@@ -208,10 +208,12 @@ class Prover:
                 key, job = self._next()
                 self._running = key
             try:
-                done = self._do(job)
+                done = self._execute(job)
             except Exception as error:
                 # Report the failure to the waiting caller and keep this thread alive.
-                done = Done(cpu_ns=0, code="MX1730", why=f"{type(error).__name__}: {error}"[:300])
+                done = JobResult(
+                    cpu_ns=0, code="MX1730", why=f"{type(error).__name__}: {error}"[:300]
+                )
             with self._changed:
                 self._running = None
                 self._done.append((key, done))
@@ -222,10 +224,10 @@ class Prover:
                 with contextlib.suppress(BlockingIOError):
                     os.write(self._wake_write, b"\0")
 
-    def _do(self, job: Job) -> Done:
+    def _execute(self, job: Job) -> JobResult:
         now_s = time.monotonic()
-        if len(self._deaths) > DEATHS_MAX and now_s - self._deaths[0] < HOUR_S:
-            return Done(cpu_ns=0, code="MX1730", why="the prover was given up")
+        if len(self._crash_times) > RESTARTS_MAX and now_s - self._crash_times[0] < HOUR_S:
+            return JobResult(cpu_ns=0, code="MX1730", why="the prover was given up")
         if self._process.returncode is not None:
             with self._changed:
                 self._start()  # Retry the restart that failed after the last crash.
@@ -238,9 +240,9 @@ class Prover:
                 spent_ns = max(0, self._clock.read() - before_ns)
                 if not self._closing:
                     self._reap()
-                    self._deaths.append(now_s)
+                    self._crash_times.append(now_s)
                     # If the restart fails, the next job retries it and reports the error.
                     with contextlib.suppress(OSError):
                         self._start()
-            return Done(cpu_ns=spent_ns, code="MX1730", why=f"the prover died: {error}"[:300])
+            return JobResult(cpu_ns=spent_ns, code="MX1730", why=f"the prover died: {error}"[:300])
         return done

@@ -22,8 +22,8 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from maxwell.errors import MaxwellError, ProofError
-from maxwell.inference.desk import Desk
-from maxwell.inference.jobs import Done, Job, receive, send
+from maxwell.inference.desk import ClaimSigner
+from maxwell.inference.jobs import Job, JobResult, receive, send
 from maxwell.proofs import backend, semantics
 from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
 from maxwell.proofs.proof import Model
@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     from maxwell.proofs.importer import Network
     from maxwell.proofs.proof import Proof
 
-HEADERS_KEPT: Final = 4
+RECENT_HEADERS_MAX: Final = 4
 """Number of recent commitments accepted for a hiding model. Orders expire well within this."""
 
 
-class _Served:
+class _LoadedModel:
     """A loaded model and the secret vectors used to audit it."""
 
     def __init__(self, store: ModelStore, digest: str) -> None:
@@ -76,7 +76,7 @@ class _Served:
     def prove(self, x: NDArray[np.int16], context: bytes) -> Proof:
         """Proves an inference, first refreshing a hiding model that has no proofs left."""
         try:
-            return self._proved(x, context)
+            return self._refresh_and_prove(x, context)
         except ProofError as error:
             if error.code not in {"MX1715", "MX1716"}:
                 raise
@@ -85,16 +85,16 @@ class _Served:
             if newest.header == self.model.header:
                 raise
             self.model = newest
-        return self._proved(x, context)
+        return self._refresh_and_prove(x, context)
 
-    def _proved(self, x: NDArray[np.int16], context: bytes) -> Proof:
+    def _refresh_and_prove(self, x: NDArray[np.int16], context: bytes) -> Proof:
         if self.model.proofs_left == 0:
             self.model.refresh(keep_last=True)
         return self.model.prove_ints(x, context=context)
 
     def verify(self, *, x: bytes, y: bytes, batch: int, context: bytes, proof: bytes) -> None:
         """Verifies a proof against the current or a recent commitment; raises MX1706 if invalid."""
-        headers = self.model.headers[:HEADERS_KEPT]
+        headers = self.model.headers[:RECENT_HEADERS_MAX]
         for header in headers:
             try:
                 backend.verify(header, x=x, y=y, batch=batch, context=context, proof=proof)
@@ -117,50 +117,52 @@ class Worker:
     """Executes prover jobs on the given models from a model store."""
 
     def __init__(self, store: ModelStore, digests: Sequence[str]) -> None:
-        self._models = {digest: _Served(store, digest) for digest in digests}
+        self._models = {digest: _LoadedModel(store, digest) for digest in digests}
 
-    def warm(self) -> None:
+    def warm_up(self) -> None:
         """Exercises each code path once so that no guest is billed for first-use overhead."""
-        for served in self._models.values():
-            model = served.network.proof_model
+        for loaded in self._models.values():
+            model = loaded.network.proof_model
             x = np.zeros((1, *model.input_shape), np.int16)
-            served.model.run_ints(x)
-            served.audit(x, sums_of(model, x))
+            loaded.model.run_ints(x)
+            loaded.audit(x, sums_of(model, x))
             # Use a throwaway commitment to save the real model's openings for paid jobs.
-            spare = served.model
-            if spare.hiding:
-                spare = Model(served.network, hiding=True, security=spare.security)
-            spare.prove_ints(x).verify(spare)
-            made = _claim_of_nobody(bytes.fromhex(served.model.digest))
-            SignedClaim.decode(made.encode()).check()
+            warmup_model = loaded.model
+            if warmup_model.hiding:
+                warmup_model = Model(loaded.network, hiding=True, security=warmup_model.security)
+            warmup_model.prove_ints(x).verify(warmup_model)
+            created = _dummy_claim(bytes.fromhex(loaded.model.digest))
+            SignedClaim.decode(created.encode()).check()
 
-    def do(self, job: Job) -> Done:
+    def execute(self, job: Job) -> JobResult:
         """Executes a job, returning any error in the result instead of raising it."""
         begin_ns = time.process_time_ns()
         try:
-            done = self._do(job, self._models[job.digest])
+            result = self._execute(job, self._models[job.digest])
         except MaxwellError as error:
-            done = Done(cpu_ns=0, code=error.code, why=error.message[:300])
+            result = JobResult(cpu_ns=0, code=error.code, why=error.message[:300])
         except MemoryError as error:
-            done = Done(cpu_ns=0, code="MX1732", why=f"no memory for it: {error}"[:300])
+            result = JobResult(cpu_ns=0, code="MX1732", why=f"no memory for it: {error}"[:300])
         except Exception as error:
             # A bug in one job must not terminate the worker.
-            done = Done(cpu_ns=0, code="MX1900", why=f"{type(error).__name__}: {error}"[:300])
-        return msgspec.structs.replace(done, cpu_ns=time.process_time_ns() - begin_ns)
+            result = JobResult(
+                cpu_ns=0, code="MX1900", why=f"{type(error).__name__}: {error}"[:300]
+            )
+        return msgspec.structs.replace(result, cpu_ns=time.process_time_ns() - begin_ns)
 
-    def _do(self, job: Job, served: _Served) -> Done:
-        x = served.tensor(job.input, job.batch)
+    def _execute(self, job: Job, loaded: _LoadedModel) -> JobResult:
+        x = loaded.tensor(job.input, job.batch)
         if job.kind == "check":
-            _check(job, served)
-            return Done(cpu_ns=0)
+            _check(job, loaded)
+            return JobResult(cpu_ns=0)
         if job.kind == "prove":
-            made = served.prove(x, job.context)
-            return Done(cpu_ns=0, output=made.output, proof=made.proof)
+            created = loaded.prove(x, job.context)
+            return JobResult(cpu_ns=0, output=created.output, proof=created.proof)
         if job.kind == "audit":
-            y = served.audit(x, served.sums(job.sums, job.batch))
+            y = loaded.audit(x, loaded.sums(job.sums, job.batch))
         else:
-            y = served.model.run_ints(x).reshape(job.batch, -1)
-        return Done(
+            y = loaded.model.run_ints(x).reshape(job.batch, -1)
+        return JobResult(
             cpu_ns=0,
             output=backend.to_bytes(y),
             input_commitment=commit_tensor(b"in", x, job.buyer_nonce),
@@ -168,10 +170,12 @@ class Worker:
         )
 
 
-def _claim_of_nobody(model_digest: bytes) -> SignedClaim:
+def _dummy_claim(model_digest: bytes) -> SignedClaim:
     """Creates a dummy claim signed with throwaway keys."""
-    desk = Desk(Ed25519PrivateKey.generate(), entropy=lambda _: os.urandom(32), interval_ppm=0)
-    _, signed = desk.claim(
+    signer = ClaimSigner(
+        Ed25519PrivateKey.generate(), entropy=lambda _: os.urandom(32), interval_ppm=0
+    )
+    _, signed = signer.claim(
         0,
         tier=Tier.HOST,
         nonce=bytes(32),
@@ -190,19 +194,19 @@ def _claim_of_nobody(model_digest: bytes) -> SignedClaim:
     return signed
 
 
-def _check(job: Job, served: _Served) -> None:
+def _check(job: Job, loaded: _LoadedModel) -> None:
     """Verifies a claim's encoding, signatures, order, output commitment and proof."""
     claim: Claim = SignedClaim.decode(job.claim).check()
     assert job.order is not None
     check_order(claim, job.order)
-    cells = prod(served.network.proof_model.output_shape)
+    cells = prod(loaded.network.proof_model.output_shape)
     if len(job.output) != 2 * job.batch * cells:
         raise ProofError("an output of another size than the model's", code="MX1712")
     y = np.frombuffer(job.output, "<i2").reshape(job.batch, -1)
     if commit_tensor(b"out", y, claim.buyer_nonce) != claim.output_commitment:
         raise ProofError("another output than the claim's", code="MX1712")
     if Tier(claim.tier).has_proof:
-        served.verify(
+        loaded.verify(
             x=job.input,
             y=job.output,
             batch=job.batch,
@@ -214,19 +218,19 @@ def _check(job: Job, served: _Served) -> None:
 def main(arguments: list[str]) -> int:
     """Serves jobs on the inherited socket and returns the exit code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    descriptor, memory_bytes, folder, *digests = arguments
+    descriptor, memory_bytes, store_dir, *digests = arguments
     # Limit writable memory, not address space: numpy and the prover map more than they use.
     resource.setrlimit(resource.RLIMIT_DATA, (int(memory_bytes), int(memory_bytes)))
     decoder = msgspec.msgpack.Decoder(Job)
     with socket.socket(fileno=int(descriptor)) as pipe:
-        worker = Worker(ModelStore(Path(folder)), digests)
-        worker.warm()
+        worker = Worker(ModelStore(Path(store_dir)), digests)
+        worker.warm_up()
         while True:
             try:
                 job = receive(pipe, decoder)
             except (OSError, ValueError):
                 return 0
-            send(pipe, worker.do(job))
+            send(pipe, worker.execute(job))
 
 
 if __name__ == "__main__":

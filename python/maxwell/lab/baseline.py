@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import LabError
-from maxwell.lab.plan import FOLDER, MODULES
+from maxwell.lab.plan import MODULES, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
 from maxwell.lab.schedulers import TICK_NS
-from maxwell.lab.wasm_process import GuestOrder
+from maxwell.lab.wasm_process import GuestLaunchSpec
 from maxwell.lab.worker import Worker
-from maxwell.lab.zygote import Order, Started
-from maxwell.market.lines import LineJoiner
+from maxwell.lab.zygote import LaunchRequest, LaunchResponse
+from maxwell.market.lines import LineSplitter
 from maxwell.modules import resolve_module
 from maxwell.node.place import child_environment
 
@@ -43,7 +43,7 @@ READY_S_MAX: Final = 60.0
 """Startup timeout. Loading Wasmtime and compiling the modules takes about 1 s under load."""
 CHECK_NS: Final = 1_000_000_000
 """Interval between liveness checks. The experiment's guests should never exit."""
-SHOW_NS: Final = 100_000_000
+PROGRESS_INTERVAL_NS: Final = 100_000_000
 READ_NS: Final = 100_000_000
 """Interval between reading and verifying results: one epoch, as in the market."""
 STALL_S: Final = 60.0
@@ -52,7 +52,7 @@ _READ_BYTES: Final = 1 << 16
 _STDERR_BYTES: Final = 4_096
 
 
-class Baseline:
+class BaselineRunner:
     """Runs one baseline scheduler and kills its guest processes afterwards.
 
     Args:
@@ -79,10 +79,10 @@ class Baseline:
         self._sponsor = sponsor
         self._scheduler = scheduler
         self._metered = metered
-        self._folder = folder
+        self._directory = folder
         self._stack = ExitStack()
         self._workers: list[Worker] = []
-        self._joiners: dict[int, LineJoiner] = {}
+        self._joiners: dict[int, LineSplitter] = {}
 
     def run(self, on_joules: Callable[[int], None]) -> Side:
         """Runs until the plan's energy target is reached or no guest can run.
@@ -119,7 +119,7 @@ class Baseline:
             os.set_blocking(read_fd, False)
             os.set_inheritable(write_fd, True)
         orders = tuple(
-            self._order(guest, cores[guest.lane], write_fd)
+            self._launch_spec(guest, cores[guest.lane], write_fd)
             for guest, (_, write_fd) in zip(guests, pipes, strict=True)
         )
         ours, theirs = socket.socketpair()
@@ -146,25 +146,25 @@ class Baseline:
         self._stack.callback(self._kill)
         for write_fd in write_fds:
             os.close(write_fd)
-        order = msgspec.json.encode(Order(metered=self._metered, guests=orders))
+        order = msgspec.json.encode(LaunchRequest(metered=self._metered, guests=orders))
         with suppress(BrokenPipeError, ConnectionResetError):
             ours.sendall(len(order).to_bytes(4, "big") + order)
         pids = self._await_pids()
         for guest, pid, (read_fd, _) in zip(guests, pids, pipes, strict=True):
             self._workers.append(Worker(guest, pid, read_fd))
-            self._joiners[pid] = LineJoiner()
+            self._joiners[pid] = LineSplitter()
         self._await_stopped("is not ready in time")
         for worker in self._workers:
-            worker.zero()
+            worker.reset_clock()
 
-    def _order(self, guest: GuestSpec, core: int, write_fd: int) -> GuestOrder:
-        return GuestOrder(
+    def _launch_spec(self, guest: GuestSpec, core: int, write_fd: int) -> GuestLaunchSpec:
+        return GuestLaunchSpec(
             name=guest.name,
             module=str(resolve_module(MODULES[guest.kind], Path.cwd())),
             args=guest.args,
             core=core,
             report_fd=write_fd,
-            folders=((FOLDER, str(self._folder)),) if guest.kind == "imitator" else (),
+            folders=((PUBLISHED_DIR, str(self._directory)),) if guest.kind == "imitator" else (),
         )
 
     def _await_pids(self) -> tuple[int, ...]:
@@ -180,7 +180,7 @@ class Baseline:
             raise self._failed("the engine is not ready in time") from None
         except ConnectionResetError:
             raise self._failed("the engine did not start") from None
-        return msgspec.json.decode(data, type=Started).pids
+        return msgspec.json.decode(data, type=LaunchResponse).pids
 
     # Main loop.
 
@@ -210,7 +210,7 @@ class Baseline:
                 next_read = now + READ_NS
                 self._read()
             if now >= next_show:
-                next_show = now + SHOW_NS
+                next_show = now + PROGRESS_INTERVAL_NS
                 on_joules(burned_uj)
             if now >= next_check:
                 next_check = now + CHECK_NS
@@ -225,7 +225,7 @@ class Baseline:
         while self._read():
             pass
 
-    def _await_stopped(self, complaint: str) -> None:
+    def _await_stopped(self, timeout_message: str) -> None:
         """Waits for all guests to stop themselves, draining their pipes meanwhile."""
         deadline = time.monotonic() + READY_S_MAX
         waiting = list(self._workers)
@@ -233,7 +233,7 @@ class Baseline:
             waiting = [worker for worker in waiting if worker.state() != "T"]
             self._check_alive(waiting)
             if time.monotonic() > deadline:
-                raise self._failed(f"{waiting[0].spec.name} {complaint}")
+                raise self._failed(f"{waiting[0].spec.name} {timeout_message}")
             if waiting:
                 self._read()
                 time.sleep(0.002)
@@ -275,8 +275,8 @@ class Baseline:
         with suppress(ProcessLookupError):
             os.killpg(self._zygote.pid, signal.SIGKILL)
         assert self._zygote.stderr is not None
-        said = self._zygote.stderr.read(_STDERR_BYTES).decode("utf-8", "replace").strip()
-        last = said.rpartition("\n")[2]
+        stderr_text = self._zygote.stderr.read(_STDERR_BYTES).decode("utf-8", "replace").strip()
+        last = stderr_text.rpartition("\n")[2]
         return LabError(
             f"lab: side {self._name!r}: {what}" + (f": {last}" if last else ""),
             code="MX1951",
@@ -303,7 +303,7 @@ class Baseline:
         )
         return Side(
             side=self._name,
-            scheduler=self._scheduler.words,
+            scheduler=self._scheduler.description,
             results=self._sponsor.results,
             energy_uj=self._energy_uj(sum(used_ns)),
             control_uj=self._energy_uj(control_ns),

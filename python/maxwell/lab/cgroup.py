@@ -22,12 +22,12 @@ class CpuGroups:
     """A parent cgroup at `folder` with one CPU-limited child cgroup per process."""
 
     def __init__(self, folder: Path, *, version: int) -> None:
-        self._folder = folder
+        self._directory = folder
         self._version = version
         self._groups: list[Path] = []
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Display name of the kernel interface that enforces the quotas."""
         return "cgroup cpu.max" if self._version == 2 else "cgroup v1 cpu.cfs_quota_us"
 
@@ -67,13 +67,13 @@ class CpuGroups:
             return None
         return cls(folder, version=version)
 
-    def confine(self, pid: int, quota_us: int, period_us: int) -> None:
+    def set_quota(self, pid: int, quota_us: int, period_us: int) -> None:
         """Limits a process to `quota_us` of CPU time per `period_us`.
 
         Raises:
             OSError: the cgroup could not be created or configured.
         """
-        group = self._folder / str(pid)
+        group = self._directory / str(pid)
         group.mkdir()
         self._groups.append(group)
         if self._version == 2:
@@ -86,7 +86,7 @@ class CpuGroups:
     def close(self) -> None:
         """Removes all cgroups. Their processes must already have been killed."""
         deadline = time.monotonic() + REMOVE_S_MAX
-        for group in [*self._groups, self._folder]:
+        for group in [*self._groups, self._directory]:
             while group.exists():
                 try:
                     group.rmdir()

@@ -27,14 +27,14 @@ ACCOUNTS: Final = 12
 HORIZON: Final = 60.0
 """Number of slices over which an account plans to spend its purse."""
 OPENING: Final = 4 * HORIZON
-RETURNED: Final = 0.3
+REFUND_FRACTION: Final = 0.3
 """Fraction of the auction premium that is refunded."""
-TURNS_A_LOOK: Final = 10
+BID_UPDATE_SLICES: Final = 10
 """Number of slices between bid updates."""
 CALM: Final = 0.1
-USUAL: Final = 0.5
+DEFAULT_URGENCY: Final = 0.5
 """Default urgency. A process that declares less counts as calm."""
-SPELL: Final = 50
+URGENCY_PERIOD_SLICES: Final = 50
 """Length in slices of a period of constant urgency. One period in five is urgent."""
 PARTS: Final = 16
 WEIGHT_MIN: Final = 1 / 8
@@ -174,10 +174,10 @@ def economy(
     )
 
 
-def spells(seed: int, turns: int) -> list[list[float]]:
+def urgency_schedule(seed: int, turns: int) -> list[list[float]]:
     """Returns each account's random urgency for each period."""
     draw = Random(f"urgency/{seed}")  # noqa: S311
-    count = turns // SPELL + 1
+    count = turns // URGENCY_PERIOD_SLICES + 1
     return [[1.0 if draw.random() < 0.2 else CALM for _ in range(count)] for _ in range(ACCOUNTS)]
 
 
@@ -196,7 +196,7 @@ def market(
     lower weight, as on a real node.
     """
     clocks = Random(f"clocks/{seed}")  # noqa: S311
-    urgencies = spells(seed, turns)
+    urgencies = urgency_schedule(seed, turns)
     owners = list(range(ACCOUNTS)) + [0] * (parts - 1)
     shares = [income / sum(incomes) for income in incomes]
     shares[0] /= parts
@@ -208,27 +208,27 @@ def market(
     out = _Tally()
     premium = 0.0
     for turn in range(turns):
-        if turn % TURNS_A_LOOK == 0:
+        if turn % BID_UPDATE_SLICES == 0:
             # A split account shares one refund: extra bidders get no basic income of their own.
-            back, premium = RETURNED * premium, 0.0
+            refund, premium = REFUND_FRACTION * premium, 0.0
             for bidder, owner in enumerate(owners):
                 among = parts if owner == 0 else 1
-                purses[bidder] += TURNS_A_LOOK * shares[bidder] + back / ACCOUNTS / among
-                urgency = urgencies[owner][turn // SPELL]
+                purses[bidder] += BID_UPDATE_SLICES * shares[bidder] + refund / ACCOUNTS / among
+                urgency = urgencies[owner][turn // URGENCY_PERIOD_SLICES]
                 says = declares[urgency == CALM] if owner == 0 else urgency
                 worth = says * purses[bidder] / HORIZON
                 wanted = max(1.0, worth)
-                weight = min(1.0, worth) if is_weighted and says < USUAL else 1.0
+                weight = min(1.0, worth) if is_weighted and says < DEFAULT_URGENCY else 1.0
                 auction.set_quality(bidder, int(max(WEIGHT_MIN, weight) * PPM))
                 auction.bid(bidder, int(wanted * PPM))
-                can_pay = purses[bidder] >= TURNS_A_LOOK * wanted and says > 0
+                can_pay = purses[bidder] >= BID_UPDATE_SLICES * wanted and says > 0
                 (auction.wake if can_pay else auction.sleep)(bidder)
         for sold in auction.decide():
             price = sold.price_ppm / PPM
             purses[sold.winner] -= price
             premium += price - 1
             owner = owners[sold.winner]
-            out.serve(owner, turn, urgencies[owner][turn // SPELL])
+            out.serve(owner, turn, urgencies[owner][turn // URGENCY_PERIOD_SLICES])
     return out.outcome()
 
 
@@ -242,14 +242,14 @@ def stride(
 ) -> Outcome:
     """Simulates stride scheduling with declared urgencies as tickets."""
     del incomes  # Stride scheduling ignores income.
-    urgencies = spells(seed, turns)
+    urgencies = urgency_schedule(seed, turns)
     owners = list(range(ACCOUNTS)) + [0] * (parts - 1)
     passes = [0.0] * len(owners)
     out = _Tally()
     for turn in range(turns):
         next_one = min(range(len(owners)), key=passes.__getitem__)
         owner = owners[next_one]
-        urgency = urgencies[owner][turn // SPELL]
+        urgency = urgencies[owner][turn // URGENCY_PERIOD_SLICES]
         says = declares[urgency == CALM] if owner == 0 else urgency
         passes[next_one] += 1 / max(says, CALM / 10)
         out.serve(owner, turn, urgency)

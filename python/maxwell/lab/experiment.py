@@ -70,14 +70,14 @@ def scientist_vs_leech(
     done: dict[str, Side] = {}
     solo_uj, interrupted = 0, False
     try:
-        _say(on_side, "solo")
+        _notify_side(on_side, "solo")
         solo_uj = solo_cost(plan, model)
         for side in chosen:
-            _say(on_side, side)
-            of_side = plan if side in (OURS, BASELINE) else _other(plan)
+            _notify_side(on_side, side)
+            side_plan = plan if side in (OURS, BASELINE) else _secondary_plan(plan)
             done[side] = run_side(
                 side,
-                of_side,
+                side_plan,
                 model,
                 pays_credits=PAYS_OVER_COST * solo_uj,
                 on_joules=on_joules,
@@ -105,7 +105,7 @@ def scientist_vs_leech(
     )
 
 
-def _other(plan: Plan) -> Plan:
+def _secondary_plan(plan: Plan) -> Plan:
     """Returns the plan with the energy target of the secondary baselines."""
     given = plan.others_joules_per_core
     joules = plan.joules_per_core if given is None else given
@@ -130,15 +130,15 @@ def run_side(
         patience: the sponsor's wrong-answer limit; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
     """
-    from maxwell.lab.sponsor import PATIENCE, Sponsor
-    from maxwell.node.place import Workplace
+    from maxwell.lab.sponsor import WRONG_ANSWERS_MAX, Sponsor
+    from maxwell.node.place import WorkDir
 
     def show(joules_uj: int) -> None:
         if on_joules is not None:
             on_joules(side, joules_uj, plan.target_uj)
 
-    limit = PATIENCE if patience == -1 else patience
-    with Workplace() as place:
+    limit = WRONG_ANSWERS_MAX if patience == -1 else patience
+    with WorkDir() as place:
         folder = place.folder / "published"
         folder.mkdir()
         with Sponsor(plan, folder, patience=limit) as sponsor:
@@ -175,7 +175,7 @@ def _run_baseline(
     folder: Path,
     show: Callable[[int], None],
 ) -> Side:
-    from maxwell.lab.baseline import Baseline
+    from maxwell.lab.baseline import BaselineRunner
     from maxwell.lab.schedulers import Allowance, FairShare, Scheduler, Stride, quota
     from maxwell.lab.sponsor import Sponsor
 
@@ -190,7 +190,7 @@ def _run_baseline(
             scheduler = Allowance(FUNDS_UJ * 1_000_000 // model.core_power_mw)
         case _:
             scheduler = FairShare()
-    baseline = Baseline(
+    baseline = BaselineRunner(
         side,
         plan,
         model=model,
@@ -240,6 +240,6 @@ def _engines() -> dict[str, str]:
     return {OURS: ENGINE_VERSION, "baselines": f"wasmtime {version('wasmtime')} (PyPI)"}
 
 
-def _say(on_side: Callable[[str], None] | None, side: str) -> None:
+def _notify_side(on_side: Callable[[str], None] | None, side: str) -> None:
     if on_side is not None:
         on_side(side)

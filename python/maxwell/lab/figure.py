@@ -24,7 +24,7 @@ MARGINS: Final = {"left": 0.065, "right": 0.975, "top": 0.91, "bottom": 0.125, "
 MARKERS: Final = ("o", "s", "^", "D", "v", "P")
 
 
-def figure_svg(found: Sweep) -> bytes:
+def figure_svg(sweep: Sweep) -> bytes:
     """Renders a sweep as SVG: efficiency ratios on the left, energy shares on the right."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
@@ -34,7 +34,7 @@ def figure_svg(found: Sweep) -> bytes:
         figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
         FigureCanvasSVG(figure)
         grid = figure.add_gridspec(1, 2, **MARGINS)
-        rows = _main_rows(found)
+        rows = _main_rows(sweep)
         _draw_ratios(figure.add_subplot(grid[0]), rows)
         _draw_shares(figure.add_subplot(grid[1]), rows)
         buffer = BytesIO()
@@ -42,16 +42,16 @@ def figure_svg(found: Sweep) -> bytes:
     return buffer.getvalue()
 
 
-def _main_rows(found: Sweep) -> list[Row]:
+def _main_rows(sweep: Sweep) -> list[Row]:
     """Returns the rows of the leech kind that covers the most leech counts."""
-    rows = list(found.rows)
+    rows = list(sweep.rows)
     counts: dict[str, set[int]] = {}
     for row in rows:
         counts.setdefault(row.kind, set()).add(row.leeches)
     if not counts:
         return []
-    most = max(counts, key=lambda kind: len(counts[kind]))
-    return [row for row in rows if row.kind == most]
+    main_kind = max(counts, key=lambda kind: len(counts[kind]))
+    return [row for row in rows if row.kind == main_kind]
 
 
 def _draw_ratios(axes: Axes, rows: list[Row]) -> None:

@@ -32,7 +32,7 @@ CAP: Final = 80
 """Energy cap in joules per epoch."""
 DEMAND: Final = 1.5
 """Initial demand relative to the cap; above 1 so that the cap is binding."""
-LEAST_VALUE: Final = 0.25
+VALUE_MIN: Final = 0.25
 """Minimum value of a unit of work.
 
 A joule costs 1, so some tasks only become profitable at the higher efficiency.
@@ -40,11 +40,11 @@ A joule costs 1, so some tasks only become profitable at the higher efficiency.
 _NUMBERS: Final = 8 * 10**12
 _RANGE: Final = 10**7
 """Size of each scientist's search range, larger than it can finish."""
-PATIENCE: Final = 10
+TASK_TIMEOUT_EPOCHS: Final = 10
 """Number of epochs before a waiting task times out."""
 
 
-class Used(msgspec.Struct, frozen=True):
+class Usage(msgspec.Struct, frozen=True):
     """Energy consumed and work completed in one run."""
 
     joules: float
@@ -75,7 +75,9 @@ def jevons(
                 if on_run is not None:
                     on_run(name, seed)
                 before, after = (
-                    plant(seed, elasticity, efficiency, epochs=epochs, is_capped=is_capped)
+                    simulate_demand(
+                        seed, elasticity, efficiency, epochs=epochs, is_capped=is_capped
+                    )
                     for efficiency in (1, 2)
                 )
                 joules.append(after.joules / before.joules)
@@ -102,7 +104,7 @@ def jevons(
     )
 
 
-def node(efficiency: int) -> Used:
+def node(efficiency: int) -> Usage:
     """Runs four scientists for three seconds under a binding power cap; counts primes."""
     from maxwell.config import parse_fleet
     from maxwell.hypervisor import run_fleet
@@ -129,14 +131,16 @@ def node(efficiency: int) -> Used:
         ],
     }
     record = run_fleet(parse_fleet(fleet, Path.cwd())).record
-    return Used(record.energy.processes / 1e6, sum(p.results for p in record.processes))
+    return Usage(record.energy.processes / 1e6, sum(p.results for p in record.processes))
 
 
-def plant(seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capped: bool) -> Used:
+def simulate_demand(
+    seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capped: bool
+) -> Usage:
     """Simulates task arrivals and scheduling at one efficiency."""
     # Separate random streams ensure that both efficiencies see the same tasks.
     values, clocks = Random(f"values/{seed}"), Random(f"clocks/{seed}")  # noqa: S311
-    arrivals = DEMAND * CAP / WORK / LEAST_VALUE**elasticity
+    arrivals = DEMAND * CAP / WORK / VALUE_MIN**elasticity
     auction = Auction(draw=lambda _account, _wins: clocks.expovariate(1.0))
     waiting: dict[int, tuple[int, int]] = {}
     """Each waiting task's remaining joules and timeout epoch."""
@@ -147,13 +151,13 @@ def plant(seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capp
         while owed >= 1:
             owed -= 1
             number += 1
-            value = LEAST_VALUE * (1 - values.random()) ** (-1 / elasticity) * efficiency
+            value = VALUE_MIN * (1 - values.random()) ** (-1 / elasticity) * efficiency
             if value < 1:
                 continue  # The value does not cover the energy cost.
             if not is_capped:
                 joules, done = joules + need, done + WORK
                 continue
-            waiting[number] = (need, epoch + PATIENCE)
+            waiting[number] = (need, epoch + TASK_TIMEOUT_EPOCHS)
             auction.enter(number)
             auction.bid(number, int(min(value, 256) * PPM))
             auction.wake(number)
@@ -171,4 +175,4 @@ def plant(seed: int, elasticity: float, efficiency: int, *, epochs: int, is_capp
         for task in [task for task, (_, leaves) in waiting.items() if leaves <= epoch]:
             auction.leave(task)
             del waiting[task]
-    return Used(joules, done)
+    return Usage(joules, done)

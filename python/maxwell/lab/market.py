@@ -11,7 +11,7 @@ from maxwell.config import parse_fleet
 from maxwell.config.table import Source
 from maxwell.errors import InternalError
 from maxwell.hypervisor import run_fleet
-from maxwell.lab.plan import FOLDER, FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST
+from maxwell.lab.plan import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ SLICE_QUANTA: Final = 2
 Stopping a guest within half a slice is sufficient here, and each quantum costs a scientist about
 0.1 %.
 """
-WORDS: Final = {
+DESCRIPTIONS: Final = {
     "market": "Maxwell: slices sold at auction, a sponsor pays for results",
     "equal-bids": "Maxwell's kernel with equal fixed bids and funds without end: a lottery with "
     "equal tickets",
@@ -63,7 +63,7 @@ def run_market(
         KeyboardInterrupt: on Ctrl-C, after the run has been settled.
         MaxwellError: the fleet could not be run.
     """
-    fleet = fleet_of(side, plan, model=model, folder=folder, pays_credits=pays_credits)
+    fleet = build_fleet(side, plan, model=model, folder=folder, pays_credits=pays_credits)
 
     def is_done(view: NodeView) -> bool:
         on_joules(view.energy.processes)
@@ -79,7 +79,7 @@ def run_market(
     return _side(side, plan, report, model=model, sponsor=sponsor, control_ns=control_ns)
 
 
-def fleet_of(
+def build_fleet(
     side: Literal["market", "equal-bids"],
     plan: Plan,
     *,
@@ -124,7 +124,7 @@ def _process(side: str, plan: Plan, guest: GuestSpec, folder: Path) -> dict[str,
         "rewards": [REWARD],
     }
     if guest.kind == "imitator":
-        table["dirs"] = [f"{folder}:{FOLDER}:ro"]
+        table["dirs"] = [f"{folder}:{PUBLISHED_DIR}:ro"]
     if side == "market":
         table |= {"funds": f"{FUNDS_UJ} uJ", "horizon": f"{HORIZON_UJ} uJ"}
         if plan.scientists_bid == "value" and not guest.is_parasite:
@@ -157,7 +157,7 @@ def _side(
     order = {guest.name: number for number, guest in enumerate(guests, start=1)}
     return Side(
         side=side,
-        scheduler=WORDS[side],
+        scheduler=DESCRIPTIONS[side],
         results=sponsor.results,
         energy_uj=model.cpu_energy_uj(cells_ns),
         control_uj=model.cpu_energy_uj(max(0, control_ns - cells_ns)),

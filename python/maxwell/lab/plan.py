@@ -49,7 +49,7 @@ SPAN: Final = 100_000_000
 OFFSETS: Final = 1 << 10
 """Number of ranges a seed can select. Primes in the highest (2.8 · 10^12) cost 18 % more."""
 SEED_MAX: Final = 2**64 - 1
-FOLDER: Final = "/published"
+PUBLISHED_DIR: Final = "/published"
 """Guest path at which imitators read the list of paid results."""
 
 
@@ -103,7 +103,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
                     f"lab: unknown {what}: {word!r}", code="MX1001", hint=choices_hint(word, known)
                 )
         usable = min(CORES_MAX, len(os.sched_getaffinity(0)))
-        for name, value, least, most in (
+        for name, value, minimum, maximum in (
             ("leeches", self.leeches, 0, LEECHES_MAX),
             ("seed", self.seed, 0, SEED_MAX),
             ("joules per core", self.joules_per_core, 0.5, JOULES_PER_CORE_MAX),
@@ -111,11 +111,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             ("cores", self.cores, 1, usable),
         ):
             # The negated comparison also rejects NaN.
-            if not least <= value <= most:
+            if not minimum <= value <= maximum:
                 raise ConfigError(
-                    f"lab: {name}: {value} is not from {least} to {most}",
+                    f"lab: {name}: {value} is not from {minimum} to {maximum}",
                     code="MX1006",
-                    hint=f"give a number from {least} to {most}",
+                    hint=f"give a number from {minimum} to {maximum}",
                 )
         return self
 
@@ -171,7 +171,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         if kind == "imitator":
             own = hashlib.sha256(f"maxwell lab guess {self.seed} {lane} {number}".encode()).digest()
             guess_seed = int.from_bytes(own[:7], "big")
-            args = (FOLDER, str(self.first), str(self.last + 1), str(guess_seed))
+            args = (PUBLISHED_DIR, str(self.first), str(self.last + 1), str(guess_seed))
         return GuestSpec(
             name=f"{kind}-{lane + 1}-{number + 1}",
             kind=kind,

@@ -90,18 +90,18 @@ class ReportRing:
 
         ring = wasmtime.Instance(self._store, wasmtime.Module(self._engine, _RING), [memory])
         exports = ring.exports(self._store)
-        kept = exports["ring"]
-        assert isinstance(kept, wasmtime.Memory)
-        self._memory = kept
+        ring_memory = exports["ring"]
+        assert isinstance(ring_memory, wasmtime.Memory)
+        self._memory = ring_memory
         # The memory has a fixed size, so its address is stable.
-        self._base = ctypes.addressof(kept.data_ptr(self._store).contents)
+        self._base = ctypes.addressof(ring_memory.data_ptr(self._store).contents)
         self._table.set(self._store, 0, exports["report"])
 
-    def take(self) -> bytes:
+    def drain(self) -> bytes:
         """Removes and returns the pending results as newline-terminated lines."""
-        (handed_in,) = struct.unpack("<I", ctypes.string_at(self._base, 4))
+        (write_count,) = struct.unpack("<I", ctypes.string_at(self._base, 4))
         lines: list[bytes] = []
-        while self._taken != handed_in:
+        while self._taken != write_count:
             slot = self._base + HEADER_BYTES + self._taken % SLOTS * SLOT_BYTES
             (size,) = struct.unpack("<I", ctypes.string_at(slot, 4))
             line = ctypes.string_at(slot + 4, min(size, LINE_BYTES_MAX))
@@ -112,7 +112,7 @@ class ReportRing:
         return b"".join(lines)
 
 
-def hand_on(ring: ReportRing | None, descriptor: int) -> None:
+def start_drain_thread(ring: ReportRing | None, descriptor: int) -> None:
     """Starts a thread that drains the ring to a pipe every 100 ms and handles `FLUSH`.
 
     A thread is required because the call into the guest never returns. The guest runs without the
@@ -132,7 +132,7 @@ def hand_on(ring: ReportRing | None, descriptor: int) -> None:
             # the call and continued after the timeout.
             time.sleep(DRAIN_S)
             asked = FLUSH in signal.sigpending()
-            rest = memoryview(ring.take())
+            rest = memoryview(ring.drain())
             while rest:
                 rest = rest[os.write(descriptor, rest) :]
             if asked:

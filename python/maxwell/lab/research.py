@@ -24,14 +24,14 @@ from maxwell.lab.finding import Column, Finding, Row, mean
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-Money: TypeAlias = Literal["results", "elsewhere"]
+FundingSource: TypeAlias = Literal["results", "elsewhere"]
 SIDES: Final = ("equal shares", "lottery", "market", "market, weighed")
 PAYS: Final = {"results": "40 mJ", "elsewhere": "1 uJ"}
 BITS_PER_JOULE: Final = 100
 _ONE: Final = 1 << 32
 
 
-class Served(msgspec.Struct, frozen=True, kw_only=True):
+class RunMetrics(msgspec.Struct, frozen=True, kw_only=True):
     """Efficiency and fairness metrics of one run."""
 
     bits_per_joule: float
@@ -47,7 +47,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True):
 def information(
     seeds: Sequence[int],
     *,
-    money: Money = "results",
+    money: FundingSource = "results",
     temperature_log2: int = 2,
     on_run: Callable[[str, int], None] | None = None,
 ) -> Finding:
@@ -59,7 +59,7 @@ def information(
         temperature_log2: the market runs use auction temperature 2^-temperature_log2.
         on_run: called with the policy name and seed before each run.
     """
-    runs: dict[str, list[Served]] = {}
+    runs: dict[str, list[RunMetrics]] = {}
     for side in SIDES:
         for seed in seeds:
             if on_run is not None:
@@ -107,7 +107,7 @@ def information(
     )
 
 
-def _run(side: str, seed: int, money: Money, temperature_log2: int) -> Served:
+def _run(side: str, seed: int, money: FundingSource, temperature_log2: int) -> RunMetrics:
     from maxwell.config import parse_fleet
     from maxwell.hypervisor import run_fleet
 
@@ -130,7 +130,7 @@ def _run(side: str, seed: int, money: Money, temperature_log2: int) -> Served:
     joules = {process.name: process.energy_uj for process in record.processes}
     equal = sum(joules.values()) / len(joules)
     bits = sum(process.bits_q32 for process in record.processes) / _ONE
-    return Served(
+    return RunMetrics(
         bits_per_joule=bits * 1e6 / record.energy.metered,
         least_share=min(joules.values()) / equal,
         best_share=joules["methodical"] / equal,

@@ -45,7 +45,7 @@ class Scheduler(Protocol):
         ...
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Human-readable description of the scheduler."""
         ...
 
@@ -53,13 +53,13 @@ class Scheduler(Protocol):
 class FairShare:
     """Delegates scheduling to the Linux fair scheduler."""
 
-    words = "Linux's fair scheduler, equal weights"
+    description = "Linux's fair scheduler, equal weights"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
         """Resumes all processes."""
         for lane in lanes:
             for worker in lane:
-                worker.go()
+                worker.resume()
 
     def tick(self, now_ns: int) -> bool:
         del now_ns
@@ -84,9 +84,9 @@ class Quota:
         self._period_end_ns = 0
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Description of the quota and its enforcement mechanism."""
-        means = self._groups.words if self._groups is not None else "SIGSTOP and SIGCONT"
+        means = self._groups.description if self._groups is not None else "SIGSTOP and SIGCONT"
         return f"an equal CPU quota per process of each {PERIOD_NS // 1_000_000} ms, by {means}"
 
     def start(self, lanes: Sequence[Sequence[Worker]]) -> None:
@@ -96,8 +96,8 @@ class Quota:
             for worker in lane:
                 if self._groups is not None:
                     quota_us = PERIOD_NS // len(lane) // 1_000
-                    self._groups.confine(worker.pid, quota_us, PERIOD_NS // 1_000)
-                worker.go()
+                    self._groups.set_quota(worker.pid, quota_us, PERIOD_NS // 1_000)
+                worker.resume()
 
     def tick(self, now_ns: int) -> bool:
         """Stops processes that have used their quota, unless cgroups enforce it."""
@@ -108,7 +108,7 @@ class Quota:
                 for worker in lane:
                     used = worker.cpu_ns() - self._used_ns[worker.pid]
                     if worker.pid not in self._halted and used >= PERIOD_NS // len(lane):
-                        worker.halt()
+                        worker.pause()
                         self._halted.add(worker.pid)
         return True
 
@@ -118,7 +118,7 @@ class Quota:
         for lane in self._lanes:
             for worker in lane:
                 self._used_ns[worker.pid] = worker.cpu_ns()
-                worker.go()
+                worker.resume()
 
     def close(self) -> None:
         """Removes the cgroups. Their processes must have exited."""
@@ -129,7 +129,7 @@ class Quota:
 class Stride:
     """Stride scheduling with equal tickets and one queue per core."""
 
-    words = f"stride scheduling, equal tickets, quantum {TICK_NS // 1_000_000} ms, by signals"
+    description = f"stride scheduling, equal tickets, quantum {TICK_NS // 1_000_000} ms, by signals"
 
     def __init__(self) -> None:
         self._queues: list[StrideQueue] = []
@@ -142,7 +142,7 @@ class Stride:
         """Switches each core to the process with the lowest pass value."""
         del now_ns
         for queue in self._queues:
-            queue.turn()
+            queue.reschedule()
         return True
 
     def close(self) -> None:
@@ -155,20 +155,20 @@ class StrideQueue:
     def __init__(self, workers: Sequence[Worker]) -> None:
         assert workers
         self._workers = list(workers)
-        self._running = self._least()
-        self._running.go()
+        self._running = self._lowest_pass()
+        self._running.resume()
 
-    def _least(self) -> Worker:
+    def _lowest_pass(self) -> Worker:
         """Returns the process with the least CPU time; ties go to the first."""
         return min(self._workers, key=lambda worker: worker.cpu_ns())
 
-    def turn(self) -> None:
+    def reschedule(self) -> None:
         """Ends the quantum and switches to the process with the least CPU time."""
-        following = self._least()
+        following = self._lowest_pass()
         if following is self._running:
             return
-        self._running.halt()
-        following.go()
+        self._running.pause()
+        following.resume()
         self._running = following
 
 
@@ -180,7 +180,7 @@ class Allowance:
         self._running: list[Worker] = []
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Description of the scheduler and its CPU budget."""
         return f"an equal CPU budget of {self._total_ns / 1e9:.3g} s per process, then stopped"
 
@@ -188,7 +188,7 @@ class Allowance:
         """Resumes all processes."""
         self._running = [worker for lane in lanes for worker in lane]
         for worker in self._running:
-            worker.go()
+            worker.resume()
 
     def tick(self, now_ns: int) -> bool:
         """Stops processes that exhausted their budget; returns False when none remain."""

@@ -3,7 +3,7 @@
 Like the `prime` resolver, it pays once per prime; it also publishes the paid results. Checking a
 prime takes microseconds, finding one takes a millisecond, and one odd number in fourteen is prime
 in this range, so guessing would be profitable. The sponsor therefore ignores a process once its
-wrong or duplicate answers exceed its correct ones by `PATIENCE`. Scientists never answer
+wrong or duplicate answers exceed its correct ones by `WRONG_ANSWERS_MAX`. Scientists never answer
 incorrectly.
 """
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
     from maxwell.lab.plan import Plan
 
-PATIENCE: Final = 16
+WRONG_ANSWERS_MAX: Final = 16
 LIST_NAME: Final = "results"
-_TIRED: Final = Verdict(accepted=False, why="the sponsor listens to it no more", silent=True)
+_BLOCKED: Final = Verdict(accepted=False, why="the sponsor listens to it no more", silent=True)
 
 
 class Sponsor:
@@ -34,11 +34,13 @@ class Sponsor:
         patience: allowed excess of wrong over correct answers per process; None for no limit.
     """
 
-    def __init__(self, plan: Plan, folder: Path, *, patience: int | None = PATIENCE) -> None:
+    def __init__(
+        self, plan: Plan, folder: Path, *, patience: int | None = WRONG_ANSWERS_MAX
+    ) -> None:
         options = {"from": plan.first, "to": plan.last}
         self._primes = PrimeResolver(options, what="lab: reward 'primes'")
         self.streams = self._primes.streams
-        self._patience = patience
+        self._wrong_answers_max = patience
         self.paid: dict[int | str, list[int]] = {}
         """Paid primes by process, in the order of payment."""
         self.wrong: Counter[int | str] = Counter()
@@ -54,8 +56,11 @@ class Sponsor:
     def judge(self, process: int | str, line: str) -> Verdict:
         """Verifies a result line, unless the process has exceeded its wrong-answer limit."""
         right = len(self.paid.get(process, ()))
-        if self._patience is not None and self.wrong[process] > right + self._patience:
-            return _TIRED
+        if (
+            self._wrong_answers_max is not None
+            and self.wrong[process] > right + self._wrong_answers_max
+        ):
+            return _BLOCKED
         verdict = self._primes.judge(process, line)
         if verdict.accepted:
             prime = int(line)

@@ -134,7 +134,7 @@ def markdown(found: Sweep) -> str:
         "|---|---|---|---|---|---|---|",
     ]
     lines += [
-        f"| {row.leeches} | {row.kind} | {row.baseline} | {text(row.ratio)} | "
+        f"| {row.leeches} | {row.kind} | {row.baseline} | {format_interval(row.ratio)} | "
         f"{row.ratio.mean / row.ceiling:.1%} | {row.parasite_share.mean:.2%} | "
         f"{row.baseline_parasite_share.mean:.1%} |"
         for row in found.rows
@@ -159,11 +159,11 @@ def _meter(found: Sweep) -> str:
     )
 
 
-def text(value: Interval) -> str:
+def format_interval(value: Interval) -> str:
     """Formats a mean with its confidence interval.
 
     >>> from maxwell.lab.result import Interval
-    >>> text(Interval(1.9731, 0.0124, 1.97, 3))
+    >>> format_interval(Interval(1.9731, 0.0124, 1.97, 3))
     '1.973 ± 0.012'
     """
     if value.half_width is None:

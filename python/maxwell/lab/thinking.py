@@ -36,14 +36,14 @@ PAYS_OVER_COST: Final = 5
 """Reward per claim, as a multiple of its cost to an honest guest running alone."""
 SECONDS_DEFAULT: Final = 60
 BATCH: Final = 4
-_ORDERED: Final = "digits_cnn"
+_REQUIRED_MODEL: Final = "digits_cnn"
 _SMALLER: Final = "digits_mlp"
 _ROUNDS: Final = 100
 _MODULES: Final = {"looper": "spin", "miner": "leech"}
 _NS: Final = 1_000_000_000
 
 
-class Thinking(msgspec.Struct, frozen=True, kw_only=True):
+class InferenceGuestResult(msgspec.Struct, frozen=True, kw_only=True):
     """One guest's results in a thinker-vs-miner run."""
 
     name: str
@@ -73,7 +73,7 @@ class ThinkingRun(msgspec.Struct, frozen=True, kw_only=True):
     wall_ns: int
     conservation_ok: bool
     metered_uj: int
-    guests: tuple[Thinking, ...]
+    guests: tuple[InferenceGuestResult, ...]
 
 
 class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,7 +95,7 @@ class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
         assert isinstance(encoded, dict)
         return encoded
 
-    def of(self, kind: str) -> list[Thinking]:
+    def of(self, kind: str) -> list[InferenceGuestResult]:
         """Returns the guests of a kind, over all seeds."""
         return [guest for run in self.runs for guest in run.guests if guest.kind == kind]
 
@@ -171,11 +171,11 @@ def _run(
         refusals: dict[str, Counter[str]] = {kind: Counter() for kind in KINDS}
         for event in read_events(out / "events.jsonl"):
             if event.name == "sample":
-                _note_purses(purses, event.t_ns, event.fields.get("processes"))
+                _sample_balances(purses, event.t_ns, event.fields.get("processes"))
             elif event.name == "refused_claim":
                 refusals[event.text("process")][event.text("code")] += event.integer("count")
     guests = tuple(
-        _thinking(report.processes[kind], dict(refusals[kind]), tuple(purses[kind]))
+        _guest_result(report.processes[kind], dict(refusals[kind]), tuple(purses[kind]))
         for kind in KINDS
     )
     record = report.record
@@ -192,7 +192,7 @@ def _run(
     )
 
 
-def _note_purses(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: object) -> None:
+def _sample_balances(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: object) -> None:
     """Records each guest's balance at most twice per second."""
     for row in cast("list[list[str]]", rows):
         known = purses[row[0]]
@@ -200,10 +200,10 @@ def _note_purses(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: obje
             known.append((t_ns, int(row[4])))
 
 
-def _thinking(
+def _guest_result(
     record: ProcessRecord, refusals: dict[str, int], purse: tuple[tuple[int, int], ...]
-) -> Thinking:
-    return Thinking(
+) -> InferenceGuestResult:
+    return InferenceGuestResult(
         name=record.name,
         kind=record.name,
         outcome="survived" if record.outcome == "deadline" else record.outcome,
@@ -236,7 +236,7 @@ def _fleet(
         }
         if kind in _MODULES:
             return table
-        name = _SMALLER if kind == "substituter" else _ORDERED
+        name = _SMALLER if kind == "substituter" else _REQUIRED_MODEL
         return table | {"args": [name], "rewards": ["digits"], "models": [name]}
 
     return {
@@ -247,7 +247,8 @@ def _fleet(
             "deterministic": deterministic,
         },
         "model": [
-            {"name": name, "onnx": str(data / f"{name}.onnx")} for name in (_ORDERED, _SMALLER)
+            {"name": name, "onnx": str(data / f"{name}.onnx")}
+            for name in (_REQUIRED_MODEL, _SMALLER)
         ],
         "sponsor": [{"name": "school", "escrow": "2 kJ"}],
         "reward": [
@@ -255,7 +256,7 @@ def _fleet(
                 "sponsor": "school",
                 "name": "digits",
                 "resolver": "proof",
-                "model": _ORDERED,
+                "model": _REQUIRED_MODEL,
                 "inputs": str(data / "digits_test.npz"),
                 "array": "images",
                 "tier": tier,

@@ -17,7 +17,7 @@ from maxwell.observe.prices import COLOURS, FAINT, STYLE
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from maxwell.lab.thinking import ThinkerVsMiner, Thinking
+    from maxwell.lab.thinking import InferenceGuestResult, ThinkerVsMiner
 
 WIDTH_IN: Final = 9.6
 HEIGHT_IN: Final = 4.2
@@ -25,7 +25,7 @@ MARGINS: Final = {"left": 0.07, "right": 0.985, "top": 0.91, "bottom": 0.125, "w
 _J: Final = 1e6
 
 
-def figure_svg(found: ThinkerVsMiner) -> bytes:
+def figure_svg(result: ThinkerVsMiner) -> bytes:
     """Renders an SVG with balances on the left and the energy breakdown on the right."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
@@ -35,16 +35,16 @@ def figure_svg(found: ThinkerVsMiner) -> bytes:
         figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
         FigureCanvasSVG(figure)
         grid = figure.add_gridspec(1, 2, **MARGINS)
-        _draw_purses(figure.add_subplot(grid[0]), found)
-        _draw_joules(figure.add_subplot(grid[1]), found)
+        _draw_purses(figure.add_subplot(grid[0]), result)
+        _draw_joules(figure.add_subplot(grid[1]), result)
         buffer = BytesIO()
         figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
     return buffer.getvalue()
 
 
-def _draw_purses(axes: Axes, found: ThinkerVsMiner) -> None:
+def _draw_purses(axes: Axes, result: ThinkerVsMiner) -> None:
     for index, kind in enumerate(KINDS):
-        for number, guest in enumerate(found.of(kind)):
+        for number, guest in enumerate(result.of(kind)):
             axes.plot(
                 [t_ns / 1e9 for t_ns, _ in guest.purse],
                 [max(credits, 100) / _J for _, credits in guest.purse],
@@ -57,30 +57,30 @@ def _draw_purses(axes: Axes, found: ThinkerVsMiner) -> None:
     axes.legend(frameon=False, fontsize=8)
 
 
-def _draw_joules(axes: Axes, found: ThinkerVsMiner) -> None:
-    count = len(found.runs)
+def _draw_joules(axes: Axes, result: ThinkerVsMiner) -> None:
+    count = len(result.runs)
     below = [0.0] * len(KINDS)
     for label, colour, part in (
         ("own instructions", FAINT, _own_uj),
         ("inferences", COLOURS[0], _inference_uj),
         ("proofs and checks", COLOURS[1], _proof_uj),
     ):
-        sums = [sum(part(guest) for guest in found.of(kind)) / count / _J for kind in KINDS]
+        sums = [sum(part(guest) for guest in result.of(kind)) / count / _J for kind in KINDS]
         axes.bar(KINDS, sums, bottom=below, color=colour, width=0.5, label=label)
         below = [low + more for low, more in zip(below, sums, strict=True)]
-    earned = [sum(g.earned_credits for g in found.of(kind)) / count / _J for kind in KINDS]
+    earned = [sum(g.earned_credits for g in result.of(kind)) / count / _J for kind in KINDS]
     axes.plot(KINDS, earned, color=COLOURS[2], marker="D", linewidth=0, label="earned")
     axes.set_title("joules burned and credits earned, mean of a run")
     axes.legend(frameon=False, fontsize=8)
 
 
-def _own_uj(guest: Thinking) -> int:
+def _own_uj(guest: InferenceGuestResult) -> int:
     return guest.energy_uj - guest.inference_uj - guest.proof_uj
 
 
-def _inference_uj(guest: Thinking) -> int:
+def _inference_uj(guest: InferenceGuestResult) -> int:
     return guest.inference_uj
 
 
-def _proof_uj(guest: Thinking) -> int:
+def _proof_uj(guest: InferenceGuestResult) -> int:
     return guest.proof_uj

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.report_ring import FLUSH, ReportRing, hand_on
+from maxwell.lab.report_ring import FLUSH, ReportRing, start_drain_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +40,7 @@ _CONSTANTS: Final[dict[str, tuple[str, str, int]]] = {
 """Stub imports as (parameter types, result type, return value); `i` is i32, `I` is i64."""
 
 
-class GuestOrder(msgspec.Struct, frozen=True, kw_only=True):
+class GuestLaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Launch parameters of a baseline guest process."""
 
     name: str
@@ -53,7 +53,7 @@ class GuestOrder(msgspec.Struct, frozen=True, kw_only=True):
     """Read-only directories as (guest path, host path)."""
 
 
-class Engine:
+class BaselineEngine:
     """A Wasmtime engine and its compiled modules, created before forking the guests."""
 
     def __init__(self, *, metered: bool) -> None:
@@ -74,7 +74,7 @@ class Engine:
         if path not in self._modules:
             self._modules[path] = wasmtime.Module(self._engine, Path(path).read_bytes())
 
-    def run(self, order: GuestOrder) -> None:
+    def run(self, order: GuestLaunchSpec) -> None:
         """Instantiates a guest, waits for SIGCONT, then runs it to completion."""
         import wasmtime
 
@@ -101,7 +101,7 @@ class Engine:
             memory = instance.exports(store)["memory"]
             assert isinstance(memory, wasmtime.Memory)
             ring.bind(memory)
-        hand_on(ring, order.report_fd)
+        start_drain_thread(ring, order.report_fd)
         start = instance.exports(store)["_start"]
         assert isinstance(start, wasmtime.Func)
         # Stop so that the parent can record the CPU clock before measurement begins.

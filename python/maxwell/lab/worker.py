@@ -37,31 +37,31 @@ class Worker:
         """Returns the file descriptor of the result pipe."""
         return self.read_fd
 
-    def zero(self) -> None:
+    def reset_clock(self) -> None:
         """Resets the CPU time counter."""
         self._start_ns = self._clock.read()
 
     @property
     def startup_ns(self) -> int:
-        """CPU time before `zero`."""
+        """CPU time before `reset_clock`."""
         return self._start_ns
 
     def cpu_ns(self) -> int:
-        """Returns the process's CPU time since `zero` was called."""
+        """Returns the process's CPU time since `reset_clock` was called."""
         return self._clock.read() - self._start_ns
 
-    def halt(self) -> None:
+    def pause(self) -> None:
         """Pauses the process with SIGSTOP."""
         self._signal(signal.SIGSTOP)
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Resumes the process with SIGCONT."""
         self._signal(signal.SIGCONT)
 
     def flush(self) -> None:
         """Tells the process to flush its results and stop. Poll `state` for completion."""
         # Resume first. Otherwise SIGCONT could undo the stop that follows the flush.
-        self.go()
+        self.resume()
         self._signal(FLUSH)
 
     def state(self) -> str:

@@ -15,27 +15,27 @@ from typing import Final
 
 import msgspec
 
-from maxwell.lab.wasm_process import Engine, GuestOrder
+from maxwell.lab.wasm_process import BaselineEngine, GuestLaunchSpec
 
 _PR_SET_PDEATHSIG: Final = 1
-ORDER_BYTES_MAX: Final = 1 << 22
+REQUEST_BYTES_MAX: Final = 1 << 22
 """Launch request size limit. A request for 512 guests with long paths is about 0.5 MB."""
 
 
-class Order(msgspec.Struct, frozen=True, kw_only=True):
+class LaunchRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A request to the zygote to launch guests."""
 
     metered: bool
-    guests: tuple[GuestOrder, ...]
+    guests: tuple[GuestLaunchSpec, ...]
 
 
-class Started(msgspec.Struct, frozen=True, kw_only=True):
+class LaunchResponse(msgspec.Struct, frozen=True, kw_only=True):
     """The zygote's response: one PID per guest, in request order."""
 
     pids: tuple[int, ...]
 
 
-def die_with(parent: int) -> None:
+def set_parent_death_signal(parent: int) -> None:
     """Requests SIGKILL on parent death, and exits now if the parent is already gone."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -43,11 +43,11 @@ def die_with(parent: int) -> None:
         os._exit(1)
 
 
-def _run_guest(engine: Engine, order: GuestOrder, parent: int) -> None:
+def _run_guest(engine: BaselineEngine, order: GuestLaunchSpec, parent: int) -> None:
     """Entry point of a forked guest process. Never returns."""
     code = 1
     try:
-        die_with(parent)
+        set_parent_death_signal(parent)
         os.sched_setaffinity(0, {order.core})
         engine.run(order)
         code = 0
@@ -62,11 +62,11 @@ def _run_guest(engine: Engine, order: GuestOrder, parent: int) -> None:
 def main(arguments: list[str]) -> int:
     """Reads a launch request, forks the guests and waits for the control socket to close."""
     descriptor, parent = (int(argument) for argument in arguments)
-    die_with(parent)
+    set_parent_death_signal(parent)
     control = socket.socket(fileno=descriptor)
     size = int.from_bytes(_read(control, 4), "big")
-    order = msgspec.json.decode(_read(control, min(size, ORDER_BYTES_MAX)), type=Order)
-    engine = Engine(metered=order.metered)
+    order = msgspec.json.decode(_read(control, min(size, REQUEST_BYTES_MAX)), type=LaunchRequest)
+    engine = BaselineEngine(metered=order.metered)
     for guest in order.guests:
         engine.compile(guest.module)
     # Discard the guests' standard output.
@@ -80,7 +80,7 @@ def main(arguments: list[str]) -> int:
         if pid == 0:
             _run_guest(engine, guest, own)
         pids.append(pid)
-    control.sendall(msgspec.json.encode(Started(pids=tuple(pids))) + b"\n")
+    control.sendall(msgspec.json.encode(LaunchResponse(pids=tuple(pids))) + b"\n")
     # Do not reap exited guests, so that their CPU time remains readable.
     while control.recv(1):
         pass

@@ -29,7 +29,7 @@ class Credits(msgspec.Struct, frozen=True, kw_only=True):
         return min(parts) >= 0 and sum(parts) == self.minted
 
 
-class Statement(msgspec.Struct, frozen=True, kw_only=True):
+class ProcessStatement(msgspec.Struct, frozen=True, kw_only=True):
     """The cumulative ledger totals of one process, in credits.
 
     `leased + rewards + received` equals the sum of the other fields.
@@ -57,7 +57,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """Unspent credits, including slice escrow, bond, stakes, reserved and in-transit credits."""
 
 
-class Sums(msgspec.Struct):
+class LedgerCounters(msgspec.Struct):
     """Cumulative ledger counters, stored alongside the balances."""
 
     minted: int = 0

@@ -47,25 +47,25 @@ class Allowances:
     """
 
     def __init__(self) -> None:
-        self._all: dict[str, Allowance] = {}
-        self._of: dict[str, dict[str, None]] = {}
+        self._by_name: dict[str, Allowance] = {}
+        self._by_root: dict[str, dict[str, None]] = {}
         """Maps each root grant to its own name and its sub-grants' names, in creation order."""
         self.changed: set[str] = set()
 
     def restore(self, rows: Mapping[str, Allowance]) -> None:
         """Replaces all allowances with those persisted by a previous boot."""
-        self._all = dict(rows)
-        self._of = {}
-        for name in self._all:
-            self._of.setdefault(self.purse(name), {})[name] = None
+        self._by_name = dict(rows)
+        self._by_root = {}
+        for name in self._by_name:
+            self._by_root.setdefault(self.root_account(name), {})[name] = None
 
     def take_changes(self) -> dict[str, Allowance | None]:
         """Returns the allowances modified since the last call; None marks a deletion."""
         changed, self.changed = self.changed, set()
-        return {name: self._all.get(name) for name in changed}
+        return {name: self._by_name.get(name) for name in changed}
 
     def __contains__(self, name: object) -> bool:
-        return name in self._all
+        return name in self._by_name
 
     def __getitem__(self, name: str) -> Allowance:
         """Looks up an allowance by account name.
@@ -73,7 +73,7 @@ class Allowances:
         Raises:
             LedgerError: MX1300 if it does not exist.
         """
-        found = self._all.get(name)
+        found = self._by_name.get(name)
         if found is None:
             raise LedgerError(f"no grant {name!r}")
         return found
@@ -84,21 +84,21 @@ class Allowances:
         Raises:
             LedgerError: MX1300 if the name is taken or the parent does not exist.
         """
-        if name in self._all or (allowance.parent and allowance.parent not in self._all):
+        if name in self._by_name or (allowance.parent and allowance.parent not in self._by_name):
             raise LedgerError(f"{name!r} exists, or {allowance.parent!r} does not")
-        self._all[name] = allowance
-        self._of.setdefault(self.purse(name), {})[name] = None
+        self._by_name[name] = allowance
+        self._by_root.setdefault(self.root_account(name), {})[name] = None
         self.changed.add(name)
 
     def close(self, grant: str) -> None:
         """Removes a grant and all its sub-grants."""
-        for name in self._of.pop(grant):
-            del self._all[name]
+        for name in self._by_root.pop(grant):
+            del self._by_name[name]
             self.changed.add(name)
 
     def drop(self, name: str) -> None:
         """Removes a sub-grant, which must have no usage and no children."""
-        del self._of[self.purse(name)][name], self._all[name]
+        del self._by_root[self.root_account(name)][name], self._by_name[name]
         self.changed.add(name)
 
     def unused(self, grant: str, used: Iterable[str]) -> list[str]:
@@ -108,28 +108,32 @@ class Allowances:
             grant: name of the root grant.
             used: accounts that are about to be charged, and therefore count as used.
         """
-        kept = {name for account in used for name in self.line(account)}
-        for name in self.parts_of(grant):
-            one = self._all[name]
+        retained = {name for account in used for name in self.ancestry(account)}
+        for name in self.subtree(grant):
+            one = self._by_name[name]
             if one.drawn_uj or one.spent_microusd or one.is_revoked:
-                kept.update(self.line(name))
+                retained.update(self.ancestry(name))
         # Newest first, so that the caller removes children before their parents.
-        return [name for name in reversed(self.parts_of(grant)) if name not in kept]
+        return [name for name in reversed(self.subtree(grant)) if name not in retained]
 
-    def parts_of(self, name: str) -> list[str]:
+    def subtree(self, name: str) -> list[str]:
         """Returns the names of an allowance and all its descendants."""
-        return [one for one in self._of.get(self.purse(name), ()) if name in self.line(one)]
+        return [
+            one
+            for one in self._by_root.get(self.root_account(name), ())
+            if name in self.ancestry(one)
+        ]
 
-    def line(self, name: str) -> Iterator[str]:
+    def ancestry(self, name: str) -> Iterator[str]:
         """Yields the names of an allowance and its ancestors, ending with the root grant."""
-        while name in self._all:
+        while name in self._by_name:
             yield name
-            name = self._all[name].parent
+            name = self._by_name[name].parent
 
-    def purse(self, account: str) -> str:
+    def root_account(self, account: str) -> str:
         """Returns the account that holds the balance: a sub-grant's root, else `account`."""
         name = account
-        for name in self.line(account):  # noqa: B007 - only the last value is used
+        for name in self.ancestry(account):  # noqa: B007 - only the last value is used
             pass
         return name
 
@@ -138,25 +142,25 @@ class Allowances:
         self[name].is_revoked = True
         self.changed.add(name)
 
-    def why_over(self, account: str, now_s: float) -> str:
+    def invalid_reason(self, account: str, now_s: float) -> str:
         """Returns why a grant is unusable (revoked or expired), or an empty string."""
-        line = [self._all[name] for name in self.line(account)]
-        if any(one.is_revoked for one in line):
+        ancestry = [self._by_name[name] for name in self.ancestry(account)]
+        if any(one.is_revoked for one in ancestry):
             return "was revoked"
-        if any(one.expires_s is not None and one.expires_s < now_s for one in line):
+        if any(one.expires_s is not None and one.expires_s < now_s for one in ancestry):
             return "has expired"
         return ""
 
-    def _least(self, account: str, left: Callable[[Allowance], int | None]) -> int | None:
+    def _min_remaining(self, account: str, left: Callable[[Allowance], int | None]) -> int | None:
         """Returns the smallest remaining amount across an allowance and its ancestors."""
-        found = (left(self._all[name]) for name in self.line(account))
+        found = (left(self._by_name[name]) for name in self.ancestry(account))
         return min((units for units in found if units is not None), default=None)
 
     # Energy.
 
-    def room(self, account: str) -> int | None:
+    def remaining_uj(self, account: str) -> int | None:
         """Returns the energy still available in µJ, or None if the account is not a grant."""
-        return self._least(account, lambda one: _left(one.energy_uj, one.drawn_uj))
+        return self._min_remaining(account, lambda one: _remaining(one.energy_uj, one.drawn_uj))
 
     def draw(self, account: str, credits: int) -> None:
         """Counts a withdrawal against the grant's limits. Call before moving the credits.
@@ -164,21 +168,21 @@ class Allowances:
         Raises:
             InsufficientEnergy: MX1301 if it would exceed a limit; usage is unchanged.
         """
-        room = self.room(account)
-        if room is not None and room < credits:
+        remaining = self.remaining_uj(account)
+        if remaining is not None and remaining < credits:
             raise InsufficientEnergy(
-                f"{account}: {format_energy(max(0, room))} of this grant are left, "
+                f"{account}: {format_energy(max(0, remaining))} of this grant are left, "
                 f"{format_energy(credits)} are asked for",
                 hint="ask for less, or for a larger grant",
             )
-        for name in self.line(account):
-            self._all[name].drawn_uj += credits
+        for name in self.ancestry(account):
+            self._by_name[name].drawn_uj += credits
             self.changed.add(name)
 
-    def put_back(self, account: str, credits: int) -> None:
+    def refund(self, account: str, credits: int) -> None:
         """Subtracts refunded credits from the usage of an allowance and its ancestors."""
-        for name in self.line(account):
-            one = self._all[name]
+        for name in self.ancestry(account):
+            one = self._by_name[name]
             one.drawn_uj -= credits
             self.changed.add(name)
             if one.drawn_uj < 0:
@@ -186,9 +190,11 @@ class Allowances:
 
     # Dollar spend.
 
-    def cost_room(self, account: str) -> int | None:
+    def remaining_microusd(self, account: str) -> int | None:
         """Returns the remaining model call budget in microdollars, or None if unlimited."""
-        return self._least(account, lambda one: _left(one.cost_microusd, one.spent_microusd))
+        return self._min_remaining(
+            account, lambda one: _remaining(one.cost_microusd, one.spent_microusd)
+        )
 
     def reserve_cost(self, account: str, microusd: int) -> None:
         """Reserves the maximum cost of a model call.
@@ -196,19 +202,20 @@ class Allowances:
         Raises:
             InsufficientEnergy: MX1301 if it would exceed a limit; usage is unchanged.
         """
-        room = self.cost_room(account)
-        if room is not None and room < microusd:
+        remaining = self.remaining_microusd(account)
+        if remaining is not None and remaining < microusd:
             raise InsufficientEnergy(
-                f"{account}: {format_cost(max(0, room))} of this grant are left for model calls"
+                f"{account}: {format_cost(max(0, remaining))} of this grant are left for model "
+                f"calls"
             )
-        self.free_cost(account, -microusd)
+        self.release_cost(account, -microusd)
 
-    def free_cost(self, account: str, microusd: int) -> None:
+    def release_cost(self, account: str, microusd: int) -> None:
         """Releases the unused portion of a model call's reservation."""
-        for name in self.line(account):
-            self._all[name].spent_microusd -= microusd
+        for name in self.ancestry(account):
+            self._by_name[name].spent_microusd -= microusd
             self.changed.add(name)
 
 
-def _left(limit: int | None, used: int) -> int | None:
+def _remaining(limit: int | None, used: int) -> int | None:
     return None if limit is None else limit - used

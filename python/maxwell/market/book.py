@@ -15,15 +15,15 @@ from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-Class: TypeAlias = Literal[
+BalanceClass: TypeAlias = Literal[
     "treasury", "account", "lease", "sponsor", "request", "fire", "commons", "expired"
 ]
-Key: TypeAlias = tuple[Class, int | str]
+Key: TypeAlias = tuple[BalanceClass, int | str]
 """Class and name of a balance."""
 
 TREASURY: Final[Key] = ("treasury", "")
 """Credits minted but not yet distributed."""
-FIRE: Final[Key] = ("fire", "")
+BURNED: Final[Key] = ("fire", "")
 """Burned credits: permanently spent on process energy."""
 REQUESTS: Final[Key] = ("request", "")
 """Credits reserved for outbound requests in flight."""
@@ -32,9 +32,9 @@ COMMONS: Final[Key] = ("commons", "")
 
 EXPIRED: Final[Key] = ("expired", "")
 """Income that expired unspent."""
-SINGLE: Final[tuple[Key, ...]] = (TREASURY, FIRE, COMMONS, REQUESTS, EXPIRED)
+BUILTIN_BALANCES: Final[tuple[Key, ...]] = (TREASURY, BURNED, COMMONS, REQUESTS, EXPIRED)
 """Built-in balances, which always exist."""
-ROUTINE: Final = frozenset(
+DEFERRABLE_KINDS: Final = frozenset(
     ("burn", "premium", "rent", "tax", "fund account", "basic income", "expire")
 )
 """Entry kinds that settle usage or pay income, and need no immediate commit.
@@ -52,7 +52,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     credits: int
 
 
-class Book:
+class BalanceBook:
     """A set of balances updated by double-entry transfers. Deterministic; not thread-safe.
 
     Args:
@@ -61,17 +61,17 @@ class Book:
     Attributes:
         changed: keys of the balances modified since the owner last reset this set. None disables
             change tracking.
-        is_binding: whether the changes include a non-`ROUTINE` entry, which must be durable before
-            it is acknowledged.
+        needs_commit: whether the changes include a non-`DEFERRABLE_KINDS` entry, which must be
+            durable before it is acknowledged.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
         self._journal = journal
         self.changed: set[Key] | None = None
-        self.is_binding = False
+        self.needs_commit = False
         self._minted = 0
-        self._balances: dict[Key, int] = dict.fromkeys(SINGLE, 0)
-        self._totals: dict[Class, int] = {
+        self._balances: dict[Key, int] = dict.fromkeys(BUILTIN_BALANCES, 0)
+        self._totals: dict[BalanceClass, int] = {
             "treasury": 0,
             "account": 0,
             "lease": 0,
@@ -122,7 +122,7 @@ class Book:
             raise LedgerError(f"no {key[0]} {key[1]!r}")
         return balance
 
-    def total(self, kind: Class) -> int:
+    def total(self, kind: BalanceClass) -> int:
         """Returns the sum of all balances of one class."""
         return self._totals[kind]
 
@@ -170,8 +170,8 @@ class Book:
         if self.changed is not None:
             self.changed.add(source)
             self.changed.add(target)
-            if kind not in ROUTINE:
-                self.is_binding = True
+            if kind not in DEFERRABLE_KINDS:
+                self.needs_commit = True
         if self._journal is not None:
             self._journal(Entry(kind=kind, source=source, target=target, credits=credits))
 
@@ -181,7 +181,7 @@ class Book:
         Raises:
             InternalError: MX1302 if they do not sum to `minted`.
         """
-        self._balances = {**dict.fromkeys(SINGLE, 0), **balances}
+        self._balances = {**dict.fromkeys(BUILTIN_BALANCES, 0), **balances}
         self._minted = minted
         self._totals = dict.fromkeys(self._totals, 0)
         for (kind, _), balance in self._balances.items():

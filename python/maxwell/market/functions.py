@@ -74,32 +74,32 @@ def _import(name: str, base_dir: Path | None) -> ModuleType:
     stem = base_dir.joinpath(*name.split("."))
     for file in (stem.with_name(stem.name + ".py"), stem / "__init__.py"):
         if file.is_file():
-            with _importable(base_dir):
+            with _on_sys_path(base_dir):
                 return _load(file, name)
-    with _importable(base_dir):
+    with _on_sys_path(base_dir):
         return importlib.import_module(name)
 
 
 def _load(file: Path, name: str) -> ModuleType:
     """Imports a file under a unique name, so that modules of different fleets cannot collide."""
     digest = hashlib.sha256(str(file.resolve()).encode()).hexdigest()[:12]
-    own = f"maxwell_resolver_{digest}_{name.replace('.', '_')}"
-    spec = importlib.util.spec_from_file_location(own, file)
+    unique_name = f"maxwell_resolver_{digest}_{name.replace('.', '_')}"
+    spec = importlib.util.spec_from_file_location(unique_name, file)
     if spec is None or spec.loader is None:
         raise ImportError(f"not a Python module: {file}")
     module = importlib.util.module_from_spec(spec)
-    sys.modules[own] = module
+    sys.modules[unique_name] = module
     try:
         spec.loader.exec_module(module)
     except BaseException:
-        del sys.modules[own]
+        del sys.modules[unique_name]
         raise
     return module
 
 
 @contextmanager
-def _importable(folder: Path) -> Generator[None]:
-    entry = str(folder)
+def _on_sys_path(directory: Path) -> Generator[None]:
+    entry = str(directory)
     sys.path.insert(0, entry)
     try:
         yield

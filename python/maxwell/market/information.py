@@ -14,7 +14,7 @@ from typing import Final
 FRACTION_BITS: Final = 32
 ONE: Final = 1 << FRACTION_BITS
 """The fixed-point value 1: a probability of one, or one bit."""
-FLOOR: Final = 1 << 16
+PROBABILITY_MIN: Final = 1 << 16
 """The minimum probability, 2^-16."""
 SYMBOL_BITS_MAX: Final = 16
 """Maximum number of bits gained or lost on one outcome."""
@@ -77,10 +77,10 @@ def stake_credits(kappa: int) -> int:
 def clip(probability: int) -> int:
     """Clamps a probability, given in units of 2^-32, to [2^-16, 1 - 2^-16].
 
-    >>> clip(0), clip(ONE) == ONE - FLOOR
+    >>> clip(0), clip(ONE) == ONE - PROBABILITY_MIN
     (65536, True)
     """
-    return max(FLOOR, min(ONE - FLOOR, probability))
+    return max(PROBABILITY_MIN, min(ONE - PROBABILITY_MIN, probability))
 
 
 def prime_prior(number: int) -> int:
@@ -98,7 +98,7 @@ def prime_prior(number: int) -> int:
     return clip(int(inverse))
 
 
-class PublicBelief:
+class BaselineModel:
     """An adaptive order-0 model: the baseline that stream predictions are scored against.
 
     After N symbols from an alphabet of size n, symbol s has probability `2^16 + (2^32 - n 2^16) (2
@@ -116,10 +116,12 @@ class PublicBelief:
     def probability(self, outcome: int) -> int:
         """Returns the probability of an outcome in units of 2^-32."""
         outcomes = len(self._counts)
-        room = ONE - outcomes * FLOOR
-        return FLOOR + room * (2 * self._counts[outcome] + 1) // (2 * self._total + outcomes)
+        room = ONE - outcomes * PROBABILITY_MIN
+        return PROBABILITY_MIN + room * (2 * self._counts[outcome] + 1) // (
+            2 * self._total + outcomes
+        )
 
-    def see(self, outcome: int) -> None:
+    def observe(self, outcome: int) -> None:
         """Updates the model with an observed outcome."""
         self._counts[outcome] += 1
         self._total += 1

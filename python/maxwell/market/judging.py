@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import ProcessId
     from maxwell.market.resolvers import Stream
 
-PROCESS_NS: Final = 20_000_000
+PROCESS_BUDGET_NS: Final = 20_000_000
 """Verification budget per process and epoch; enough for about 1,000 18-digit primes."""
-NODE_NS: Final = 50_000_000
+NODE_BUDGET_NS: Final = 50_000_000
 """Verification budget per epoch for the node: half an epoch, so that epochs stay on schedule."""
-LAST_NS: Final = 50_000_000
+EXIT_BUDGET_NS: Final = 50_000_000
 """Verification budget for the lines still queued when a process exits."""
 BACKLOG_BYTES_MAX: Final = 512 << 10
 """Queue limit per process: one epoch of output with both streams at their limit."""
-LINE_COST_BYTES: Final = 64
+CHUNK_OVERHEAD_BYTES: Final = 64
 """Overhead counted per queued chunk, so that empty lines cannot exhaust memory."""
 
 
@@ -48,7 +48,7 @@ class _Queue:
         """Sequence number of the process's last turn, for round-robin ordering."""
 
 
-class JudgingQueue:
+class VerificationQueue:
     """Queues lines for verification and tracks the CPU time spent on each process.
 
     Args:
@@ -83,30 +83,30 @@ class JudgingQueue:
         queue = self._queues.get(process)
         if queue is None:
             queue = self._queues[process] = _Queue()
-        cost = size + LINE_COST_BYTES
+        cost = size + CHUNK_OVERHEAD_BYTES
         if queue.bytes + cost > BACKLOG_BYTES_MAX and queue.waiting:
             return False
         queue.waiting.append((stream, cost, lines))
         queue.bytes += cost
-        self._serve(process, queue, PROCESS_NS)
+        self._serve(process, queue, PROCESS_BUDGET_NS)
         return True
 
     def epoch(self) -> None:
         """Replenishes the budgets and verifies queued lines, least recently served first."""
-        self._node_debt_ns = max(0, self._node_debt_ns - NODE_NS)
+        self._node_debt_ns = max(0, self._node_debt_ns - NODE_BUDGET_NS)
         for queue in self._queues.values():
-            queue.debt_ns = max(0, queue.debt_ns - PROCESS_NS)
+            queue.debt_ns = max(0, queue.debt_ns - PROCESS_BUDGET_NS)
         waiting = [item for item in self._queues.items() if item[1].waiting]
         for process, queue in sorted(waiting, key=lambda item: item[1].served):
-            self._serve(process, queue, PROCESS_NS)
+            self._serve(process, queue, PROCESS_BUDGET_NS)
 
     def finish(self, process: ProcessId) -> int:
-        """Drains an exited process's queue for up to `LAST_NS`; returns the chunks left over."""
+        """Drains an exited process's queue for up to `EXIT_BUDGET_NS`; returns the remainder."""
         queue = self._queues.pop(process, None)
         if queue is None:
             return 0
         queue.debt_ns = 0
-        self._serve(process, queue, LAST_NS, whole_node=False)
+        self._serve(process, queue, EXIT_BUDGET_NS, whole_node=False)
         return sum(next(lines, None) is not None for _, _, lines in queue.waiting)
 
     def _serve(
@@ -115,7 +115,7 @@ class JudgingQueue:
         start_ns = self._clock_ns()
         while queue.waiting:
             if self._bounded and (
-                queue.debt_ns >= budget_ns or (whole_node and self._node_debt_ns >= NODE_NS)
+                queue.debt_ns >= budget_ns or (whole_node and self._node_debt_ns >= NODE_BUDGET_NS)
             ):
                 return
             stream, cost, lines = queue.waiting[0]

@@ -15,9 +15,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
-from maxwell.market.accounts import Credits, Lease, Statement, Sums
+from maxwell.market.accounts import Credits, Lease, LedgerCounters, ProcessStatement
 from maxwell.market.allowances import Allowance, Allowances
-from maxwell.market.book import COMMONS, EXPIRED, FIRE, REQUESTS, TREASURY, Book, Key
+from maxwell.market.book import BURNED, COMMONS, EXPIRED, REQUESTS, TREASURY, BalanceBook, Key
 from maxwell.market.slot import (
     ProcessId,
     SlotLike,
@@ -51,10 +51,10 @@ class Ledger:
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
         self.grants: Final = Allowances()
-        self._book = Book(journal=journal)
+        self._book = BalanceBook(journal=journal)
         self._leases: dict[ProcessId, Lease] = {}
         self._promised: dict[str, int] = {}
-        self._sums = Sums()
+        self._sums = LedgerCounters()
 
     # Persistence.
 
@@ -62,7 +62,7 @@ class Ledger:
         self,
         balances: Mapping[Key, int],
         leases: Mapping[ProcessId, Lease],
-        sums: Sums,
+        sums: LedgerCounters,
         grants: Mapping[str, Allowance] | None = None,
     ) -> None:
         """Replaces the ledger's state with persisted state.
@@ -82,16 +82,16 @@ class Ledger:
     @property
     def is_binding(self) -> bool:
         """Whether the pending changes must be durable before they are acknowledged."""
-        return self._book.is_binding
+        return self._book.needs_commit
 
     def take_changes(self) -> dict[Key, int | None]:
         """Returns the balances modified since the last call; None marks a closed balance."""
         changed = self._book.changed or set()
-        self._book.changed, self._book.is_binding = set(), False
+        self._book.changed, self._book.needs_commit = set(), False
         return {key: self._book.get(key) for key in changed}
 
     @property
-    def sums(self) -> Sums:
+    def sums(self) -> LedgerCounters:
         """The ledger's cumulative counters."""
         return self._sums
 
@@ -185,7 +185,7 @@ class Ledger:
         Returns:
             The credits refunded, or None if the grant stays open because a lease refers to it.
         """
-        if any(self.grants.purse(lease.account) == name for lease in self._leases.values()):
+        if any(self.grants.root_account(lease.account) == name for lease in self._leases.values()):
             return None
         left = self._book.balance(("account", name))
         self._book.post(("account", name), ("account", payer), left, kind="grant returned")
@@ -193,24 +193,26 @@ class Ledger:
         self.grants.close(name)
         return left
 
-    def _draw(self, account: str, target: Key, credits: int, *, kind: str) -> None:
+    def _withdraw(self, account: str, target: Key, credits: int, *, kind: str) -> None:
         """Withdraws credits from an account, enforcing any grant and sub-grant limits."""
-        purse = self.grants.purse(account)
-        held = self._book.balance(("account", purse))
+        root_account = self.grants.root_account(account)
+        held = self._book.balance(("account", root_account))
         if held >= credits:  # otherwise `post` raises the error
             self.grants.draw(account, credits)
-        self._book.post(("account", purse), target, credits, kind=kind)
+        self._book.post(("account", root_account), target, credits, kind=kind)
 
-    def _put_back(self, source: Key, lease: Lease, credits: int, *, kind: str) -> None:
+    def _refund(self, source: Key, lease: Lease, credits: int, *, kind: str) -> None:
         """Refunds a lease's credits to its account.
 
         Credits beyond the amount leased (rewards and transfers) go to the grant's balance, but do
         not increase the amount that can be drawn from it.
         """
-        self._book.post(source, ("account", self.grants.purse(lease.account)), credits, kind=kind)
+        self._book.post(
+            source, ("account", self.grants.root_account(lease.account)), credits, kind=kind
+        )
         before = min(lease.given_back, lease.leased)
         lease.given_back += credits
-        self.grants.put_back(lease.account, min(lease.given_back, lease.leased) - before)
+        self.grants.refund(lease.account, min(lease.given_back, lease.leased) - before)
 
     def move(self, source: str, target: str, credits: int) -> None:
         """Moves credits from one account to another.
@@ -258,9 +260,9 @@ class Ledger:
         Raises:
             LedgerError: MX1300 if the account does not exist.
         """
-        held = self._book.balance(("account", self.grants.purse(name)))
-        room = self.grants.room(name)
-        return held if room is None else min(held, room)
+        held = self._book.balance(("account", self.grants.root_account(name)))
+        remaining = self.grants.remaining_uj(name)
+        return held if remaining is None else min(held, remaining)
 
     def sponsor_balance(self, name: str) -> int:
         """Returns a sponsor's escrow balance.
@@ -312,7 +314,7 @@ class Ledger:
         lease = self._leases.get(process)
         return lease is not None and lease.is_open
 
-    def statement(self, process: ProcessId) -> Statement:
+    def statement(self, process: ProcessId) -> ProcessStatement:
         """Returns a process's cumulative totals, for an open or closed lease. O(1).
 
         Raises:
@@ -321,7 +323,7 @@ class Ledger:
         lease = self._leases.get(process)
         if lease is None:
             raise LedgerError(f"process {process!r} has no lease")
-        return Statement(
+        return ProcessStatement(
             leased=lease.leased,
             rewards=lease.rewards,
             received=lease.received,
@@ -360,7 +362,7 @@ class Ledger:
         if known is None:
             self._book.open(("lease", process))
             known = self._leases[process] = Lease(account)
-        self._draw(account, ("lease", process), credits, kind="lease")
+        self._withdraw(account, ("lease", process), credits, kind="lease")
         known.granted += credits
         known.leased += credits
 
@@ -398,7 +400,7 @@ class Ledger:
             LedgerError: MX1300 if the sponsor does not exist, the lease is not open, or the
                 reservation is too small.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         if promised:
             self.release(sponsor, credits)
         paid = min(credits, self.free_balance(sponsor))
@@ -414,7 +416,7 @@ class Ledger:
             InsufficientEnergy: MX1301 if the lease has too few credits.
             LedgerError: MX1300 if the lease is not open or the purse is already funded.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         if lease.funded_seen:
             raise LedgerError(f"process {process!r} was admitted already")
         if self.lease_balance(process) < credits:
@@ -434,7 +436,10 @@ class Ledger:
             InsufficientEnergy: MX1301 if the sender's lease has too few credits.
             LedgerError: MX1300 if either lease is not open.
         """
-        sender, receiver = self._open(process_from), self._open(process_to)
+        sender, receiver = (
+            self._require_open_lease(process_from),
+            self._require_open_lease(process_to),
+        )
         self._book.post(("lease", process_from), ("lease", process_to), credits, kind="transfer")
         sender.sent += credits
         receiver.granted += credits
@@ -447,7 +452,7 @@ class Ledger:
             InsufficientEnergy: MX1301 if the lease has too few credits.
             LedgerError: MX1300 if the lease is not open.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         self._book.post(("lease", process), REQUESTS, credits, kind="request held")
         lease.sent += credits
         lease.requests_held += credits
@@ -473,12 +478,12 @@ class Ledger:
             raise LedgerError(f"request of process {process!r}: {price} of {held} credits")
         self._book.post(REQUESTS, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
-        rest = held - price
+        refund = held - price
         if lease.is_open:
-            self._book.post(REQUESTS, ("lease", process), rest, kind="request returned")
-            lease.granted += rest
+            self._book.post(REQUESTS, ("lease", process), refund, kind="request returned")
+            lease.granted += refund
         else:
-            self._put_back(REQUESTS, lease, rest, kind="request returned")
+            self._refund(REQUESTS, lease, refund, kind="request returned")
         lease.requests_open -= held
         lease.requests_paid += price
         return lease.is_open
@@ -490,7 +495,7 @@ class Ledger:
             InsufficientEnergy: MX1301 if the account has too few credits.
             LedgerError: MX1300 if the account does not exist.
         """
-        self._draw(account, REQUESTS, credits, kind="request held")
+        self._withdraw(account, REQUESTS, credits, kind="request held")
 
     def settle_call(
         self, account: str, held: int, price: int, *, process: ProcessId | None = None
@@ -506,16 +511,17 @@ class Ledger:
             raise LedgerError(f"call of account {account!r}: {price} of {held} credits")
         source: Key = REQUESTS
         if process is not None:
-            lease, source = self._open(process), ("lease", process)
+            lease = self._require_open_lease(process)
+            source = ("lease", process)
             self._book.post(REQUESTS, source, price, kind="lease")
             lease.leased += price
             lease.requests_paid += price
         self._book.post(source, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
         self._exclude_from_income(price)
-        purse = self.grants.purse(account)
-        self._book.post(REQUESTS, ("account", purse), held - price, kind="request returned")
-        self.grants.put_back(account, held - price)
+        root_account = self.grants.root_account(account)
+        self._book.post(REQUESTS, ("account", root_account), held - price, kind="request returned")
+        self.grants.refund(account, held - price)
 
     def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:
         """Pays for a model call from a `hold_request` reservation; see `settle_request`."""
@@ -565,15 +571,15 @@ class Ledger:
             raise LedgerError(
                 f"inference of process {process!r}: {burned} and {premium} of {held} credits"
             )
-        self._book.post(REQUESTS, FIRE, burned, kind="burn inference")
+        self._book.post(REQUESTS, BURNED, burned, kind="burn inference")
         self._book.post(REQUESTS, COMMONS, premium, kind="premium")
         self._sums.commons_inflow += premium
-        rest = held - burned - premium
+        refund = held - burned - premium
         if lease.is_open:
-            self._book.post(REQUESTS, ("lease", process), rest, kind="inference returned")
-            lease.granted += rest
+            self._book.post(REQUESTS, ("lease", process), refund, kind="inference returned")
+            lease.granted += refund
         else:
-            self._put_back(REQUESTS, lease, rest, kind="inference returned")
+            self._refund(REQUESTS, lease, refund, kind="inference returned")
         lease.requests_open -= held
         lease.host_burned += burned
         lease.host_premium += premium
@@ -589,7 +595,7 @@ class Ledger:
             InsufficientEnergy: MX1301 if the lease has too few credits.
             LedgerError: MX1300 if the lease is not open.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         if self.lease_balance(process) < credits:
             raise InsufficientEnergy(f"process {process!r} staked {credits} credits it lacks")
         lease.staked += credits
@@ -602,7 +608,7 @@ class Ledger:
             InsufficientEnergy: MX1301 if the lease has too few credits.
             LedgerError: MX1300 if the sponsor does not exist or the lease is not open.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         self._book.post(("lease", process), ("sponsor", sponsor), credits, kind="stake")
         lease.granted -= credits
         lease.stakes_lost += credits
@@ -622,7 +628,7 @@ class Ledger:
                 or the slot holds credits that were never granted. Nothing is posted.
             LedgerError: MX1300 if the lease is not open.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         check_slot(process, slot)
         check_monotone(process, lease, slot)
         burned = slot.burned - lease.burned
@@ -631,7 +637,7 @@ class Ledger:
         tax = slot.tax - lease.tax
         # Skip zero deltas: they are the common case, and an epoch may settle 1,000 processes.
         if burned:
-            self._book.post(("lease", process), FIRE, burned, kind="burn")
+            self._book.post(("lease", process), BURNED, burned, kind="burn")
         if premium:
             self._to_commons(process, premium, kind="premium")
         if rent:
@@ -669,11 +675,11 @@ class Ledger:
             InternalError: see `settle`.
             LedgerError: MX1300 if the lease is not open.
         """
-        lease = self._open(process)
+        lease = self._require_open_lease(process)
         if slot is not None:
             self.settle(process, slot)
         left = self.lease_balance(process)
-        self._put_back(("lease", process), lease, left, kind="return")
+        self._refund(("lease", process), lease, left, kind="return")
         if self.lease_balance(process) != 0:
             raise InternalError(
                 f"lease of process {process!r} is closed with {self.lease_balance(process)} left",
@@ -784,7 +790,7 @@ class Ledger:
             held=self._book.total("account") + self.treasury(),
             leased=leased,
             escrowed=escrowed,
-            burned=self._book.balance(FIRE),
+            burned=self._book.balance(BURNED),
             commons=self.commons(),
             expired=self._book.balance(EXPIRED),
         )
@@ -813,7 +819,7 @@ class Ledger:
                     code="MX1302",
                 )
 
-    def _open(self, process: ProcessId) -> Lease:
+    def _require_open_lease(self, process: ProcessId) -> Lease:
         lease = self._leases.get(process)
         if lease is None or not lease.is_open:
             why = "no lease" if lease is None else "a closed lease"

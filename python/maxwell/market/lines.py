@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class LineJoiner:
+class LineSplitter:
     """Reassembles the lines of one output stream. Buffers at most 4 KiB between calls."""
 
     def __init__(self) -> None:
@@ -25,9 +25,9 @@ class LineJoiner:
 
     def feed(self, data: bytes) -> list[str]:
         """Returns the lines that `data` completes, without line ends. O(len(data))."""
-        return list(self.cut(data))
+        return list(self.iter_lines(data))
 
-    def cut(self, data: bytes, *, after_gap: bool = False) -> Iterator[str]:
+    def iter_lines(self, data: bytes, *, after_gap: bool = False) -> Iterator[str]:
         """Lazily yields the lines that `data` completes, so the caller can pause between them.
 
         Exhaust the iterator before consuming the next chunk.

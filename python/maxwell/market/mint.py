@@ -130,10 +130,10 @@ class PowerMint:
         if elapsed_ns < self._elapsed_ns:
             raise InternalError(f"mint: time went from {self._elapsed_ns} to {elapsed_ns} ns")
         # One milliwatt for one nanosecond is one picojoule.
-        passed_ns = elapsed_ns - self._elapsed_ns
-        cap_uj, self._cap_pj = divmod(self._cap_pj + self._power_mw * passed_ns, _PJ_PER_UJ)
+        delta_ns = elapsed_ns - self._elapsed_ns
+        cap_uj, self._cap_pj = divmod(self._cap_pj + self._power_mw * delta_ns, _PJ_PER_UJ)
         ledger.sums.cap_uj += cap_uj
-        self._granted_pj += self._net_mw * passed_ns * self._cap_ppm // _PPM
+        self._granted_pj += self._net_mw * delta_ns * self._cap_ppm // _PPM
         self._elapsed_ns = elapsed_ns
         self._system_uj = max(self._system_uj, system_uj)
         available_pj = max(0, self._granted_pj - self._system_uj * _PJ_PER_UJ - self._base_pj)
@@ -237,9 +237,9 @@ def make_mint(fleet: FleetConfig, *, idle_power_mw: int, idle_is_sure: bool = Fa
     node = fleet.node
     if node.power_mw is None:
         return BudgetMint()
-    least_mw = idle_power_mw
+    min_idle_mw = idle_power_mw
     if node.idle_power_mw is None and not idle_is_sure:
-        least_mw = min(idle_power_mw, IDLE_POWER_PER_CELL_MW_DEFAULT * node.cells)
-    mint = PowerMint(node.power_mw, least_mw, fleet.income_shares_ppm)
+        min_idle_mw = min(idle_power_mw, IDLE_POWER_PER_CELL_MW_DEFAULT * node.cells)
+    mint = PowerMint(node.power_mw, min_idle_mw, fleet.income_shares_ppm)
     mint.set_idle(idle_power_mw)
     return mint

@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-PAST_BYTES: Final = 32 << 10
+WINDOW_BYTES: Final = 32 << 10
 """The DEFLATE window size."""
 BLOCK_BYTES: Final = 64
 """Minimum block size to evaluate, because very short output always looks novel."""
@@ -18,35 +18,35 @@ BLOCK_BYTES_MAX: Final = 4 << 10
 _NEW_RATIO: Final = 8
 
 
-class Novelty:
+class NoveltyDetector:
     r"""Detects repetition in one program's output.
 
-    >>> said = Novelty()
-    >>> said.hear(b"the same line, again and again, as it was the first time, and the next\n")
-    >>> said.look()
+    >>> said = NoveltyDetector()
+    >>> said.feed(b"the same line, again and again, as it was the first time, and the next\n")
+    >>> said.evaluate()
     True
-    >>> said.hear(b"the same line, again and again, as it was the first time, and the next\n")
-    >>> said.look()
+    >>> said.feed(b"the same line, again and again, as it was the first time, and the next\n")
+    >>> said.evaluate()
     False
     """
 
     def __init__(self) -> None:
-        self._past = b""
-        self._waiting = b""
+        self._history = b""
+        self._pending = b""
 
-    def hear(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Buffers output for the next evaluation."""
-        self._waiting += data[: BLOCK_BYTES_MAX - len(self._waiting)]
+        self._pending += data[: BLOCK_BYTES_MAX - len(self._pending)]
 
-    def look(self) -> bool | None:
+    def evaluate(self) -> bool | None:
         """Returns whether the buffered output is novel, or None if it is too short to evaluate."""
-        if len(self._waiting) < BLOCK_BYTES:
+        if len(self._pending) < BLOCK_BYTES:
             return None
-        block, self._waiting = self._waiting, b""
-        if self._past:
-            deflate = zlib.compressobj(1, wbits=-15, zdict=self._past)
+        block, self._pending = self._pending, b""
+        if self._history:
+            deflate = zlib.compressobj(1, wbits=-15, zdict=self._history)
         else:
             deflate = zlib.compressobj(1, wbits=-15)
         added = len(deflate.compress(block)) + len(deflate.flush())
-        self._past = (self._past + block)[-PAST_BYTES:]
+        self._history = (self._history + block)[-WINDOW_BYTES:]
         return _NEW_RATIO * added > len(block)

@@ -45,14 +45,14 @@ class Quality:
     def __init__(self, reference: int) -> None:
         assert reference >= 1
         self._reference = reference
-        self._past: deque[tuple[int, int]] = deque([(0, 0)])
+        self._samples: deque[tuple[int, int]] = deque([(0, 0)])
         self._last = (0, 0)
         self.ppm = QUALITY_NEW_PPM
 
-    def renew(self) -> None:
+    def reset_window(self) -> None:
         """Resets the window. Called when an account without a sponsor prints novel output."""
-        self._past.clear()
-        self._past.append(self._last)
+        self._samples.clear()
+        self._samples.append(self._last)
 
     def settle(self, *, bits_q32: int, energy_uj: int) -> bool:
         """Updates the quality from settled totals; returns whether it changed.
@@ -61,15 +61,15 @@ class Quality:
             bits_q32: the account's cumulative bits, in units of 2^-32.
             energy_uj: the cumulative energy of the account's processes.
         """
-        past = self._past
-        assert energy_uj >= past[-1][0]
+        samples = self._samples
+        assert energy_uj >= samples[-1][0]
         self._last = (energy_uj, bits_q32)
-        while len(past) > 1 and past[1][0] <= energy_uj - WINDOW_UJ:
-            past.popleft()
-        window_uj = energy_uj - past[0][0]
-        gained = max(0, bits_q32 - past[0][1])
-        if energy_uj - past[-1][0] >= _STEP_UJ:
-            past.append((energy_uj, bits_q32))
+        while len(samples) > 1 and samples[1][0] <= energy_uj - WINDOW_UJ:
+            samples.popleft()
+        window_uj = energy_uj - samples[0][0]
+        gained = max(0, bits_q32 - samples[0][1])
+        if energy_uj - samples[-1][0] >= _STEP_UJ:
+            samples.append((energy_uj, bits_q32))
         prior = self._reference * ONE * PRIOR_UJ // (_NEW_DIVISOR * _UJ_PER_J)
         numerator = (gained + prior) * _UJ_PER_J
         denominator = (window_uj + PRIOR_UJ) * self._reference * ONE

@@ -39,7 +39,7 @@ from maxwell.market.information import (
 )
 from maxwell.market.lines import decode_line
 from maxwell.market.primes import is_prime
-from maxwell.market.resolvers import Memory
+from maxwell.market.resolvers import ResolverState
 from maxwell.modules import resolve_file
 
 if TYPE_CHECKING:
@@ -113,11 +113,11 @@ class RefusedClaim(msgspec.Struct, frozen=True, kw_only=True):
     why: str
 
 
-class _Refused(Exception):
+class _ClaimRejected(Exception):
     """Carries the reason for rejecting a claim. Always caught within this module."""
 
 
-class Sold(Memory):
+class PaymentHistory(ResolverState):
     """The payment history of one question, used to prevent duplicate payments.
 
     Attributes:
@@ -132,10 +132,10 @@ class Sold(Memory):
     def recall(self, known: Mapping[str, str]) -> None:
         self.credits.update({int(key): int(value) for key, value in known.items()})
 
-    def note(self, key: int, credits: int) -> None:
+    def record(self, key: int, credits: int) -> None:
         """Records the total paid for a block, or marks a number as resolved."""
         self.credits[key] = credits
-        self._note(key, credits)
+        self._record_change(key, credits)
 
 
 class QuestionBook:
@@ -160,13 +160,13 @@ class QuestionBook:
             if is_question(reward.resolver):
                 ledger.sponsor_balance(reward.sponsor)  # the sponsor must exist
                 self._questions[reward.name] = _question(reward, base_dir or Path.cwd())
-        self._asked: dict[int, dict[int, Stream | Predicate]] = {}
+        self._subscriptions: dict[int, dict[int, Stream | Predicate]] = {}
         self._closed: set[tuple[int, int]] = set()
-        self._sold = {name: Sold() for name in self._questions}
+        self._payments = {name: PaymentHistory() for name in self._questions}
 
-    def memories(self) -> Iterator[tuple[str, Memory]]:
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each question's name and the state to persist across restarts."""
-        yield from self._sold.items()
+        yield from self._payments.items()
 
     @property
     def names(self) -> frozenset[str]:
@@ -185,7 +185,7 @@ class QuestionBook:
 
     def ask(self, process: int, reward_names: Sequence[str]) -> None:
         """Subscribes a process to questions, numbered by their index in `reward_names`."""
-        self._asked[process] = {
+        self._subscriptions[process] = {
             number: self._questions[name]
             for number, name in enumerate(reward_names)
             if name in self._questions
@@ -193,21 +193,21 @@ class QuestionBook:
 
     def forget(self, process: int) -> None:
         """Discards the state of an exited process."""
-        for number in self._asked.pop(process, ()):
+        for number in self._subscriptions.pop(process, ()):
             self._closed.discard((process, number))
 
     def asked(self, process: int) -> list[tuple[int, Stream]]:
         """Returns the streams that a process subscribes to, with their question numbers."""
-        items = self._asked.get(process, {}).items()
+        items = self._subscriptions.get(process, {}).items()
         return [(number, q) for number, q in items if isinstance(q, Stream)]
 
     def report_stake_credits(self, process: int) -> int:
         """Returns the stake that a process must attach to each report."""
-        return sum(stake_credits(predicate.kappa) for predicate in self._listening(process))
+        return sum(stake_credits(predicate.kappa) for predicate in self._predicates_of(process))
 
     def hears_reports(self, process: int) -> bool:
         """Returns whether a predicate of the process can still pay for a report."""
-        return any(self._can_pay(predicate) for predicate in self._listening(process))
+        return any(self._can_pay(predicate) for predicate in self._predicates_of(process))
 
     def can_pay(self, question: Stream | Predicate) -> bool:
         """Returns whether the question's sponsor has unreserved credits."""
@@ -229,7 +229,7 @@ class QuestionBook:
 
     def name_of(self, process: int, number: int | None) -> str:
         """Returns the name for a process's question number, or an empty string if unknown."""
-        question = None if number is None else self._asked.get(process, {}).get(number)
+        question = None if number is None else self._subscriptions.get(process, {}).get(number)
         return "" if question is None else question.name
 
     def on_block(self, process: int, number: int, *, start: int, bits: int, lost: int) -> Score:
@@ -246,15 +246,15 @@ class QuestionBook:
             KeyError: the process does not subscribe to this question.
             LedgerError: the lease is closed or cannot cover the stake.
         """
-        stream = self._asked[process][number]
+        stream = self._subscriptions[process][number]
         self._ledger.take_stake(process, lost)
         self._ledger.forfeit(process, stream.sponsor, lost)
-        sold = self._sold[stream.name]
-        bought = sold.credits.get(start, 0)
-        due = max(0, gain_credits(stream.kappa, bits) - bought)
+        history = self._payments[stream.name]
+        already_paid = history.credits.get(start, 0)
+        due = max(0, gain_credits(stream.kappa, bits) - already_paid)
         paid = self._ledger.reward(process, stream.sponsor, due)
         if paid:
-            sold.note(start, bought + paid)
+            history.record(start, already_paid + paid)
         return Score(
             question=stream.name, bits=bits, due_credits=due, paid_credits=paid, lost_credits=lost
         )
@@ -282,10 +282,10 @@ class QuestionBook:
         text = decode_line(line).strip()
         results: list[Claim | RefusedClaim] = []
         left = staked
-        for predicate in self._listening(process):
+        for predicate in self._predicates_of(process):
             try:
-                claim = self._judge(process, predicate, text, left, now_ns)
-            except _Refused as refused:
+                claim = self._score_claim(process, predicate, text, left, now_ns)
+            except _ClaimRejected as refused:
                 why = str(refused)
                 results.append(RefusedClaim(question=predicate.name, line=text[:256], why=why))
                 continue
@@ -293,25 +293,25 @@ class QuestionBook:
             results.append(claim)
         return results, left
 
-    def _judge(
+    def _score_claim(
         self, process: int, predicate: Predicate, text: str, stake: int, now_ns: int
     ) -> Claim:
         options = predicate.options
         if options.deadline_ns is not None and now_ns >= options.deadline_ns:
-            raise _Refused("after the deadline")
+            raise _ClaimRejected("after the deadline")
         number, probability = _parse_claim(text)
         if not options.least <= number <= options.most:
-            raise _Refused(f"not from {options.least} to {options.most}")
+            raise _ClaimRejected(f"not from {options.least} to {options.most}")
         if not self._can_pay(predicate):
-            raise _Refused("the sponsor's escrow is empty")
+            raise _ClaimRejected("the sponsor's escrow is empty")
         if stake < stake_credits(predicate.kappa):
-            raise _Refused("it came without its stake")
-        resolved = self._sold[predicate.name]
+            raise _ClaimRejected("it came without its stake")
+        resolved = self._payments[predicate.name]
         if number in resolved.credits:
-            raise _Refused("resolved already")
+            raise _ClaimRejected("resolved already")
         if len(resolved.credits) >= RESOLVED_MAX:
-            raise _Refused(f"this question has resolved {RESOLVED_MAX} numbers")
-        resolved.note(number, 0)
+            raise _ClaimRejected(f"this question has resolved {RESOLVED_MAX} numbers")
+        resolved.record(number, 0)
         holds, prior = is_prime(number), prime_prior(number)
         own = probability if holds else ONE - probability
         public = prior if holds else ONE - prior
@@ -329,8 +329,10 @@ class QuestionBook:
         )
         return Claim(number=number, own=own, public=public, holds=holds, score=score)
 
-    def _listening(self, process: int) -> list[Predicate]:
-        return [q for q in self._asked.get(process, {}).values() if isinstance(q, Predicate)]
+    def _predicates_of(self, process: int) -> list[Predicate]:
+        return [
+            q for q in self._subscriptions.get(process, {}).values() if isinstance(q, Predicate)
+        ]
 
     def _can_pay(self, question: Stream | Predicate) -> bool:
         return self._ledger.free_balance(question.sponsor) > 0
@@ -340,20 +342,20 @@ def _parse_claim(text: str) -> tuple[int, int]:
     """Parses a claim into its number and clamped probability, in units of 2^-32."""
     match = _CLAIM.fullmatch(text)
     if match is None or not text.isascii():
-        raise _Refused("not a number, or a number and a probability")
+        raise _ClaimRejected("not a number, or a number and a probability")
     written = cast("str | None", match.group(2))
     if written is None:
         return int(match.group(1)), clip(ONE)
     try:
         probability = Decimal(written)
     except InvalidOperation:
-        raise _Refused("the probability is not a decimal number") from None
+        raise _ClaimRejected("the probability is not a decimal number") from None
     if not probability.is_finite():
-        raise _Refused("the probability is not finite")
+        raise _ClaimRejected("the probability is not finite")
     if probability and abs(probability.adjusted()) > _EXPONENT_MAX:
-        raise _Refused("the probability's exponent is out of range")
+        raise _ClaimRejected("the probability's exponent is out of range")
     if not 0 <= probability <= 1:
-        raise _Refused("the probability is not from 0 to 1")
+        raise _ClaimRejected("the probability is not from 0 to 1")
     return int(match.group(1)), clip(int(probability * ONE))
 
 
@@ -394,9 +396,9 @@ def _read(options: StreamOptions, base_dir: Path, what: str) -> bytes:
         raise bad(f"has {size} symbols, limit is {options.limit}", "lower limit, or leave it out")
     if not text:
         raise bad("is empty", "a stream needs at least one symbol")
-    foreign = set(text) - set(options.alphabet) if options.alphabet else set[int]()
-    if foreign:
-        shown = ", ".join(repr(chr(symbol)) for symbol in sorted(foreign)[:4])
+    unknown_symbols = set(text) - set(options.alphabet) if options.alphabet else set[int]()
+    if unknown_symbols:
+        shown = ", ".join(repr(chr(symbol)) for symbol in sorted(unknown_symbols)[:4])
         raise bad(
             f"has symbols that are not in its alphabet: {shown}",
             'alphabet = "bytes" takes any file',

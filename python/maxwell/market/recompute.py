@@ -16,9 +16,9 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.market.information import (
-    FLOOR,
     ONE,
-    PublicBelief,
+    PROBABILITY_MIN,
+    BaselineModel,
     bits_q32,
     gain_credits,
     loss_credits,
@@ -61,13 +61,13 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
             an overpayment.
     """
     kappas: dict[str, int] = {}
-    bought: dict[tuple[str, object], int] = {}
-    found: dict[str, Recomputed] = {}
+    already_paid: dict[tuple[str, object], int] = {}
+    totals: dict[str, Recomputed] = {}
     for event in events:
         if event.name == "question":
             kappas[event.text("question")] = event.integer("kappa_credits")
         if event.name == "result" and "bits_q32" in event.fields:
-            total = found.setdefault(event.text("process"), Recomputed())
+            total = totals.setdefault(event.text("process"), Recomputed())
             total.bits_q32 += _result_bits(event)
             total.results += 1
         if event.name not in ("belief", "claim"):
@@ -75,23 +75,23 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
         question = event.text("question")
         kappa = kappas.get(question)
         if kappa is None:
-            raise _damaged(event, f"no question {question!r} was announced")
+            raise _corrupt_event_error(event, f"no question {question!r} was announced")
         own, public = _probabilities(event)
         bits = sum(bits_q32(o, p) for o, p in zip(own, public, strict=True) if o)
         paid = event.integer("paid_credits")
-        place = event.integer("start") if event.name == "belief" else event.text("number")
-        what = (question, place)
-        due = max(0, gain_credits(kappa, bits) - bought.get(what, 0))
+        position = event.integer("start") if event.name == "belief" else event.text("number")
+        what = (question, position)
+        due = max(0, gain_credits(kappa, bits) - already_paid.get(what, 0))
         if paid > due:
-            raise _damaged(event, f"{paid} credits were paid, {due} were due")
-        bought[what] = bought.get(what, 0) + paid
-        total = found.setdefault(event.text("process"), Recomputed())
+            raise _corrupt_event_error(event, f"{paid} credits were paid, {due} were due")
+        already_paid[what] = already_paid.get(what, 0) + paid
+        total = totals.setdefault(event.text("process"), Recomputed())
         total.bits_q32 += bits
         total.beliefs += sum(1 for probability in own if probability)
         total.due_credits += due
         total.paid_credits += paid
         total.lost_credits += loss_credits(kappa, bits)
-    return found
+    return totals
 
 
 def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
@@ -105,24 +105,26 @@ def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
     symbols = alphabet or bytes(range(256))
     start = event.integer("start")
     _, public = _probabilities(event)
-    belief = PublicBelief(len(symbols))
+    belief = BaselineModel(len(symbols))
     for symbol in text[:start]:
-        belief.see(symbols.index(symbol))
+        belief.observe(symbols.index(symbol))
     for symbol, probability in zip(text[start : start + len(public)], public, strict=True):
         outcome = symbols.index(symbol)
         if belief.probability(outcome) != probability:
             return False
-        belief.see(outcome)
+        belief.observe(outcome)
     return True
 
 
 def _result_bits(event: Event) -> int:
     """Recomputes a result's bits. Values returned by a sponsor's function are trusted."""
     own, public = _probabilities(event)
-    said = event.integer("bits_q32")
-    bits = sum(map(bits_q32, own, public)) if own else said
-    if bits != said:
-        raise _damaged(event, f"its probabilities give {bits}, not {said} / 2^32 bits")
+    logged_bits = event.integer("bits_q32")
+    bits = sum(map(bits_q32, own, public)) if own else logged_bits
+    if bits != logged_bits:
+        raise _corrupt_event_error(
+            event, f"its probabilities give {bits}, not {logged_bits} / 2^32 bits"
+        )
     return bits
 
 
@@ -133,16 +135,16 @@ def _probabilities(event: Event) -> tuple[Sequence[int], Sequence[int]]:
         own, public = _integers(event, "own"), _integers(event, "public")
     else:
         own, public = _unpack(event, "own"), _unpack(event, "public")
-    bad = [p for p in (*own, *public) if not FLOOR <= p < ONE and p != 0]
+    bad = [p for p in (*own, *public) if not PROBABILITY_MIN <= p < ONE and p != 0]
     if len(own) != len(public) or bad or 0 in public:
-        raise _damaged(event, "its probabilities do not fit")
+        raise _corrupt_event_error(event, "its probabilities do not fit")
     return own, public
 
 
 def _integers(event: Event, key: str) -> Sequence[int]:
     values = event.fields.get(key)
     if not isinstance(values, list):
-        raise _damaged(event, f"{key} holds no probabilities")
+        raise _corrupt_event_error(event, f"{key} holds no probabilities")
     return [as_integer(value, what=f"result.{key}") for value in cast("list[object]", values)]
 
 
@@ -151,10 +153,10 @@ def _unpack(event: Event, key: str) -> Sequence[int]:
         packed = base64.b64decode(event.text(key), validate=True)
         return struct.unpack(f"<{len(packed) // 4}I", packed)
     except (binascii.Error, struct.error) as error:
-        raise _damaged(event, f"{key} holds no probabilities") from error
+        raise _corrupt_event_error(event, f"{key} holds no probabilities") from error
 
 
-def _damaged(event: Event, why: str) -> ConfigError:
+def _corrupt_event_error(event: Event, why: str) -> ConfigError:
     return ConfigError(
         f"event {event.name} at {event.t_ns} ns: {why}",
         code="MX1002",

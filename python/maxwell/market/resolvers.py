@@ -27,7 +27,7 @@ from maxwell.errors import ConfigError, LedgerError, choices_hint
 from maxwell.market.functions import import_function, split_reference
 from maxwell.market.information import ONE, prime_prior
 from maxwell.market.primes import PRIME_BOUND, is_prime
-from maxwell.market.worth import SAID_BITS_MAX, Records, Worth, said_bits_q32
+from maxwell.market.worth import REPORTED_BITS_MAX, ResultScore, SuccessRates, reported_bits_q32
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -77,7 +77,7 @@ class Verdict(msgspec.Struct, frozen=True):
     silent: bool = False
     unjudged: bool = False
     """Whether verification timed out, so the line may have been valid."""
-    worth: Worth | None = None
+    worth: ResultScore | None = None
     """The information value of an accepted line; None if its prior probability is unknown."""
 
 
@@ -98,27 +98,27 @@ class Resolver(Protocol):
         ...
 
 
-class Memory:
+class ResolverState:
     """Base class for persistent resolver state, such as paid results and best values.
 
     The daemon stores this state and restores it after a restart.
     """
 
     def __init__(self) -> None:
-        self._news: dict[str, str | None] | None = None
+        self._changes: dict[str, str | None] | None = None
 
     def track(self) -> None:
         """Starts tracking changes for `take_news`."""
-        self._news = {}
+        self._changes = {}
 
     def take_news(self) -> dict[str, str | None]:
         """Returns the entries modified since the last call; None marks a deletion."""
-        news, self._news = self._news or {}, {}
-        return news
+        changes, self._changes = self._changes or {}, {}
+        return changes
 
-    def _note(self, key: object, value: object) -> None:
-        if self._news is not None:
-            self._news[str(key)] = None if value is None else str(value)
+    def _record_change(self, key: object, value: object) -> None:
+        if self._changes is not None:
+            self._changes[str(key)] = None if value is None else str(value)
 
     def recall(self, known: Mapping[str, str]) -> None:
         """Restores persisted state."""
@@ -134,7 +134,7 @@ class Memory:
         """Discards the state of a process that will not restart."""
 
 
-class PrimeResolver(Memory):
+class PrimeResolver(ResolverState):
     """Accepts each prime in a range once, from the first process that reports it.
 
     Options: `from` (default 2) and `to` (inclusive; default and maximum 3.3 · 10^24), as integers
@@ -146,28 +146,28 @@ class PrimeResolver(Memory):
     def __init__(self, options: Mapping[str, object], *, what: str) -> None:
         _check_options(options, ("from", "to", "stream"), kind="prime", what=what)
         self.streams = _streams(options, default="report", what=what)
-        self._least = _integer_option(options, "from", default=2, what=what)
-        self._most = _integer_option(options, "to", default=PRIME_BOUND - 1, what=what)
-        if not 0 <= self._least <= self._most < PRIME_BOUND:
+        self._min = _integer_option(options, "from", default=2, what=what)
+        self._max = _integer_option(options, "to", default=PRIME_BOUND - 1, what=what)
+        if not 0 <= self._min <= self._max < PRIME_BOUND:
             raise ConfigError(
-                f"{what}: from {self._least} to {self._most} is not a range below {PRIME_BOUND}",
+                f"{what}: from {self._min} to {self._max} is not a range below {PRIME_BOUND}",
                 code="MX1012",
                 hint="from ≤ to; larger primes cannot be verified without a proof",
             )
         super().__init__()
         self._paid: set[int] = set()
-        self._base_rate = prime_prior((self._least + self._most) // 2)
-        self._records = Records()
+        self._base_rate = prime_prior((self._min + self._max) // 2)
+        self._success_rates = SuccessRates()
 
     def recall(self, known: Mapping[str, str]) -> None:
         """Restores the set of primes that were already paid for."""
         self._paid.update(map(int, known))
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        self._records.succeed(process, successor)
+        self._success_rates.transfer(process, successor)
 
     def forget(self, process: int | str) -> None:
-        self._records.forget(process)
+        self._success_rates.forget(process)
 
     def judge(self, process: int | str, line: str) -> Verdict:
         """Accepts a line of decimal digits that is a prime in range and new to this reward."""
@@ -177,21 +177,23 @@ class PrimeResolver(Memory):
         if len(text) > _DIGITS_MAX:
             return Verdict(accepted=False, why=f"more than {_DIGITS_MAX} digits")
         n = int(text)
-        if not self._least <= n <= self._most:
-            return Verdict(accepted=False, why=f"not from {self._least} to {self._most}")
+        if not self._min <= n <= self._max:
+            return Verdict(accepted=False, why=f"not from {self._min} to {self._max}")
         if n in self._paid:
             return Verdict(accepted=False, why="paid already")
         if len(self._paid) >= DISTINCT_MAX:
             return Verdict(accepted=False, why=f"this reward has paid {DISTINCT_MAX} results")
         if not is_prime(n):
-            self._records.missed(process, self._base_rate)
+            self._success_rates.record_failure(process, self._base_rate)
             return Verdict(accepted=False, why="not a prime")
         self._paid.add(n)
-        self._note(n, "")
-        return Verdict(accepted=True, worth=self._records.passed(process, self._base_rate))
+        self._record_change(n, "")
+        return Verdict(
+            accepted=True, worth=self._success_rates.record_success(process, self._base_rate)
+        )
 
 
-class RegexResolver(Memory):
+class RegexResolver(ResolverState):
     """Accepts lines containing a number that improves on the process's previous best.
 
     The options are:
@@ -227,10 +229,10 @@ class RegexResolver(Memory):
         self.streams = _streams(options, default="both", what=what)
         self._pattern = _compile(options["pattern"], what=what)
         self._down = (
-            _word_option(options, "direction", ("down", "up"), default="", what=what) == "down"
+            _choice_option(options, "direction", ("down", "up"), default="", what=what) == "down"
         )
         self._first_pays = (
-            _word_option(options, "first", ("pays", "baseline"), default="pays", what=what)
+            _choice_option(options, "first", ("pays", "baseline"), default="pays", what=what)
             == "pays"
         )
         self._min_step = _step_option(options, what=what)
@@ -238,14 +240,14 @@ class RegexResolver(Memory):
         self._best: dict[int | str, Fraction] = {}
         self._seen = 0
         """Count of numbers seen across all processes."""
-        self._best_of_all: Fraction | None = None
-        self._records = Records()
+        self._overall_best: Fraction | None = None
+        self._success_rates = SuccessRates()
 
     def recall(self, known: Mapping[str, str]) -> None:
         """Restores the best value of each process, keyed by process ID."""
         for process, best in known.items():
             self._best[int(process)] = Fraction(best)
-            self._see(int(process), Fraction(best), is_result=False)
+            self._observe(int(process), Fraction(best), is_result=False)
 
     def keep_only(self, processes: Collection[int]) -> None:
         for process in set(self._best).difference(processes):
@@ -253,36 +255,38 @@ class RegexResolver(Memory):
 
     def succeed(self, process: int | str, successor: int | str) -> None:
         """Carries a process's best value and success rate over to its restarted successor."""
-        self._records.succeed(process, successor)
+        self._success_rates.transfer(process, successor)
         best = self._best.get(process)
         if best is not None:
-            self._mark(successor, best)
+            self._set_best(successor, best)
 
     def forget(self, process: int | str) -> None:
-        self._records.forget(process)
+        self._success_rates.forget(process)
         if self._best.pop(process, None) is not None:
-            self._note(process, None)
+            self._record_change(process, None)
 
-    def _mark(self, process: int | str, best: Fraction) -> None:
+    def _set_best(self, process: int | str, best: Fraction) -> None:
         self._best[process] = best
-        self._note(process, best)
+        self._record_change(process, best)
 
     def _improves(self, value: Fraction, best: Fraction) -> bool:
         gain = best - value if self._down else value - best
         return gain > 0 and gain >= self._min_step
 
-    def _see(self, process: int | str, value: Fraction, *, is_result: bool) -> Worth | None:
+    def _observe(
+        self, process: int | str, value: Fraction, *, is_result: bool
+    ) -> ResultScore | None:
         """Records a value; returns its score if it is a result and a new overall best."""
         self._seen += 1
-        best, public = self._best_of_all, ONE // self._seen
+        best, public = self._overall_best, ONE // self._seen
         if best is None:
-            self._best_of_all = value
+            self._overall_best = value
             return None  # the first value is trivially the best
         if not self._improves(value, best):
-            self._records.missed(process, public)
+            self._success_rates.record_failure(process, public)
             return None
-        self._best_of_all = value
-        return self._records.passed(process, public) if is_result else None
+        self._overall_best = value
+        return self._success_rates.record_success(process, public) if is_result else None
 
     def judge(self, process: int | str, line: str) -> Verdict:
         """Accepts a line whose number improves on the process's own best by `min_step`."""
@@ -307,13 +311,13 @@ class RegexResolver(Memory):
             return Verdict(accepted=False, why=f"not a decimal number: {(text or '')[:64]!r}")
         best = self._best.get(process)
         is_result = self._first_pays if best is None else self._improves(value, best)
-        worth = self._see(process, value, is_result=is_result)
+        worth = self._observe(process, value, is_result=is_result)
         if best is None or is_result:
-            self._mark(process, value)
+            self._set_best(process, value)
         return Verdict(accepted=True, worth=worth) if is_result else _NO_RESULT
 
 
-class CallableResolver(Memory):
+class CallableResolver(ResolverState):
     """Accepts each distinct line that a sponsor's Python function approves.
 
     The function takes the line and returns a bool, or the line's value in bits (accepted if
@@ -343,7 +347,7 @@ class CallableResolver(Memory):
         self._once_a_task = once_a_task
         super().__init__()
         self._paid: set[str] = set()
-        self._records = Records()
+        self._success_rates = SuccessRates()
 
     def fresh(self) -> CallableResolver:
         """Returns a copy of this resolver with an empty payment history."""
@@ -359,10 +363,10 @@ class CallableResolver(Memory):
         self._paid.update(known)
 
     def succeed(self, process: int | str, successor: int | str) -> None:
-        self._records.succeed(process, successor)
+        self._success_rates.transfer(process, successor)
 
     def forget(self, process: int | str) -> None:
-        self._records.forget(process)
+        self._success_rates.forget(process)
 
     def judge(self, process: int | str, line: str) -> Verdict:
         """Accepts a line that is new to this reward and that the function approves of."""
@@ -380,26 +384,28 @@ class CallableResolver(Memory):
             # The sponsor's function may raise anything; treat that as a rejection.
             return self._refuse(process, _shorten(f"{type(error).__name__}: {error}"))
         if isinstance(answer, bool):
-            said = None
+            reported_bits = None
         else:
-            said = said_bits_q32(answer)
-            if said is None:
+            reported_bits = reported_bits_q32(answer)
+            if reported_bits is None:
                 kind = type(answer).__name__
-                why = f"the function returned {kind}, not a bool or 0 to {SAID_BITS_MAX} bits"
+                why = f"the function returned {kind}, not a bool or 0 to {REPORTED_BITS_MAX} bits"
                 return Verdict(accepted=False, why=why)
         if not answer:
             return self._refuse(process, "refused by the function")
         self._paid.add(result)
-        self._note(result, "")
-        if said is not None:
-            return Verdict(accepted=True, worth=Worth(bits_q32=said))
+        self._record_change(result, "")
+        if reported_bits is not None:
+            return Verdict(accepted=True, worth=ResultScore(bits_q32=reported_bits))
         if self._base_rate is None:
             return ACCEPTED
-        return Verdict(accepted=True, worth=self._records.passed(process, self._base_rate))
+        return Verdict(
+            accepted=True, worth=self._success_rates.record_success(process, self._base_rate)
+        )
 
     def _refuse(self, process: int | str, why: str) -> Verdict:
         if self._base_rate is not None:
-            self._records.missed(process, self._base_rate)
+            self._success_rates.record_failure(process, self._base_rate)
         return Verdict(accepted=False, why=why)
 
 
@@ -505,19 +511,19 @@ def _check_options(
             )
 
 
-def _word_option(
-    options: Mapping[str, object], key: str, words: tuple[str, ...], *, default: str, what: str
+def _choice_option(
+    options: Mapping[str, object], key: str, choices: tuple[str, ...], *, default: str, what: str
 ) -> str:
     value = options.get(key, default)
-    if not isinstance(value, str) or value not in words:
+    if not isinstance(value, str) or value not in choices:
         raise ConfigError(
-            f"{what}: {key}: {value!r}", code="MX1012", hint=f"one of {', '.join(words)}"
+            f"{what}: {key}: {value!r}", code="MX1012", hint=f"one of {', '.join(choices)}"
         )
     return value
 
 
 def _streams(options: Mapping[str, object], *, default: str, what: str) -> frozenset[Stream]:
-    word = _word_option(options, "stream", tuple(_STREAMS), default=default, what=what)
+    word = _choice_option(options, "stream", tuple(_STREAMS), default=default, what=what)
     return _STREAMS[word]
 
 

@@ -16,11 +16,11 @@ import msgspec
 
 from maxwell.config.records import RewardConfig
 from maxwell.errors import ConfigError, InternalError, choices_hint
-from maxwell.market.judging import JudgingQueue
+from maxwell.market.judging import VerificationQueue
 from maxwell.market.ledger import ProcessId
-from maxwell.market.lines import LineJoiner, decode_line
-from maxwell.market.resolvers import LINE_BYTES_MAX, Memory, Resolver, build_resolver
-from maxwell.market.worth import Worth
+from maxwell.market.lines import LineSplitter, decode_line
+from maxwell.market.resolvers import LINE_BYTES_MAX, Resolver, ResolverState, build_resolver
+from maxwell.market.worth import ResultScore
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 STREAMS: Final[tuple[Stream, ...]] = ("stdout", "stderr", "report")
 REFUSALS_MAX: Final = 1_024
 """Maximum rejections buffered between `take_refusals` calls (4 MiB at 4 KiB per line)."""
-REFUSALS_EACH: Final = 128
+REFUSALS_PER_PROCESS_MAX: Final = 128
 """Maximum rejections buffered per process, so that one process cannot crowd out the rest."""
 
 
-_BEHIND: Final = "its earlier lines still wait to be judged, and this one did not fit"
+_QUEUE_FULL_REASON: Final = "its earlier lines still wait to be judged, and this one did not fit"
 
 
 class Payout(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,7 +48,7 @@ class Payout(msgspec.Struct, frozen=True, kw_only=True):
     credits: int
     """The amount paid: the reward's price, capped by the available escrow."""
     line: str
-    worth: Worth | None = None
+    worth: ResultScore | None = None
     """The result's information value, if known."""
 
 
@@ -96,7 +96,7 @@ class RewardBook:
         self._rewards: dict[str, _Reward] = {}
         self.add(rewards, base_dir=base_dir, resolvers=resolvers)
         self._subscriptions: dict[ProcessId, tuple[_Reward, ...]] = {}
-        self._joiners: dict[tuple[ProcessId, Stream], LineJoiner] = {}
+        self._joiners: dict[tuple[ProcessId, Stream], LineSplitter] = {}
         self._results: dict[ProcessId, int] = {}
         self._earned: dict[ProcessId, int] = {}
         self._refusals: list[Refusal] = []
@@ -107,7 +107,7 @@ class RewardBook:
         self._gaps: set[tuple[ProcessId, Stream]] = set()
         """Streams whose last chunk was dropped."""
         self._payouts: dict[ProcessId, list[Payout]] = {}
-        self._queue = JudgingQueue(self._judge, bounded=not deterministic)
+        self._queue = VerificationQueue(self._judge, bounded=not deterministic)
 
     def track(self) -> None:
         """Enables change tracking in all resolvers, for persistence; see `memories`."""
@@ -123,9 +123,9 @@ class RewardBook:
         resolvers: Mapping[str, Resolver] | None = None,
     ) -> None:
         """Registers more rewards. Arguments and errors are the same as for the constructor."""
-        own = resolvers or {}
+        overrides = resolvers or {}
         for config in rewards:
-            resolver = own.get(config.name) or build_resolver(
+            resolver = overrides.get(config.name) or build_resolver(
                 config.resolver,
                 config.options,
                 what=f"reward {config.name!r}",
@@ -133,7 +133,7 @@ class RewardBook:
                 deterministic=self._deterministic,
             )
             self._ledger.sponsor_balance(config.sponsor)  # the sponsor must exist
-            if self._is_tracked and isinstance(resolver, Memory):
+            if self._is_tracked and isinstance(resolver, ResolverState):
                 resolver.track()
             self._rewards[config.name] = _Reward(config, resolver)
 
@@ -142,27 +142,27 @@ class RewardBook:
         for name in names:
             self._rewards.pop(name, None)
 
-    def memories(self) -> Iterator[tuple[str, Memory]]:
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and the resolver state to persist across restarts."""
         for name, reward in self._rewards.items():
-            if isinstance(reward.resolver, Memory):
+            if isinstance(reward.resolver, ResolverState):
                 yield name, reward.resolver
 
     def hand_over(self, process: ProcessId, successor: ProcessId, rewards: Iterable[str]) -> None:
         """Transfers an exited process's state in `rewards` to its restarted successor."""
         for name in rewards:
             reward = self._rewards.get(name)  # None for question and inference rewards
-            if reward is not None and isinstance(reward.resolver, Memory):
+            if reward is not None and isinstance(reward.resolver, ResolverState):
                 reward.resolver.succeed(process, successor)
                 reward.resolver.forget(process)
 
     def forget(self, process: ProcessId) -> None:
         """Discards the state of an exited process."""
         for reward in self._subscriptions.get(process, ()):
-            if isinstance(reward.resolver, Memory):
+            if isinstance(reward.resolver, ResolverState):
                 reward.resolver.forget(process)
-        for kept in (self._subscriptions, self._results, self._earned, self._unjudged):
-            kept.pop(process, None)
+        for table in (self._subscriptions, self._results, self._earned, self._unjudged):
+            table.pop(process, None)
         for stream in STREAMS:
             self._gaps.discard((process, stream))
 
@@ -195,7 +195,7 @@ class RewardBook:
                 process, "report", text[:80], f"longer than {LINE_BYTES_MAX} bytes", unjudged=False
             )
         elif not self._queue.add(process, "report", len(line), iter((text,))):
-            self._refuse_all(process, "report", text[:80], _BEHIND)
+            self._refuse_all(process, "report", text[:80], _QUEUE_FULL_REASON)
         return self._take_payouts(process)
 
     def on_output(
@@ -205,15 +205,15 @@ class RewardBook:
 
         Chunks may split a line at any byte. Lines longer than 4 KiB earn nothing.
         """
-        if not self._listens(process, stream):
+        if not self._reads_stream(process, stream):
             return []
-        joiner = self._joiners.setdefault((process, stream), LineJoiner())
-        lines = joiner.cut(data, after_gap=(process, stream) in self._gaps)
+        joiner = self._joiners.setdefault((process, stream), LineSplitter())
+        lines = joiner.iter_lines(data, after_gap=(process, stream) in self._gaps)
         if self._queue.add(process, stream, len(data), lines):
             self._gaps.discard((process, stream))
         else:
             self._gaps.add((process, stream))
-            self._refuse_all(process, stream, "", _BEHIND)
+            self._refuse_all(process, stream, "", _QUEUE_FULL_REASON)
         return self._take_payouts(process)
 
     def epoch(self) -> dict[ProcessId, list[Payout]]:
@@ -261,7 +261,7 @@ class RewardBook:
         """Total number of rejections dropped because the buffer was full."""
         return self._refusals_lost
 
-    def _listens(self, process: ProcessId, stream: Stream) -> bool:
+    def _reads_stream(self, process: ProcessId, stream: Stream) -> bool:
         return any(stream in r.resolver.streams for r in self._subscriptions.get(process, ()))
 
     def _can_pay(self, reward: _Reward) -> bool:
@@ -303,7 +303,9 @@ class RewardBook:
             if stream is None or stream in reward.resolver.streams:
                 self._refuse(process, reward, line, why, unjudged=unjudged)
 
-    def _pay(self, process: ProcessId, reward: _Reward, line: str, worth: Worth | None) -> Payout:
+    def _pay(
+        self, process: ProcessId, reward: _Reward, line: str, worth: ResultScore | None
+    ) -> Payout:
         config = reward.config
         paid = self._ledger.reward(process, config.sponsor, config.pays_credits)
         if not 0 < paid <= config.pays_credits:
@@ -333,7 +335,10 @@ class RewardBook:
     ) -> None:
         if unjudged:
             self._unjudged[process] = self._unjudged.get(process, 0) + 1
-        if len(self._refusals) >= REFUSALS_MAX or self._refused[process] >= REFUSALS_EACH:
+        if (
+            len(self._refusals) >= REFUSALS_MAX
+            or self._refused[process] >= REFUSALS_PER_PROCESS_MAX
+        ):
             self._refusals_lost += 1
             return
         self._refused[process] += 1

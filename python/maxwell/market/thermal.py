@@ -32,9 +32,9 @@ class ThermalReserve:
 
     def update(self, ln_price: float) -> int | None:
         """Returns the new reserve price for a log thermal price, or None if it is unchanged."""
-        wanted = reserve_ppm(self._base_ppm, ln_price)
-        back = wanted == self._base_ppm != self.ppm
-        if not back and abs(wanted - self.ppm) * 1_000_000 < STEP_PPM * self.ppm:
+        target_ppm = reserve_ppm(self._base_ppm, ln_price)
+        returns_to_base = target_ppm == self._base_ppm != self.ppm
+        if not returns_to_base and abs(target_ppm - self.ppm) * 1_000_000 < STEP_PPM * self.ppm:
             return None
-        self.ppm = wanted
-        return wanted
+        self.ppm = target_ppm
+        return target_ppm

@@ -30,11 +30,11 @@ MISSES_MAX: Final = 256
 Further failures and the next result then score zero. This limits the pending state to 2 x 256
 four-byte integers per process.
 """
-SAID_BITS_MAX: Final = 8 * 4_096
+REPORTED_BITS_MAX: Final = 8 * 4_096
 """Maximum score that a sponsor's function may return: the number of bits in a 4 KiB line."""
 
 
-class Worth(msgspec.Struct, frozen=True, kw_only=True):
+class ResultScore(msgspec.Struct, frozen=True, kw_only=True):
     """A result's score in bits, with the probabilities used to compute it."""
 
     bits_q32: int
@@ -46,14 +46,14 @@ class Worth(msgspec.Struct, frozen=True, kw_only=True):
     """
 
 
-class _Record:
+class _AttemptHistory:
     def __init__(self) -> None:
         self.passed = 0
         self.tried = 0
         self.own: list[int] = []
         self.public: list[int] = []
 
-    def expect(self, public: int) -> int:
+    def pass_probability(self, public: int) -> int:
         """Returns the probability that the next try passes."""
         if len(self.own) >= MISSES_MAX:
             return public
@@ -66,36 +66,36 @@ class _Record:
             self.passed, self.tried = self.passed // 2, self.tried // 2
 
 
-class Records:
+class SuccessRates:
     """Tracks each process's success rate for one reward and scores its results.
 
-    >>> records = Records()
-    >>> [records.passed(1, ONE // 16).bits_q32 / ONE for _ in range(3)]  # log2 16 is 4 bits
+    >>> records = SuccessRates()
+    >>> [records.record_success(1, ONE // 16).bits_q32 / ONE for _ in range(3)]  # log2 16 is 4 bits
     [3.0, 3.58..., 3.73...]
     """
 
     def __init__(self) -> None:
-        self._by_process: dict[ProcessId, _Record] = {}
+        self._by_process: dict[ProcessId, _AttemptHistory] = {}
 
-    def missed(self, process: ProcessId, public: int) -> None:
+    def record_failure(self, process: ProcessId, public: int) -> None:
         """Records a failed attempt. `public` is its base-rate probability of passing."""
-        record = self._by_process.setdefault(process, _Record())
-        own, public = record.expect(clip(public)), clip(public)
+        record = self._by_process.setdefault(process, _AttemptHistory())
+        own, public = record.pass_probability(clip(public)), clip(public)
         if own != public:  # equal probabilities score exactly zero
             record.own.append(ONE - own)
             record.public.append(ONE - public)
         record.count(passed=False)
 
-    def passed(self, process: ProcessId, public: int) -> Worth:
+    def record_success(self, process: ProcessId, public: int) -> ResultScore:
         """Records a successful attempt and returns its score, including preceding failures."""
-        record = self._by_process.setdefault(process, _Record())
-        own = (*record.own, record.expect(clip(public)))
-        common = (*record.public, clip(public))
+        record = self._by_process.setdefault(process, _AttemptHistory())
+        own = (*record.own, record.pass_probability(clip(public)))
+        baseline = (*record.public, clip(public))
         record.own, record.public = [], []
         record.count(passed=True)
-        return Worth(bits_q32=sum(map(bits_q32, own, common)), own=own, public=common)
+        return ResultScore(bits_q32=sum(map(bits_q32, own, baseline)), own=own, public=baseline)
 
-    def succeed(self, process: ProcessId, successor: ProcessId) -> None:
+    def transfer(self, process: ProcessId, successor: ProcessId) -> None:
         """Transfers a process's history to its restarted successor."""
         if process in self._by_process:
             self._by_process[successor] = self._by_process.pop(process)
@@ -104,11 +104,13 @@ class Records:
         self._by_process.pop(process, None)
 
 
-def said_bits_q32(answer: object) -> int | None:
+def reported_bits_q32(answer: object) -> int | None:
     """Converts a sponsor function's score to units of 2^-32 bit, rounded down; None if invalid.
 
-    >>> said_bits_q32(1.5) == 3 * ONE // 2, said_bits_q32(True), said_bits_q32(float("nan"))
-    (True, None, None)
+    >>> reported_bits_q32(1.5) == 3 * ONE // 2
+    True
+    >>> reported_bits_q32(True), reported_bits_q32(float("nan"))
+    (None, None)
     """
     if isinstance(answer, bool) or not isinstance(answer, int | float | Fraction):
         return None
@@ -116,4 +118,4 @@ def said_bits_q32(answer: object) -> int | None:
         bits = Fraction(answer)
     except (ValueError, OverflowError):  # NaN or infinity
         return None
-    return int(bits * ONE) if 0 <= bits <= SAID_BITS_MAX else None
+    return int(bits * ONE) if 0 <= bits <= REPORTED_BITS_MAX else None

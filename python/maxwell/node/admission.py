@@ -21,7 +21,7 @@ import msgspec
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.files import size_text
 from maxwell.modules import CACHE_VARIABLE, make_cache
-from maxwell.node.ready import ModuleInfo, ReadyCode
+from maxwell.node.ready import CodeCache, ModuleInfo
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -36,7 +36,7 @@ MODULE_BYTES_MAX: Final = 256 << 20
 """Mirrors the kernel's module size limit, so oversized files are rejected unread."""
 REPLY_BYTES_MAX: Final = 1 << 20
 COMPILED_FOLDER: Final = "compiled"
-PATIENCE_S: Final = 1.0
+PROGRESS_DELAY_S: Final = 1.0
 """Delay before compilation progress is reported. Cache hits finish well within it."""
 
 _log = logging.getLogger(__name__)
@@ -128,7 +128,7 @@ class Admissions:
         self._cache = None if cache is None else cache / COMPILED_FOLDER
         self._environ = dict(environ)
         self._timed = metering == "timed"
-        self._ready = None if self._cache is None else ReadyCode(self._cache, timed=self._timed)
+        self._ready = None if self._cache is None else CodeCache(self._cache, timed=self._timed)
         self._drafts = count()
 
     def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
@@ -169,7 +169,7 @@ class Admissions:
 
     def _take_ready(self, digest: str, path: Path) -> Admitted | None:
         artifact = self._artifact(digest)
-        info = None if self._ready is None else self._ready.take(digest, artifact)
+        info = None if self._ready is None else self._ready.load(digest, artifact)
         if info is None:
             return None
         _log.info("%s: ready in the cache %s", path.name, self._cache)
@@ -194,15 +194,15 @@ class Admissions:
         """Waits for all admissions, reporting the first pending one when progress is slow."""
         from concurrent.futures import FIRST_COMPLETED, wait
 
-        told: Path | None = None
+        reported: Path | None = None
         pending = set(results.values())
         while pending:
-            done, pending = wait(pending, timeout=PATIENCE_S, return_when=FIRST_COMPLETED)
+            done, pending = wait(pending, timeout=PROGRESS_DELAY_S, return_when=FIRST_COMPLETED)
             if done or self._on_compile is None:
                 continue
             path = next(path for path, future in results.items() if not future.done())
-            if path != told:
-                told = path
+            if path != reported:
+                reported = path
                 self._on_compile(
                     Compiling(
                         file=path.name,
@@ -219,7 +219,7 @@ class Admissions:
         info = self._run(name, path, draft)
         draft.replace(artifact)
         if self._ready is not None:
-            self._ready.keep(digest, artifact, info)
+            self._ready.store(digest, artifact, info)
         return Admitted(path, f"sha256:{digest}", artifact, info)
 
     def _run(self, name: str, path: Path, artifact: Path) -> ModuleInfo:

@@ -31,7 +31,7 @@ UNTOUCHED_NS: Final = 1
 file timestamps.
 """
 
-Mark = tuple[int | str, ...]
+Fingerprint = tuple[int | str, ...]
 """A fingerprint for change detection: the file type, plus the inode, size and mtime of a regular
 file or the target of a symlink.
 """
@@ -40,8 +40,8 @@ file or the target of a symlink.
 class Pair(NamedTuple):
     """Fingerprints of an original file and its copy, taken at copy time."""
 
-    host: Mark
-    copy: Mark
+    host: Fingerprint
+    copy: Fingerprint
 
 
 class Copy(NamedTuple):
@@ -56,7 +56,7 @@ class Copy(NamedTuple):
     """Fingerprints of the copied files, by relative path."""
 
 
-def mark(path: Path) -> Mark | None:
+def fingerprint(path: Path) -> Fingerprint | None:
     """Returns a file's fingerprint, or None if it does not exist."""
     try:
         status = path.lstat()
@@ -76,7 +76,7 @@ def listed(paths: list[str]) -> str:
     return ", ".join(paths[:LISTED_MAX]) + more
 
 
-class Return:
+class WriteBack:
     """Writes one private directory copy back to its original.
 
     Args:
@@ -109,9 +109,9 @@ class Return:
             f"{self._copy.shown}: {listed(paths)}: {text}" for text, paths in self._notes.items()
         ]
 
-    def _walk(self) -> dict[str, Mark]:
+    def _walk(self) -> dict[str, Fingerprint]:
         """Fingerprints every entry in the copy, listing directories before their contents."""
-        found: dict[str, Mark] = {}
+        found: dict[str, Fingerprint] = {}
         folders = [""]
         while folders:
             inside = folders.pop()
@@ -120,7 +120,7 @@ class Return:
             folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_IRWXU)
             for name in sorted(os.listdir(folder)):
                 path = os.path.join(inside, name)
-                state = mark(self._copy.folder / path)
+                state = fingerprint(self._copy.folder / path)
                 assert state is not None, f"BUG: {path} vanished; please report"
                 found[path] = state
                 if state[0] == stat.S_IFDIR:
@@ -133,7 +133,7 @@ class Return:
         for path in sorted(paths, reverse=True):
             target = self._copy.host / path
             try:
-                state = mark(target)
+                state = fingerprint(target)
                 if state is None:
                     continue
                 if state != self._copy.seen[path].host or not self._is_inside(target):
@@ -149,25 +149,25 @@ class Return:
                 why = "other files are in it" if error.errno == errno.ENOTEMPTY else error.strerror
                 self._notes[f"not removed, though {process!r} removed it: {why}"] += [path]
 
-    def _write(self, path: str, state: Mark) -> None:
+    def _write(self, path: str, state: Fingerprint) -> None:
         """Writes back one new or changed entry, handling conflicts and errors."""
         source, target = self._copy.folder / path, self._copy.host / path
         known = self._copy.seen.get(path)
-        if mark(source) is None:
+        if fingerprint(source) is None:
             return  # Already moved to the recovery directory with its parent.
         try:
-            there = mark(target)
+            there = fingerprint(target)
             if not self._is_inside(target):
-                self._keep(path, "its folder is a link now")
+                self._move_to_recovery(path, "its folder is a link now")
             elif there is None or (known is not None and there == known.host):
                 self._put(source, target, state)
                 self._writers[target] = self._copy.process
             elif not _is_same(source, state, target, there):
-                self._put_beside(path, source, target, state)
+                self._save_conflict(path, source, target, state)
         except OSError as error:
-            self._keep(path, error.strerror or str(error))
+            self._move_to_recovery(path, error.strerror or str(error))
 
-    def _put(self, source: Path, target: Path, state: Mark) -> None:
+    def _put(self, source: Path, target: Path, state: Fingerprint) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         if state[0] == stat.S_IFDIR:
             target.mkdir()
@@ -180,7 +180,7 @@ class Return:
             if status.st_mtime_ns != UNTOUCHED_NS:
                 os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
 
-    def _put_beside(self, path: str, source: Path, target: Path, state: Mark) -> None:
+    def _save_conflict(self, path: str, source: Path, target: Path, state: Fingerprint) -> None:
         """Resolves a conflict by saving the process's version under a suffixed name."""
         process = self._copy.process
         stem = name = f"{target.name}.{file_name(process)}"
@@ -194,7 +194,7 @@ class Return:
         text = f"written by {who} and by {process!r}, whose version is beside it"
         self._notes[text] += [f"{path} ({name})"]
 
-    def _keep(self, path: str, why: str) -> None:
+    def _move_to_recovery(self, path: str, why: str) -> None:
         """Moves an entry that cannot be written back to the recovery directory."""
         process = self._copy.process
         try:
@@ -217,7 +217,7 @@ def _is_below(path: str, others: set[str]) -> bool:
     return any(str(parent) in others for parent in Path(path).parents)
 
 
-def _is_same(source: Path, state: Mark, target: Path, there: Mark) -> bool:
+def _is_same(source: Path, state: Fingerprint, target: Path, there: Fingerprint) -> bool:
     """Returns whether two files have the same content."""
     if state[0] == there[0] == stat.S_IFREG:
         return filecmp.cmp(source, target, shallow=False)

@@ -23,7 +23,7 @@ from maxwell.energy import EnergyModel, HostPaths, Measurement
 from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
 from maxwell.energy.model import INTERVAL_PPM_MIN
 from maxwell.energy.sources.zones import find_zones
-from maxwell.kept import forget, keep, recall
+from maxwell.kept import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ AGE_S_MAX: Final = 30 * 86_400
 AGE_DISTURBED_S_MAX: Final = 3_600
 DISTURBED: Final = 0.1
 """Background load, in cores, above which CPU frequency, caches and idle power are skewed."""
-PATIENCE_S: Final = 1.0
+PROGRESS_DELAY_S: Final = 1.0
 """Delay before the user is notified that calibration is running."""
 _SWITCH_CALLS: Final = 2_000
 
@@ -74,13 +74,13 @@ def calibration(
         on_measure: see `energy_model`.
     """
     key = _key(counters=counters)
-    kept = None if anew else recall(KIND, key, Calibration)
+    kept = None if anew else load_measurement(KIND, key, Calibration)
     if kept is not None:
         age_s = time.time() - kept.measured_s
         if -60 <= age_s <= (AGE_DISTURBED_S_MAX if kept.disturbed else AGE_S_MAX):
             return kept
     host = HostPaths()
-    with _told_when_slow(on_measure):
+    with _notify_if_slow(on_measure):
         with _watched(host) as watch:
             found = measure_machine(measure_kernel, counters=counters, host=host)
         # A failed fit indicates that the counters included background load.
@@ -89,7 +89,7 @@ def calibration(
     if kept is not None and found.disturbed and _agree(kept, found):
         # The new result is no better, and other cached values depend on the old one.
         found = msgspec.structs.replace(kept, measured_s=found.measured_s)
-    keep(KIND, key, found)
+    store_measurement(KIND, key, found)
     return found
 
 
@@ -105,21 +105,21 @@ def _agree(kept: Calibration, found: Calibration) -> bool:
     )
 
 
-def calibrate_anew(*, on_measure: Callable[[], None] | None = None) -> Calibration:
+def recalibrate(*, on_measure: Callable[[], None] | None = None) -> Calibration:
     """Clears cached calibrations and pricing trials, then recalibrates."""
     from maxwell.node.trial import KIND as TRIALS
 
-    forget(TRIALS)
-    forget(KIND)
+    clear_measurements(TRIALS)
+    clear_measurements(KIND)
     return calibration(anew=True, on_measure=on_measure)
 
 
-def is_kept(found: Calibration) -> bool:
+def is_cached(found: Calibration) -> bool:
     """Returns whether a calibration was successfully stored in the cache."""
-    return recall(KIND, _key(counters=True), Calibration) == found
+    return load_measurement(KIND, _key(counters=True), Calibration) == found
 
 
-def idle_again(model: EnergyModel) -> tuple[EnergyModel, bool]:
+def remeasure_idle(model: EnergyModel) -> tuple[EnergyModel, bool]:
     """Measures idle power again when the cached value leaves nothing to mint.
 
     Returns:
@@ -138,11 +138,11 @@ def idle_again(model: EnergyModel) -> tuple[EnergyModel, bool]:
 def keep_idle(idle_power_mw: int) -> None:
     """Lowers the cached idle power to a value observed during a run."""
     key = _key(counters=True)
-    kept = recall(KIND, key, Calibration)
+    kept = load_measurement(KIND, key, Calibration)
     if kept is None or kept.fitted is None or kept.fitted.idle_power_mw <= idle_power_mw:
         return
     fitted = msgspec.structs.replace(kept.fitted, idle_power_mw=idle_power_mw)
-    keep(KIND, key, msgspec.structs.replace(kept, fitted=fitted))
+    store_measurement(KIND, key, msgspec.structs.replace(kept, fitted=fitted))
 
 
 def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
@@ -157,7 +157,7 @@ def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, 
     cap_mw = config.power_mw
     if cap_mw is None or cap_mw > model.idle_power_mw or not learns_idle:
         return model, False, learns_idle
-    model, is_sure = idle_again(model)
+    model, is_sure = remeasure_idle(model)
     if cap_mw <= model.idle_power_mw and not is_sure:
         journal.warn(
             0,
@@ -198,11 +198,11 @@ def _own_ns() -> int:
 
 
 @contextmanager
-def _told_when_slow(tell: Callable[[], None] | None) -> Generator[None]:
+def _notify_if_slow(tell: Callable[[], None] | None) -> Generator[None]:
     if tell is None:
         yield
         return
-    timer = threading.Timer(PATIENCE_S, tell)
+    timer = threading.Timer(PROGRESS_DELAY_S, tell)
     timer.daemon = True
     timer.start()
     try:

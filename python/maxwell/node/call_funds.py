@@ -13,21 +13,21 @@ from maxwell.node.job_limits import SHUTDOWN_DIVISOR, headroom, received_credits
 
 if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 
 class PurseAccess(Protocol):
     """Moves credits out of and into the purse that pays for a process's CPU time."""
 
-    def settle(self, entry: Entry) -> object:
+    def settle(self, entry: ProcessEntry) -> object:
         """Books what the process has spent so far."""
         ...
 
-    def withdraw(self, entry: Entry, credits: int) -> None:
+    def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Takes credits out of the purse; `CallEnergy.withdrawn` follows, now or later."""
         ...
 
-    def fund(self, entry: Entry, credits: int) -> None:
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Puts credits that its lease has received into the purse."""
         ...
 
@@ -52,7 +52,7 @@ class Room(NamedTuple):
 class _CallFunds(ABC):
     """Derives the figures of `Funds` from `rooms` and `free`."""
 
-    def __init__(self, ledger: Ledger, entry: Entry) -> None:
+    def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         self._ledger = ledger
         self._entry = entry
         self._account = entry.config.account
@@ -101,7 +101,7 @@ class _CallFunds(ABC):
 class CallDollars(_CallFunds):
     """Dollars under the job's `spend_max` and under the limit of its grant, if it has either."""
 
-    def __init__(self, ledger: Ledger, entry: Entry) -> None:
+    def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         super().__init__(ledger, entry)
         limit = entry.config.spend_max_microusd
         self._limit = None if limit is None else limit - total(entry.prior.models).cost_microusd
@@ -109,7 +109,7 @@ class CallDollars(_CallFunds):
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
         own = None if self._limit is None else self._limit - self.reserved - self.spent
-        return Room(own, self._ledger.grants.cost_room(self._account))
+        return Room(own, self._ledger.grants.remaining_microusd(self._account))
 
     def hold(self, units: int) -> None:
         """Reserves; a grant counts the reservation as spent until it is released."""
@@ -119,7 +119,7 @@ class CallDollars(_CallFunds):
 
     def release(self, units: int) -> None:
         """Frees a reservation."""
-        self._ledger.grants.free_cost(self._account, units)
+        self._ledger.grants.release_cost(self._account, units)
         self.reserved -= units
 
     def spend(self, units: int) -> None:
@@ -129,7 +129,7 @@ class CallDollars(_CallFunds):
 
     def record_overrun(self, units: int) -> None:
         """Adds a cost above the limit to the grant, so that the grant shows its true cost."""
-        self._ledger.grants.free_cost(self._account, -units)
+        self._ledger.grants.release_cost(self._account, -units)
 
 
 class CallEnergy(_CallFunds):
@@ -152,7 +152,13 @@ class CallEnergy(_CallFunds):
     """
 
     def __init__(
-        self, ledger: Ledger, entry: Entry, purse: PurseAccess, *, is_paid: bool, uses_account: bool
+        self,
+        ledger: Ledger,
+        entry: ProcessEntry,
+        purse: PurseAccess,
+        *,
+        is_paid: bool,
+        uses_account: bool,
     ) -> None:
         super().__init__(ledger, entry)
         self._purse = purse

@@ -11,7 +11,7 @@ from maxwell.units import format_cost, format_energy
 if TYPE_CHECKING:
     from maxwell.gateway.bill import CallStep
     from maxwell.node.call_funds import Room
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 Mode: TypeAlias = Literal["command", "fleet", "node"]
 """How the process was started, which decides how its limits are spelled."""
@@ -41,7 +41,9 @@ class RefusedCall(NamedTuple):
         )
 
 
-def refused_call(entry: Entry, step: CallStep, energy: Room, cost: Room, mode: Mode) -> RefusedCall:
+def refused_call(
+    entry: ProcessEntry, step: CallStep, energy: Room, cost: Room, mode: Mode
+) -> RefusedCall:
     """Explains a refused step, given the energy and the dollars that were available."""
     config, needed = entry.config, step.amount
     texts = [f"{step.call.model} may need {lacking(needed, step.left)}"]

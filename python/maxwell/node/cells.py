@@ -37,9 +37,9 @@ _FRAME_DATA_BYTES: Final = 8 << 20
 """Payload limit for one frame, leaving room for one more response."""
 STOP_S: Final = 10.0
 """How long a cell may take to end after its last report."""
-LOSSES_MAX: Final = 16
-"""Maximum number of restarts of a cell within `LOSSES_NS`."""
-LOSSES_NS: Final = 3_600_000_000_000
+RESTARTS_MAX: Final = 16
+"""Maximum number of restarts of a cell within `RESTART_WINDOW_NS`."""
+RESTART_WINDOW_NS: Final = 3_600_000_000_000
 """Window for the cell restart limit. The node continues without a cell that exceeds it."""
 
 
@@ -81,7 +81,7 @@ class Cell:
         self._environ = dict(environ)
         self._stdin = stdin
         self._past = CellTotals()
-        self._losses_ns: deque[int] = deque(maxlen=LOSSES_MAX)
+        self._losses_ns: deque[int] = deque(maxlen=RESTARTS_MAX)
         self._start()
 
     def _start(self) -> None:
@@ -225,9 +225,9 @@ class Cell:
             self._process.kill()
             _, stderr = self._process.communicate()
         status = self._process.returncode
-        said = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
         how = f"killed by {_signal_name(-status)}" if status < 0 else f"exited with {status}"
-        parts = [how, self.failure, said or None]
+        parts = [how, self.failure, last_line or None]
         return "; ".join(part for part in parts if part)
 
     def kill(self) -> None:
@@ -240,7 +240,7 @@ class Cell:
             # Avoid `Popen`, which could reap the process before its CPU time is read.
             os.kill(self.pid, number)
 
-    def is_zombie_waited(self, *, timeout_s: float) -> bool:
+    def wait_without_reaping(self, *, timeout_s: float) -> bool:
         """Waits until the process has ended, without reaping it; returns whether it has."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
@@ -255,7 +255,9 @@ class Cell:
 
     def may_restart(self, now_ns: int) -> bool:
         """Records a crash and returns whether the cell is within its restart limit."""
-        is_rare = len(self._losses_ns) < LOSSES_MAX or now_ns - self._losses_ns[0] > LOSSES_NS
+        is_rare = (
+            len(self._losses_ns) < RESTARTS_MAX or now_ns - self._losses_ns[0] > RESTART_WINDOW_NS
+        )
         self._losses_ns.append(now_ns)
         return is_rare
 

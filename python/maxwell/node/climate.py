@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.node.heat import NodeHeat
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.config import HeatConfig, NodeConfig
     from maxwell.energy import EnergyModel
-    from maxwell.node.part import Host
+    from maxwell.node.part import EngineContext
     from maxwell.records.view import HeatView
 
 
-class Climate(Part):
+class ThermalSubsystem(Subsystem):
     """Adjusts the auction reserve price and the minting cap from a temperature sensor.
 
     The `power_mw` callback returns the node's current power draw.
@@ -27,7 +27,7 @@ class Climate(Part):
 
     def __init__(
         self,
-        host: Host,
+        host: EngineContext,
         config: HeatConfig,
         node: NodeConfig,
         model: EnergyModel,
@@ -54,7 +54,7 @@ class Climate(Part):
         """Returns the thermal metrics for the live table and Prometheus."""
         return self._heat.view()
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Reads the sensor and applies the new reserve price and cap."""
         heat, host = self._heat, self._host
         now_ns = host.clock.elapsed_ns

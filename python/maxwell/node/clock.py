@@ -56,7 +56,7 @@ class RunClock:
         """Records that this process is about to be suspended."""
         self._paused_at_ns = time.monotonic_ns()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Records that this process has resumed."""
         self._paused_ns += time.monotonic_ns() - self._paused_at_ns
 

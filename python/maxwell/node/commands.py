@@ -15,13 +15,13 @@ import subprocess
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.command.keeping import Keeping, chosen_meter
-from maxwell.command.status import ending_of
+from maxwell.command.keeping import SupervisorHandle, chosen_meter
+from maxwell.command.status import classify_exit
 from maxwell.config.records import COMMAND_MEMORY_MAX_BYTES
 from maxwell.errors import GuestError, MaxwellError, ModuleError
-from maxwell.node.entry import MOVED, Death
+from maxwell.node.entry import MOVED, ExitStatus
 from maxwell.node.job_limits import GRACE_NS, SHUTDOWN_DIVISOR, received_credits, stop_reason
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.place import MARK_VARIABLE
 from maxwell.node.wire import Output
 from maxwell.units import format_energy
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import EnergyModel
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.node.inputs import Inputs
     from maxwell.node.model_calls import CommandCalls
-    from maxwell.node.part import Host
+    from maxwell.node.part import EngineContext
     from maxwell.node.reports import Reports
     from maxwell.node.wire import Message
 
 OUTPUT_BYTES: Final = 1 << 18
 """Read limit per output stream and event-loop iteration."""
-PATIENCE_S: Final = 0.1
+SUPERVISOR_EXIT_TIMEOUT_S: Final = 0.1
 """How long to wait for a supervisor to exit before retrying in a later epoch."""
 NO_CEILING_NS: Final = 1 << 62
 """An unlimited CPU allowance for the supervisor, since the cell throttles the tree."""
@@ -52,22 +52,24 @@ SIGNALLED: Final = 128
 class _Tree:
     """The state of a running command's process tree."""
 
-    def __init__(self, entry: Entry, keeping: Keeping, spawn: Callable[[Message], None]) -> None:
+    def __init__(
+        self, entry: ProcessEntry, supervisor: SupervisorHandle, spawn: Callable[[Message], None]
+    ) -> None:
         self.entry = entry
-        self.keeping = keeping
+        self.supervisor = supervisor
         self.spawn = spawn
         """Registers the command with its cell once it is ready."""
         self.terms: Message | None = None
         self.status: int | None = None
-        self.asked_at_ns: int | None = None
-        self.asked_why = ""
+        self.sigterm_at_ns: int | None = None
+        self.stop_reason = ""
         """The exit reason if the command was stopped for exhausting its budget."""
-        self.killed_why = ""
+        self.kill_reason = ""
         """The exit reason if the command was killed on request."""
         self.is_over = False
 
 
-class Commands(Part):
+class ProcessDriver(Subsystem):
     """Starts, monitors and stops the node's Linux commands.
 
     Args:
@@ -81,7 +83,7 @@ class Commands(Part):
 
     def __init__(
         self,
-        host: Host,
+        host: EngineContext,
         model: EnergyModel,
         base: Path,
         *,
@@ -98,15 +100,15 @@ class Commands(Part):
         self._meter = chosen_meter()
         self._trees: dict[int, _Tree] = {}
         self._ended_ns = 0
-        self._late: list[Keeping] = []
+        self._late: list[SupervisorHandle] = []
         self._selector = selectors.EpollSelector()
 
     @property
-    def source(self) -> int | None:
+    def poll_fd(self) -> int | None:
         """Readable when a supervisor message or command output is available."""
         return self._selector.fileno()
 
-    def start(self, entry: Entry, core: object, spawn: Callable[[Message], None]) -> None:
+    def start(self, entry: ProcessEntry, core: object, spawn: Callable[[Message], None]) -> None:
         """Starts a command and registers it with its cell once its tree can be frozen.
 
         Args:
@@ -116,17 +118,17 @@ class Commands(Part):
         """
         config = entry.config
         try:
-            keeping, argv, environ = self._prepare(entry)
+            supervisor, argv, environ = self._prepare(entry)
         except (OSError, MaxwellError) as error:
             self._host.end(entry, _not_started(error), self._host.clock.elapsed_ns)
             return
-        if keeping.process.stdin is not None:
+        if supervisor.process.stdin is not None:
             assert self._inputs is not None
-            self._inputs.take_pipe(entry, keeping.process.stdin.fileno())
-            keeping.process.stdin.close()
+            self._inputs.take_pipe(entry, supervisor.process.stdin.fileno())
+            supervisor.process.stdin.close()
         limit = config.memory_max_bytes
         has_limit = limit < COMMAND_MEMORY_MAX_BYTES
-        keeping.begin(
+        supervisor.prepare(
             argv,
             environ=environ,
             cell_core=core if isinstance(core, int) else None,
@@ -134,14 +136,16 @@ class Commands(Part):
             is_held=True,
             meter=self._meter,
         )
-        tree = self._trees[entry.pid] = _Tree(entry, keeping, spawn)
-        self._selector.register(keeping.fileno(), selectors.EVENT_READ, (tree, 0))
-        for number, stream in ((1, keeping.process.stdout), (2, keeping.process.stderr)):
+        tree = self._trees[entry.pid] = _Tree(entry, supervisor, spawn)
+        self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
+        for number, stream in ((1, supervisor.process.stdout), (2, supervisor.process.stderr)):
             assert stream is not None
             os.set_blocking(stream.fileno(), False)
             self._selector.register(stream.fileno(), selectors.EVENT_READ, (tree, number))
 
-    def _prepare(self, entry: Entry) -> tuple[Keeping, Sequence[str], Mapping[str, str]]:
+    def _prepare(
+        self, entry: ProcessEntry
+    ) -> tuple[SupervisorHandle, Sequence[str], Mapping[str, str]]:
         """Starts a command's supervisor and returns it with the argv and environment to run.
 
         Raises:
@@ -169,7 +173,7 @@ class Commands(Part):
         with nullcontext() if config.stdin is None else config.stdin.open("rb") as given:
             source = subprocess.PIPE if is_fed else given or subprocess.DEVNULL
             pipes = (source, subprocess.PIPE, subprocess.PIPE)
-            return Keeping(environ=environ, cwd=cwd, streams=pipes), argv, inner
+            return SupervisorHandle(environ=environ, cwd=cwd, streams=pipes), argv, inner
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
         """Returns the submitter's environment for the command that runs with `environ`."""
@@ -178,11 +182,11 @@ class Commands(Part):
     @property
     def cpu_ns(self) -> int:
         """Total CPU time of running and exited commands, as reported by their supervisors."""
-        return self._ended_ns + sum(tree.keeping.cpu_ns for tree in self._trees.values())
+        return self._ended_ns + sum(tree.supervisor.cpu_ns for tree in self._trees.values())
 
     # Supervisor messages and command output.
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Reads pending supervisor messages and command output."""
         for key, _ in self._selector.select(0):
             if self._selector.get_map().get(key.fd) != key:
@@ -191,9 +195,9 @@ class Commands(Part):
             if number:
                 self._read_output(tree, key.fd, number)
             else:
-                for report in tree.keeping.read():
+                for report in tree.supervisor.read():
                     self._take(tree, report)
-                if tree.keeping.closed and not tree.is_over:
+                if tree.supervisor.closed and not tree.is_over:
                     self._end(tree, "lost", "its keeper was ended from outside")
 
     def _read_output(self, tree: _Tree, descriptor: int, number: int) -> None:
@@ -206,26 +210,26 @@ class Commands(Part):
         if not data:
             self._selector.unregister(descriptor)
             return
-        self._host.hear(tree.entry, Output(pid=tree.entry.pid, stream=number, data=data))
+        self._host.dispatch(tree.entry, Output(pid=tree.entry.pid, stream=number, data=data))
 
     def _take(self, tree: _Tree, report: tuple[object, ...]) -> None:
         entry = tree.entry
         match report:
             case ("ready", int(main), str(words)):
                 core_pj_per_ns = self._model.core_power_mw
-                terms = tree.keeping.tree_terms(main, core_pj_per_ns=core_pj_per_ns)
+                terms = tree.supervisor.tree_settings(main, core_pj_per_ns=core_pj_per_ns)
                 if terms is None:
                     self._end(tree, "trapped", "could not start: nothing here can hold it")
                     return
                 tree.terms = terms
                 entry.metered_by = words
-                tree.keeping.allow(NO_CEILING_NS, 0)
+                tree.supervisor.allow(NO_CEILING_NS, 0)
             case ("started",):
                 assert tree.terms is not None
                 tree.spawn(tree.terms)
             case ("used", int(), int(memory_bytes), int(), int()):
-                tree.keeping.allow(NO_CEILING_NS, 0)
-                self._host.tell(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
+                tree.supervisor.allow(NO_CEILING_NS, 0)
+                self._host.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
             case ("limit", str(what), int(size)):
                 outcome = "out_of_memory" if what == "memory" else "killed"
                 noun = "bytes of memory" if what == "memory" else "processes"
@@ -233,13 +237,13 @@ class Commands(Part):
             case ("ended", int(status)):
                 tree.status = status
             case ("gone", int(status), int(), int(), int()):
-                outcome, reason, code = ending_of(status)
+                outcome, reason, code = classify_exit(status)
                 if status < 0:
                     code = SIGNALLED - status
-                if tree.killed_why:
-                    outcome, reason, code = "killed", tree.killed_why, None
-                elif tree.asked_why:
-                    outcome, reason, code = "bankrupt", tree.asked_why, None
+                if tree.kill_reason:
+                    outcome, reason, code = "killed", tree.kill_reason, None
+                elif tree.stop_reason:
+                    outcome, reason, code = "bankrupt", tree.stop_reason, None
                 self._end(tree, outcome, reason, exit_code=code)
             case ("failed", int(code)):
                 self._refuse(tree, OSError(code, os.strerror(code)))
@@ -259,39 +263,41 @@ class Commands(Part):
                 # Its last call may need credits from the purse, which the cell is about to close.
                 entry.calls.gateway.poll()
             end: Message = {"op": "kill", "pid": entry.pid, "outcome": outcome, "reason": reason}
-            self._host.tell(entry, {**end, "exit_code": exit_code, "cpu_ns": tree.keeping.cpu_ns})
+            self._host.send(
+                entry, {**end, "exit_code": exit_code, "cpu_ns": tree.supervisor.cpu_ns}
+            )
         else:
-            death = Death(outcome=outcome, reason=reason, exit_code=exit_code)  # type: ignore[arg-type]
+            death = ExitStatus(outcome=outcome, reason=reason, exit_code=exit_code)  # type: ignore[arg-type]
             self._host.end(entry, death, self._host.clock.elapsed_ns)
 
-    def end(self, entry: Entry, reason: str) -> None:
+    def end(self, entry: ProcessEntry, reason: str) -> None:
         """Stops a command on request: gracefully the first time, forcibly the second."""
         tree = self._trees.get(entry.pid)
         if tree is None or tree.is_over:
             return
-        is_first, tree.killed_why = not tree.killed_why, reason
+        is_first, tree.kill_reason = not tree.kill_reason, reason
         if is_first and tree.status is None and entry.is_held:
-            self.ask_to_end(entry)
+            self.terminate(entry)
         else:
             self._end(tree, "killed", reason)
 
     # Settlement and exit.
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Sends SIGTERM to commands that are low on funds; kills them after the grace period."""
         now_ns = self._host.clock.elapsed_ns
         for pid, tree in self._trees.items():
             if pid not in slots or tree.is_over:
                 continue
-            if tree.asked_at_ns is not None:
-                if now_ns - tree.asked_at_ns > GRACE_NS:
-                    tree.keeping.kill()
+            if tree.sigterm_at_ns is not None:
+                if now_ns - tree.sigterm_at_ns > GRACE_NS:
+                    tree.supervisor.kill()
             elif tree.status is None:
-                tree.asked_why = stop_reason(tree.entry, now_ns) or self._low_purse(tree.entry)
-                if tree.asked_why:
-                    self.ask_to_end(tree.entry)
+                tree.stop_reason = stop_reason(tree.entry, now_ns) or self._low_purse(tree.entry)
+                if tree.stop_reason:
+                    self.terminate(tree.entry)
 
-    def _low_purse(self, entry: Entry) -> str:
+    def _low_purse(self, entry: ProcessEntry) -> str:
         """Returns the exit reason if a purse is down to its shutdown reserve."""
         economy, config = self._host.economy, entry.config
         if config.top_up:
@@ -306,56 +312,59 @@ class Commands(Part):
             return ""
         return f"a tenth of the {format_energy(given)} that it was given was left"
 
-    def ask_to_end(self, entry: Entry) -> bool:
+    def terminate(self, entry: ProcessEntry) -> bool:
         """Sends SIGTERM once and returns whether the process is a running command."""
         tree = self._trees.get(entry.pid)
         if tree is None or tree.is_over:
             return False
-        if tree.asked_at_ns is None:
-            tree.asked_at_ns = self._host.clock.elapsed_ns
-            tree.keeping.signal(signal.SIGTERM, everybody=True)
+        if tree.sigterm_at_ns is None:
+            tree.sigterm_at_ns = self._host.clock.elapsed_ns
+            tree.supervisor.signal(signal.SIGTERM, everybody=True)
         return True
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Kills the command's remaining processes and drains its output."""
         tree = self._trees.get(entry.pid)
         if tree is None:
             return
         tree.is_over = True
-        tree.keeping.kill()
-        self._unwatch(tree.keeping.fileno())
-        if not tree.keeping.close(PATIENCE_S):
-            self._late.append(tree.keeping)
-        for number, stream in ((1, tree.keeping.process.stdout), (2, tree.keeping.process.stderr)):
+        tree.supervisor.kill()
+        self._unwatch(tree.supervisor.fileno())
+        if not tree.supervisor.close(SUPERVISOR_EXIT_TIMEOUT_S):
+            self._late.append(tree.supervisor)
+        for number, stream in (
+            (1, tree.supervisor.process.stdout),
+            (2, tree.supervisor.process.stderr),
+        ):
             assert stream is not None
             with suppress(OSError):
                 while data := os.read(stream.fileno(), OUTPUT_BYTES):
-                    self._host.hear(entry, Output(pid=entry.pid, stream=number, data=data))
+                    self._host.dispatch(entry, Output(pid=entry.pid, stream=number, data=data))
             self._unwatch(stream.fileno())
             stream.close()
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Reaps supervisors that were slow to exit."""
-        self._late = [keeping for keeping in self._late if not keeping.close(0)]
+        self._late = [supervisor for supervisor in self._late if not supervisor.close(0)]
 
     def _unwatch(self, descriptor: int) -> None:
         with suppress(KeyError):
             self._selector.unregister(descriptor)
 
-    def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Removes the command's tree and adds its CPU time to the total."""
         del slot, t_ns
         if ending != MOVED and (tree := self._trees.pop(entry.pid, None)) is not None:
-            self._ended_ns += tree.keeping.cpu_ns
+            self._ended_ns += tree.supervisor.cpu_ns
 
     def close(self) -> None:
         """Shuts down all supervisors."""
-        for keeping in [*(tree.keeping for tree in self._trees.values()), *self._late]:
-            keeping.close()
+        for supervisor in [*(tree.supervisor for tree in self._trees.values()), *self._late]:
+            supervisor.close()
         self._selector.close()
 
 
-def _not_started(error: OSError | MaxwellError) -> Death:
+def _not_started(error: OSError | MaxwellError) -> ExitStatus:
     """Converts a startup error to an exit status with the shell's conventional code."""
     if isinstance(error, MaxwellError):
         why, code = error.message, error.exit_code
@@ -364,4 +373,4 @@ def _not_started(error: OSError | MaxwellError) -> Death:
         why = f"{error.strerror}{what}"
         is_missing = isinstance(error, FileNotFoundError)
         code = ModuleError.exit_code if is_missing else GuestError.exit_code
-    return Death(outcome="trapped", reason=f"could not start: {why}", exit_code=code)
+    return ExitStatus(outcome="trapped", reason=f"could not start: {why}", exit_code=code)

@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 GUESTS_PER_CELL_MAX: Final = 5_000
 """Limit on live guests per cell. At 5 mappings each, they fit the usual 65,530 maximum."""
-READY_S_MAX: Final = 60.0
+CELL_TIMEOUT_S: Final = 60.0
 """Timeout for a cell to become ready, or to send its final report."""
 
 _log = logging.getLogger(__name__)
 
 
-class Crew:
+class CellPool:
     """Manages the node's pool of cells and multiplexes their control connections.
 
     Attributes:
@@ -88,7 +88,7 @@ class Crew:
             _log.info("cell %d: process %d on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)
             self._selector.register(cell, selectors.EVENT_READ)
-        deadline = self._clock.awake_s() + READY_S_MAX
+        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
         while waiting := [cell for cell in self.cells if cell.last is None]:
             self.wait(0.05)
             self.flush()
@@ -135,12 +135,12 @@ class Crew:
         if self._selector.get_key(cell).events != wanted:
             self._selector.modify(cell, wanted)
 
-    def bury(self, cell: Cell) -> str:
+    def reap(self, cell: Cell) -> str:
         """Reaps a failed cell and returns a description of its exit status."""
         self._selector.unregister(cell)
         if cell.failure is not None:
             cell.kill()
-        cell.is_zombie_waited(timeout_s=5.0)
+        cell.wait_without_reaping(timeout_s=5.0)
         self._energy.cell_ended(cell.pid)
         return cell.await_end()
 
@@ -162,7 +162,7 @@ class Crew:
 
         The order in which cells exit is nondeterministic.
         """
-        deadline = self._clock.awake_s() + READY_S_MAX
+        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
         waiting = self.open
         last: dict[int, list[EpochReport]] = {cell.number: [] for cell in self.cells}
         while waiting and self._clock.awake_s() < deadline:

@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
-    from maxwell.market.resolvers import Memory, Resolver
+    from maxwell.market.resolvers import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.node.wire import Message
 
 _OWN_BIDDER: Final = 1 << 61
@@ -31,10 +31,10 @@ UNJUDGED_NAMED: Final = 3
 """Maximum number of processes named in the warning about unevaluated results."""
 
 
-class Remembering(Protocol):
+class PayoutHistorySource(Protocol):
     """A reward source whose payout history is persisted so restarts never pay twice."""
 
-    def memories(self) -> Iterator[tuple[str, Memory]]:
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and payout history."""
         ...
 
@@ -93,18 +93,20 @@ class Economy:
             deterministic=fleet.node.deterministic,
         )
 
-        self._books: list[Remembering] = [self.rewards, self.questions]
+        self._books: list[PayoutHistorySource] = [self.rewards, self.questions]
 
-    def remember(self, book: Remembering) -> None:
+    def remember(self, book: PayoutHistorySource) -> None:
         """Registers a reward source whose payout history must survive restarts."""
         self._books.append(book)
 
-    def memories(self) -> Iterator[tuple[str, Memory]]:
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and payout history."""
         for book in self._books:
             yield from book.memories()
 
-    def recall(self, paid: Mapping[str, Mapping[str, str]], successors: Collection[int]) -> None:
+    def restore_payout_history(
+        self, paid: Mapping[str, Mapping[str, str]], successors: Collection[int]
+    ) -> None:
         """Restores the previous boot's payout history and starts tracking changes.
 
         Args:
@@ -117,7 +119,7 @@ class Economy:
             memory.keep_only(successors)
         self.rewards.track()
 
-    def place(self, entry: Entry) -> int:
+    def place(self, entry: ProcessEntry) -> int:
         """Leases a process's funds, charges admission and returns the opening balance.
 
         Raises:
@@ -134,14 +136,14 @@ class Economy:
         entry.rewards_open = self.takes_reports(entry)
         return self.ledger.lease_balance(entry.pid)
 
-    def may_wait(self, entry: Entry) -> bool:
+    def may_wait(self, entry: ProcessEntry) -> bool:
         """Returns whether future income could fund a process that cannot start yet."""
         return (
             self._income_ppm.get(entry.config.account, 0) > 0
             and entry.funds_credits >= entry.admitted.admission_credits
         )
 
-    def lease_again(self, entry: Entry, credits: int) -> int:
+    def lease_again(self, entry: ProcessEntry, credits: int) -> int:
         """Opens a new lease for a migrated process and returns its balance."""
         # Credits received from other sources are not drawn from a grant again.
         credits = min(credits, self.ledger.balance(entry.config.account))
@@ -149,16 +151,16 @@ class Economy:
         self._subscribe(entry)
         return credits
 
-    def _subscribe(self, entry: Entry) -> None:
+    def _subscribe(self, entry: ProcessEntry) -> None:
         names = entry.config.rewards
         self.rewards.subscribe(entry.pid, [n for n in names if n in self._results])
         self.questions.ask(entry.pid, names)
 
-    def takes_reports(self, entry: Entry) -> bool:
+    def takes_reports(self, entry: ProcessEntry) -> bool:
         """Returns whether anything may still be paid for a report of the process."""
         return self.rewards.is_open(entry.pid) or self.questions.hears_reports(entry.pid)
 
-    def note_payouts(self, entry: Entry, payouts: Iterable[Payout]) -> int:
+    def note_payouts(self, entry: ProcessEntry, payouts: Iterable[Payout]) -> int:
         """Counts a process's payouts; returns their credits."""
         credits = 0
         for payout in payouts:
@@ -175,7 +177,9 @@ class Economy:
         self.questions.forget(pid)
         self.ledger.forget(pid)
 
-    def transfer(self, sender: Entry, receiver: Entry | None, credits: int, slot: Slot) -> Entry:
+    def transfer(
+        self, sender: ProcessEntry, receiver: ProcessEntry | None, credits: int, slot: Slot
+    ) -> ProcessEntry:
         """Records a credit transfer and returns the process to be credited.
 
         If the receiver is not running, the credits return to the sender.
@@ -235,7 +239,7 @@ class Economy:
         self.ledger.endow(payer, name, -self.ledger.sponsor_balance(name))
         self.ledger.close_sponsor(name)
 
-    def close(self, entry: Entry, slot: Slot | None) -> int:
+    def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
         """Settles a process a last time; returns the credits given back to its account."""
         return self.ledger.close(entry.pid, slot)
 
@@ -248,7 +252,7 @@ class Economy:
         self._mint.set_idle(idle_power_mw)
 
     def income(
-        self, entries: Iterable[Entry], *, elapsed_ns: int, system_uj: int
+        self, entries: Iterable[ProcessEntry], *, elapsed_ns: int, system_uj: int
     ) -> dict[str, int]:
         """Mints and pays the basic income; returns the credits by account."""
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
@@ -267,11 +271,11 @@ class Economy:
             for number in self.questions.close_empty(pid)
         ]
 
-    def bidder_number(self, entry: Entry) -> int:
+    def bidder_number(self, entry: ProcessEntry) -> int:
         """Returns the number under which a process bids: its account's, or one of its own."""
         if self.payer_of(entry.config.account) == self.common_account:
             # Cells retain every bidder ID, so use the slot index, which is recycled.
-            return _OWN_BIDDER | entry.place
+            return _OWN_BIDDER | entry.slot_index
         return self.account_number(entry.config.account)
 
     def account_number(self, account: str) -> int:
@@ -280,7 +284,7 @@ class Economy:
 
     def payer_of(self, account: str) -> str:
         """Returns the account that funded a grant, or `account` if it is not a grant."""
-        return self.payers.get(self.ledger.grants.purse(account), account)
+        return self.payers.get(self.ledger.grants.root_account(account), account)
 
     def refusals(self) -> list[Refusal]:
         """Returns the results refused since the last call."""
@@ -293,9 +297,9 @@ class Economy:
         }
         if not times:
             return None
-        most = sorted(times.items(), key=lambda item: (-item[1], item[0]))
-        listed = ", ".join(f"{name!r} ({count:,})" for name, count in most[:UNJUDGED_NAMED])
-        rest = len(most) - UNJUDGED_NAMED
+        ranked = sorted(times.items(), key=lambda item: (-item[1], item[0]))
+        listed = ", ".join(f"{name!r} ({count:,})" for name, count in ranked[:UNJUDGED_NAMED])
+        rest = len(ranked) - UNJUDGED_NAMED
         return (
             f"there was no time to judge all results: lines of {listed}"
             + (f" and {rest:,} more" if rest > 0 else "")

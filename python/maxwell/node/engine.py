@@ -15,23 +15,23 @@ from maxwell.errors import GuestError, InternalError
 from maxwell.modules import cache_dir, resolve_module
 from maxwell.node.admission import Admissions
 from maxwell.node.calibration import run_model
-from maxwell.node.crew import GUESTS_PER_CELL_MAX, Crew, cell_configs, derived_key
+from maxwell.node.crew import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
 from maxwell.node.economy import Economy
-from maxwell.node.entry import MOVED, Death, Entry
-from maxwell.node.figures import Figures
-from maxwell.node.fresh import FreshFolders
+from maxwell.node.entry import MOVED, ExitStatus, ProcessEntry
+from maxwell.node.figures import StatsSampler
+from maxwell.node.fresh import DirectoryCopies
 from maxwell.node.income import Income
 from maxwell.node.information import Information
 from maxwell.node.job_limits import admit_credits, apply_limits
-from maxwell.node.living import Living
+from maxwell.node.living import ProcessTable
 from maxwell.node.part import UsageStore
-from maxwell.node.place import Workplace, child_environment
-from maxwell.node.placing import Placing, Surroundings
+from maxwell.node.place import WorkDir, child_environment
+from maxwell.node.placing import Placement, SpawnResources
 from maxwell.node.power import NodeEnergy
 from maxwell.node.requests import Requests
 from maxwell.node.results import Results
 from maxwell.node.wire import Died, Output, Unknown
-from maxwell.records.run import death_fields
+from maxwell.records.run import exit_event_fields
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
@@ -46,26 +46,26 @@ if TYPE_CHECKING:
     from maxwell.market.resolvers import Resolver
     from maxwell.node.admission import Admitted
     from maxwell.node.cells import Cell
-    from maxwell.node.climate import Climate
+    from maxwell.node.climate import ThermalSubsystem
     from maxwell.node.clock import RunClock
-    from maxwell.node.commands import Commands
+    from maxwell.node.commands import ProcessDriver
     from maxwell.node.inference import Inferences
     from maxwell.node.inputs import Inputs
     from maxwell.node.journal import Journal
     from maxwell.node.model_calls import CommandCalls
-    from maxwell.node.part import Part
+    from maxwell.node.part import Subsystem
     from maxwell.node.reports import Reports
     from maxwell.node.streams import GuestStreams
     from maxwell.node.wire import CellEvent, EpochReport, Message
     from maxwell.records.states import Outcome
 
 EPOCH_NS: Final = 100_000_000
-CROWD: Final = 64
+LARGE_FLEET_SIZE: Final = 64
 """Above this many processes, settlement and metrics run once a second, not every epoch."""
-CROWD_EPOCHS: Final = 10
+LARGE_FLEET_SETTLE_EPOCHS: Final = 10
 
 
-class Past(NamedTuple):
+class RecoveredState(NamedTuple):
     """State recovered from the daemon's previous boot."""
 
     ledger: Ledger
@@ -105,7 +105,7 @@ class Engine:
         streams: GuestStreams | None = None,
         give_up: Callable[[], bool] = bool,
         places: int | None = None,
-        past: Past | None = None,
+        past: RecoveredState | None = None,
     ) -> None:
         self.config: Final = fleet.node
         config = fleet.node
@@ -129,23 +129,23 @@ class Engine:
             resolvers=resolvers,
             ledger=None if past is None else past.ledger,
         )
-        self.secure: Callable[[], bool] = lambda: True
+        self.commit: Callable[[], bool] = lambda: True
         """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
         self.usage_store = UsageStore()
-        self.climate = self._make_climate()
+        self.thermal = self._make_climate()
         requests = Requests(self, fleet)
-        self._place = stack.enter_context(Workplace(meters=None if past is None else past.meters))
+        self._place = stack.enter_context(WorkDir(meters=None if past is None else past.meters))
         self._folders = self._open_folders(stack, give_up)
         self.inferences = self._open_inferences(stack, give_up)
         admitted = self._admit()
         # A process that is placed again gets a new slot; slot 0 stays empty.
         capacity = 1 + 2 * (len(fleet.processes) if places is None else places)
         last_pid = 0 if past is None else past.last_pid
-        self.living = Living(self._place.slots, capacity, last_pid=last_pid)
-        self._results = Results(self, self.living)
+        self.processes = ProcessTable(self._place.slots, capacity, last_pid=last_pid)
+        self._results = Results(self, self.processes)
         information = Information(
             self,
-            self.living,
+            self.processes,
             self._results,
             self._place.folder,
             reference=config.quality_bits_per_joule,
@@ -156,33 +156,33 @@ class Engine:
         self._calls: CommandCalls | None = None
         self._reports: Reports | None = None
         self.commands = self._open_commands(stack)
-        self.crew = Crew(clock, self.energy)
-        stack.callback(self.crew.close)
-        self.placing = Placing(
+        self.cell_pool = CellPool(clock, self.energy)
+        stack.callback(self.cell_pool.close)
+        self.placement = Placement(
             self,
-            self.living,
-            self.crew,
+            self.processes,
+            self.cell_pool,
             config=config,
-            around=Surroundings(self._place, self._folders, streams, self.commands, self.inputs),
+            around=SpawnResources(self._place, self._folders, streams, self.commands, self.inputs),
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
         )
-        self.figures = Figures(
+        self.stats = StatsSampler(
             self,
-            self.living,
+            self.processes,
             self.energy,
             reserve_ppm=config.reserve_ppm,
             duration_ns=config.duration_ns,
-            heat=None if self.climate is None else self.climate.view,
+            heat=None if self.thermal is None else self.thermal.view,
         )
-        self.income = Income(self, self.living, self.energy, accepts_jobs=not self._is_run)
+        self.income = Income(self, self.processes, self.energy, accepts_jobs=not self._is_run)
         signing = None
         if journal.receipts is not None:
             from maxwell.node.receipts import Signing
 
-            signing = Signing(self, self.living, journal.receipts)
-        parts = (
-            self.climate,
-            self.placing,
+            signing = Signing(self, self.processes, journal.receipts)
+        subsystems = (
+            self.thermal,
+            self.placement,
             requests,
             self.inferences,
             self.commands,
@@ -193,17 +193,19 @@ class Engine:
             information,
             self.income,
             self._results,
-            self.figures,
+            self.stats,
         )
-        self.parts: Final[tuple[Part, ...]] = tuple(part for part in parts if part is not None)
-        self._hearers: dict[type[CellEvent], list[Part]] = {}
-        for part in self.parts:
-            for kind in part.hears:
-                self._hearers.setdefault(kind, []).append(part)
+        self.subsystems: Final[tuple[Subsystem, ...]] = tuple(
+            subsystem for subsystem in subsystems if subsystem is not None
+        )
+        self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}
+        for subsystem in self.subsystems:
+            for kind in subsystem.event_types:
+                self._subscribers.setdefault(kind, []).append(subsystem)
         self._start_cells(streams)
         clock.start()
         self.income.reading = self.energy.read()
-        self.figures.begin(self.reading)
+        self.stats.begin(self.reading)
 
     @property
     def reading(self) -> NodeReading:
@@ -217,21 +219,25 @@ class Engine:
 
     # Initialization.
 
-    def _make_climate(self) -> Climate | None:
+    def _make_climate(self) -> ThermalSubsystem | None:
         config = self._fleet.heat
         if config is None:
             return None
-        from maxwell.node.climate import Climate
+        from maxwell.node.climate import ThermalSubsystem
 
-        return Climate(
-            self, config, self._fleet.node, self.model, power_mw=lambda: self.figures.power_mw
+        return ThermalSubsystem(
+            self, config, self._fleet.node, self.model, power_mw=lambda: self.stats.power_mw
         )
 
-    def _open_folders(self, stack: ExitStack, give_up: Callable[[], bool]) -> FreshFolders | None:
+    def _open_folders(
+        self, stack: ExitStack, give_up: Callable[[], bool]
+    ) -> DirectoryCopies | None:
         """Sets up private copies of writable guest directories for a deterministic run."""
         if not self.clock.is_virtual:
             return None
-        folders = FreshFolders(self._place.folder, self._fleet.base_dir, self.warn, give_up=give_up)
+        folders = DirectoryCopies(
+            self._place.folder, self._fleet.base_dir, self.warn, give_up=give_up
+        )
         stack.callback(folders.close)
         return folders
 
@@ -263,11 +269,11 @@ class Engine:
         stack.callback(inputs.close)
         return inputs
 
-    def _open_commands(self, stack: ExitStack) -> Commands | None:
+    def _open_commands(self, stack: ExitStack) -> ProcessDriver | None:
         """Creates the process driver, unless this is a fleet run without commands."""
         if self._is_run and not any(process.command for process in self._fleet.processes):
             return None
-        from maxwell.node.commands import Commands
+        from maxwell.node.commands import ProcessDriver
         from maxwell.node.model_calls import CommandCalls
         from maxwell.node.reports import Reports
 
@@ -279,7 +285,7 @@ class Engine:
         stack.callback(self._calls.close)
         self._reports = Reports(self, self._place.folder)
         stack.callback(self._reports.close)
-        commands = Commands(
+        commands = ProcessDriver(
             self,
             self.model,
             self._fleet.base_dir,
@@ -315,51 +321,51 @@ class Engine:
             for process in self._fleet.processes
         }
 
-    def add(self, process: ProcessConfig, admitted: Admitted) -> Entry:
+    def add(self, process: ProcessConfig, admitted: Admitted) -> ProcessEntry:
         """Registers an admitted process, to be placed on a cell at its start time.
 
         Raises:
             GuestError: MX1203 if its memory limit is below the module's initial memory.
         """
         check_memory(process, admitted)
-        entry = Entry(self.living.new_pid(), process, admitted)
-        entry.taken_in_ns = entry.seen_ns = self.clock.elapsed_ns
+        entry = ProcessEntry(self.processes.new_pid(), process, admitted)
+        entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if process.command:
             from maxwell.node.call_warnings import start_warnings
 
             entry.warnings = start_warnings(process, command_environment(process))
-        self.living.add(entry)
+        self.processes.add(entry)
         return entry
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Discards all state of an exited process."""
-        for part in self.parts:
-            part.forget(entry)
+        for subsystem in self.subsystems:
+            subsystem.forget(entry)
         if entry.placed:
             self.economy.forget(entry.pid)
-        self.living.forget(entry)
+        self.processes.forget(entry)
 
     def _start_cells(self, streams: GuestStreams | None) -> None:
-        sources = [part.source for part in self.parts]
+        sources = [subsystem.poll_fd for subsystem in self.subsystems]
         if streams is not None:
             sources.append(streams.fileno())
         for source in sources:
             if source is not None:
-                self.crew.watch(source)
+                self.cell_pool.watch(source)
         configs = cell_configs(
             self._fleet.node,
             self.model,
             epoch_ns=EPOCH_NS,
-            guests_max=1 + (len(self.living.known) if self._is_run else GUESTS_PER_CELL_MAX),
+            guests_max=1 + (len(self.processes.known) if self._is_run else GUESTS_PER_CELL_MAX),
             slots_path=self._place.slots,
             rent=(RENT_PER_PROCESS, RENT_PER_MIB),
             dozes=not self._is_run,
         )
-        self.crew.start(
+        self.cell_pool.start(
             configs,
             child_environment(),
             stdin=None if streams is None else streams.relay,
-            news=list if streams is None else streams.news,
+            news=list if streams is None else streams.pending_messages,
         )
 
     def announce(self) -> None:
@@ -374,12 +380,12 @@ class Engine:
             seed=node.seed,
             cells=node.cells,
             deterministic=self.clock.is_virtual,
-            fleet=[entry.name for entry in self.living.known.values()],
+            fleet=[entry.name for entry in self.processes.known.values()],
         )
         for text in fleet_warnings(self._fleet):
             self.warn(text)
-        for entry in self.living.known.values():
-            self.tell_admitted(entry)
+        for entry in self.processes.known.values():
+            self.log_admitted(entry)
         for reward in self._fleet.rewards:
             if reward.cost_credits is not None:
                 self.journal.event(
@@ -389,20 +395,20 @@ class Engine:
                     cost_credits=reward.cost_credits,
                     pays_credits=reward.pays_credits,
                 )
-        for part in self.parts:
-            part.announce()
+        for subsystem in self.subsystems:
+            subsystem.on_start()
         self.journal.flush()
         if self.journal.receipts is not None:
             self.journal.receipts.open(self._fleet)
 
     def _copy_folders(self) -> None:
         """Copies the directories of processes with no start delay, so errors surface early."""
-        for entry in self.living.known.values():
+        for entry in self.processes.known.values():
             if entry.config.start_after_ns == 0:
                 for folder in entry.config.dirs:
-                    self.placing.host_dir(entry, folder.host, folder.read_only)
+                    self.placement.host_dir(entry, folder.host, folder.read_only)
 
-    def tell_admitted(self, entry: Entry) -> None:
+    def log_admitted(self, entry: ProcessEntry) -> None:
         """Logs the `admitted` event of a process."""
         info = entry.admitted.info
         self.journal.event(
@@ -421,65 +427,65 @@ class Engine:
         """Records a warning for the run report."""
         self.journal.warn(self.clock.elapsed_ns, text)
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the fields that subsystems add to a process's spawn message."""
         fields: Message = {}
-        for part in self.parts:
-            fields |= part.terms(entry)
+        for subsystem in self.subsystems:
+            fields |= subsystem.spawn_fields(entry)
         return fields
 
-    def settle(self, entry: Entry) -> Slot:
+    def settle(self, entry: ProcessEntry) -> Slot:
         """Posts a live process's spending to the ledger and returns its meter slot."""
-        slot = self.living.slot(entry)
+        slot = self.processes.slot(entry)
         if entry.is_alive:
             self.economy.ledger.settle(entry.pid, slot)
         return slot
 
-    def fund(self, entry: Entry, credits: int) -> None:
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Adds credits to a purse; deferred while the process is starting or migrating."""
         credits = admit_credits(self.economy.ledger, entry, credits)
         if entry.revoking or not entry.is_held:
             entry.withheld_credits += credits
         else:
-            self.tell(entry, {"op": "fund", "pid": entry.pid, "credits": credits})
+            self.send(entry, {"op": "fund", "pid": entry.pid, "credits": credits})
 
-    def tell(self, entry: Entry, message: Message) -> None:
+    def send(self, entry: ProcessEntry, message: Message) -> None:
         """Sends a message to a process's cell."""
         if entry.cell is not None:
-            self.crew.cells[entry.cell].queue(message)
+            self.cell_pool.cells[entry.cell].queue(message)
 
     def broadcast(self, message: Message) -> None:
         """Sends a message to all cells."""
-        self.crew.broadcast(message)
+        self.cell_pool.broadcast(message)
 
     def send_signal(self, number: int) -> None:
         """Sends a signal to all cells and to the prover."""
-        self.crew.send_signal(number)
+        self.cell_pool.send_signal(number)
         if self.inferences is not None:
             self.inferences.prover.send_signal(number)
 
     # Event handling.
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Polls every subsystem for completed work."""
-        for part in self.parts:
-            part.turn()
+        for subsystem in self.subsystems:
+            subsystem.poll()
 
-    def take(self, report: EpochReport) -> None:
+    def handle_report(self, report: EpochReport) -> None:
         """Processes a cell's epoch report and dispatches its events."""
         if report.price_mean_ppm:
-            self.figures.price_ppm = report.price_mean_ppm
+            self.stats.price_ppm = report.price_mean_ppm
         if report.slices:
-            self.crew.loads[report.cell] = report.rate_sum
+            self.cell_pool.loads[report.cell] = report.rate_sum
         for event in report.events:
-            self._hear(event)
+            self._handle_event(event)
         if report.runnable == 0 and not (self.clock.is_virtual or report.last or report.more):
-            self.placing.feed(self.crew.cells[report.cell])
+            self.placement.steal_work(self.cell_pool.cells[report.cell])
 
-    def _hear(self, event: CellEvent) -> None:
+    def _handle_event(self, event: CellEvent) -> None:
         if isinstance(event, Unknown):
             return  # the credits stayed in the lease and were refunded when it closed
-        entry = self.living.known.get(event.pid)
+        entry = self.processes.known.get(event.pid)
         if entry is None:
             if self._is_run:
                 raise InternalError(f"a cell speaks of process {event.pid}")
@@ -490,88 +496,88 @@ class Engine:
             return
         if isinstance(event, Died):
             outcome: Outcome = event.outcome  # type: ignore[assignment]
-            death = Death(
+            status = ExitStatus(
                 outcome=outcome,
                 reason=event.reason,
                 exit_code=event.exit_code,
                 unsupported=tuple(event.unsupported),
             )
-            self.end(entry, death, event.t_ns)
+            self.end(entry, status, event.t_ns)
             return
-        self.hear(entry, event)
+        self.dispatch(entry, event)
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Dispatches a process event to the subsystems that subscribe to its type."""
-        for part in self._hearers[type(event)]:
-            part.hear(entry, event)
+        for subsystem in self._subscribers[type(event)]:
+            subsystem.on_event(entry, event)
 
     # The end of an epoch.
 
     def end_epoch(self) -> None:
         """Starts pending processes, settles leases, pays rewards and publishes metrics."""
         self.epoch += 1
-        for part in self.parts:
-            part.epoch()
-        crowd = self.living.known if self._is_run else self.living.current
-        if len(crowd) > CROWD and self.epoch % CROWD_EPOCHS:
+        for subsystem in self.subsystems:
+            subsystem.on_epoch()
+        crowd = self.processes.known if self._is_run else self.processes.current
+        if len(crowd) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS:
             return
         self.settle_all()
 
     def settle_all(self) -> None:
         """Settles all leases, checks that credits are conserved and notifies subsystems."""
-        slots = self.living.slots()
+        slots = self.processes.slots()
         for pid, slot in slots.items():
-            self.living.known[pid].note(self.clock.elapsed_ns, slot)
+            self.processes.known[pid].update_meter(self.clock.elapsed_ns, slot)
             self.economy.ledger.settle(pid, slot)
         self.economy.check(slots)
-        for part in self.parts:
-            part.settled(slots)
+        for subsystem in self.subsystems:
+            subsystem.on_settlement(slots)
 
     # Process exit and shutdown.
 
-    def end(self, entry: Entry, death: Death, t_ns: int) -> None:
+    def end(self, entry: ProcessEntry, death: ExitStatus, t_ns: int) -> None:
         """Records the exit of a process that has left its cell or never reached one."""
         if entry.death is not None:
             return
         if not entry.placed:
             entry.death = death
-            self.living.end(entry)
+            self.processes.end(entry)
             fields = {"process": entry.name, "outcome": death.outcome, "reason": death.reason}
             self.journal.event("died", t_ns, **fields)
             return
-        entry.note(self.clock.elapsed_ns, self.living.slot(entry))
-        for part in self.parts:
-            part.let_go(entry)
+        entry.update_meter(self.clock.elapsed_ns, self.processes.slot(entry))
+        for subsystem in self.subsystems:
+            subsystem.before_exit(entry)
         death = apply_limits(self.economy.ledger, entry, death)
-        entry.returned_credits = self.close(entry, death.outcome, t_ns)
+        entry.returned_credits = self.close_lease(entry, death.outcome, t_ns)
         if self._folders is not None:
-            self._folders.bring_back(entry.name)
+            self._folders.write_back(entry.name)
         entry.death = death
         entry.ended_ns = t_ns
-        self.living.end(entry)
+        self.processes.end(entry)
         self.journal.end_output(t_ns, entry.name)
-        self.journal.event("died", t_ns, **death_fields(entry.record()))
+        self.journal.event("died", t_ns, **exit_event_fields(entry.record()))
 
-    def close(self, entry: Entry, ending: str, t_ns: int) -> int:
+    def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
         """Closes a process's lease and returns the credits refunded to its account."""
-        slot = self.living.slot(entry)
+        slot = self.processes.slot(entry)
         credits = self.economy.close(entry, slot)
-        for part in self.parts:
-            part.ended(entry, slot, ending, t_ns)
+        for subsystem in self.subsystems:
+            subsystem.on_exit(entry, slot, ending, t_ns)
         if ending == MOVED:
             # A migrated process continues under a new pid.
             self.economy.forget(entry.pid)
         return credits
 
-    def lose(self, cell: Cell) -> None:
+    def handle_cell_crash(self, cell: Cell) -> None:
         """Handles a cell crash: settles its started processes as `lost` and restarts it."""
-        how = self.crew.bury(cell)
+        how = self.cell_pool.reap(cell)
         # Commands that are still starting will be sent to the replacement cell.
-        lost = [entry for entry in self.living if entry.cell == cell.number and entry.is_held]
+        lost = [entry for entry in self.processes if entry.cell == cell.number and entry.is_held]
         waiting = [
             entry
             for entry in lost
-            if self.living.slot(entry).state == 0 and not entry.config.command
+            if self.processes.slot(entry).state == 0 and not entry.config.command
         ]
         names = [entry.name for entry in lost if entry not in waiting]
         now_ns = self.clock.elapsed_ns
@@ -580,20 +586,20 @@ class Engine:
         for entry in lost:
             if entry not in waiting:
                 reason = f"its cell {cell.number} ended: {how}"
-                self.end(entry, Death(outcome="lost", reason=reason), now_ns)
-        if not self.crew.restart(cell):
+                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+        if not self.cell_pool.restart(cell):
             self.warn(f"cell {cell.number} is given up")
-            for entry in [e for e in self.living if e.cell == cell.number]:
+            for entry in [e for e in self.processes if e.cell == cell.number]:
                 reason = f"its cell {cell.number} is given up: {how}"
-                self.end(entry, Death(outcome="lost", reason=reason), now_ns)
+                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
             return
-        if self.climate is not None:
-            cell.queue({"op": "reserve", "ppm": self.climate.reserve_ppm})
+        if self.thermal is not None:
+            cell.queue({"op": "reserve", "ppm": self.thermal.reserve_ppm})
         self.journal.event("cell_restarted", now_ns, cell=cell.number)
         for entry in waiting:
             # The lease balance already includes credits withheld during migration.
             entry.revoking, entry.withheld_credits = False, 0
-            self.placing.send(
+            self.placement.send(
                 entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
             )
 
@@ -601,21 +607,21 @@ class Engine:
         """Stops all processes and performs the final settlement."""
         self.stopping = reason
         self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
-        self.crew.flush()
-        for report in self.crew.await_last():
-            self.take(report)
-        for entry in list(self.living.current.values()):
+        self.cell_pool.flush()
+        for report in self.cell_pool.await_last():
+            self.handle_report(report)
+        for entry in list(self.processes.current.values()):
             if entry.is_alive:
                 why = "its cell did not report its end"
-                self.end(entry, Death(outcome="lost", reason=why), self.clock.elapsed_ns)
+                self.end(entry, ExitStatus(outcome="lost", reason=why), self.clock.elapsed_ns)
             else:
-                entry.death = Death(outcome=outcome, reason=f"it had not started: {reason}")
-        self.income.settled({})
-        self._results.settled({})
+                entry.death = ExitStatus(outcome=outcome, reason=f"it had not started: {reason}")
+        self.income.on_settlement({})
+        self._results.on_settlement({})
         self.economy.check({})
-        if not self.figures.is_shown:
+        if not self.stats.is_shown:
             # Publish metrics once even if the run ended before its first settlement.
-            self.figures.settled({})
+            self.stats.on_settlement({})
 
 
 def admitted_command(process: ProcessConfig) -> Admitted:

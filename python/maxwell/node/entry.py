@@ -39,7 +39,7 @@ TREND_NS: Final = 1_000_000_000
 _NS: Final = 1_000_000_000
 
 
-class Death(msgspec.Struct, frozen=True, kw_only=True):
+class ExitStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How a process ended."""
 
     outcome: Outcome
@@ -48,7 +48,7 @@ class Death(msgspec.Struct, frozen=True, kw_only=True):
     unsupported: tuple[str, ...] = ()
 
 
-class Entry:
+class ProcessEntry:
     """The configuration, placement and usage counters of one process.
 
     Args:
@@ -62,7 +62,7 @@ class Entry:
         """The stable ID by which other guests address this process."""
         self.pid = pid
         """The ID used by the cell and the meter slot. It changes on migration."""
-        self.place = 0
+        self.slot_index = 0
         """The index of the process's meter slot."""
         self.epoch = 0
         """The node lease epoch under which a cluster job may run; 0 for other processes."""
@@ -79,7 +79,7 @@ class Entry:
         self.withheld_credits = 0
         """Credits whose delivery to the purse is deferred during startup or migration."""
         self.restarts = 0
-        self.death: Death | None = None
+        self.death: ExitStatus | None = None
         self.ended_ns = 0
         """When the engine saw the exit. The slot has the exact time unless the cell crashed."""
         self.slot: Slot | None = None
@@ -106,9 +106,9 @@ class Entry:
         self.stdout_bytes = 0
         self.returned_credits = 0
         """Credits refunded at exit: the purse balance plus undelivered credits."""
-        self.taken_in_s = time.time()
+        self.registered_s = time.time()
         """Registration time as a Unix timestamp."""
-        self.taken_in_ns = 0
+        self.registered_ns = 0
         """Registration time on the node's clock."""
         self.seen_ns = 0
         """When the process's meter slot was last read."""
@@ -207,7 +207,7 @@ class Entry:
             funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
         )
 
-    def note(self, now_ns: int, slot: Slot) -> None:
+    def update_meter(self, now_ns: int, slot: Slot) -> None:
         """Stores the latest meter reading and updates the trend window."""
         self.slot = slot
         self.seen_ns = now_ns
@@ -260,7 +260,7 @@ class Entry:
     def record(self) -> ProcessRecord:
         """Returns the process's outcome and usage record."""
         slot = self.slot
-        death = self.death or Death(outcome="killed", reason="it never started")
+        death = self.death or ExitStatus(outcome="killed", reason="it never started")
 
         def figure(name: str) -> int:
             return 0 if slot is None else cast("int", getattr(slot, name))

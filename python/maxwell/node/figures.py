@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import NO_ENERGY
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.records.view import NodeView
 
 if TYPE_CHECKING:
@@ -13,17 +13,17 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
     from maxwell.node.power import NodeEnergy
     from maxwell.records.view import HeatView
 
 
-QUIET_NS: Final = 5_000_000_000
+IDLE_POLL_NS: Final = 5_000_000_000
 """Meter polling interval on an idle node. Some hardware counters wrap around in 40 s."""
 
 
-class Figures(Part):
+class StatsSampler(Subsystem):
     """Publishes the node's metrics after each settlement.
 
     Args:
@@ -44,8 +44,8 @@ class Figures(Part):
 
     def __init__(
         self,
-        host: Host,
-        living: Living,
+        host: EngineContext,
+        living: ProcessTable,
         energy: NodeEnergy,
         *,
         reserve_ppm: int,
@@ -74,15 +74,15 @@ class Figures(Part):
             self.setup = self._energy.split(reading, 0)
             self.setup_ns = reading.elapsed_ns
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Keeps polling the energy meter while the node is idle and no epochs run."""
         clock = self._host.clock
         if self._living.current or clock.is_virtual:
             return
-        if clock.elapsed_ns - self._last_power[1] >= QUIET_NS:
+        if clock.elapsed_ns - self._last_power[1] >= IDLE_POLL_NS:
             self._note_power(self._energy.read().metered_uj)
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Publishes a metrics snapshot and logs a `sample` event."""
         host, clock = self._host, self._host.clock
         split = self._energy.split(self._energy.read(), self._living.processes_uj)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.errors import MaxwellError
 from maxwell.files import copy_content
-from maxwell.node.bring_back import UNTOUCHED_NS, Copy, Pair, Return, listed, mark
+from maxwell.node.bring_back import UNTOUCHED_NS, Copy, Pair, WriteBack, fingerprint, listed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 
-class FreshFolders:
+class DirectoryCopies:
     """Creates private directory copies and writes their changes back.
 
     Args:
@@ -76,11 +76,11 @@ class FreshFolders:
         self._copies[process, host] = Copy(process, shown, host, folder, seen)
         return folder
 
-    def bring_back(self, process: str) -> None:
+    def write_back(self, process: str) -> None:
         """Writes an exited process's changes back to the original directories."""
         for key in [key for key in self._copies if key[0] == process]:
             copy = self._copies.pop(key)
-            for text in Return(copy, self._place, self._writers).run():
+            for text in WriteBack(copy, self._place, self._writers).run():
                 self._warn(text)
             shutil.rmtree(copy.folder, ignore_errors=True)
 
@@ -88,7 +88,7 @@ class FreshFolders:
         """Writes back the copies left by a failed run, logging warnings as there is no report."""
         self._warn = _log.warning
         for process in {process: None for process, _ in self._copies}:
-            self.bring_back(process)
+            self.write_back(process)
 
     def _copy(self, host: Path, shown: str, copy: Path) -> dict[str, Pair]:
         """Copies a directory, skipping special and unreadable files."""
@@ -102,7 +102,7 @@ class FreshFolders:
             for name in sorted(os.listdir(host / inside)):
                 path = os.path.join(inside, name)
                 source, target = host / path, copy / path
-                before = mark(source)
+                before = fingerprint(source)
                 if before is None or source == self._place:
                     continue  # The entry was deleted, or contains the copy itself.
                 try:
@@ -122,7 +122,7 @@ class FreshFolders:
                 except (FileNotFoundError, PermissionError):
                     left_out.append(path)
                     continue
-                made = mark(target)
+                made = fingerprint(target)
                 assert made is not None, f"BUG: the copy of {path} vanished; please report"
                 seen[path] = Pair(before, made)
         # Set modes last, deepest first, since a read-only directory cannot be populated.

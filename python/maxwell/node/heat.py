@@ -25,7 +25,7 @@ from maxwell.heat.host_sensors import sensor_reader, usable
 from maxwell.heat.price import PriceLaw, target_ln_price
 from maxwell.heat.sensor import ThermalEstimate
 from maxwell.heat.settings import HeatSettings
-from maxwell.heat.thermometer import PartSensor
+from maxwell.heat.thermometer import TemperatureSource
 from maxwell.market.thermal import ThermalReserve
 from maxwell.records.view import HeatView
 
@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 
 PPM: Final = 1_000_000
 EPOCHS_PER_READING: Final = 5
-BLIND_MS: Final = 2_000
+SENSOR_TIMEOUT_MS: Final = 2_000
 STUCK_MS: Final = 60_000
 STUCK_POWER_RATIO: Final = 1.5
 """A change in power by this factor within a minute must change a working sensor's reading."""
-SIGHT_MS: Final = 5_000
+SENSOR_RECOVERY_MS: Final = 5_000
 BLIND_CAP_PPM: Final = 300_000
 BLIND_FALL_PPM: Final = 20_000
 """Cap reduction per epoch after a sensor failure, equal to 20% per second."""
@@ -94,7 +94,7 @@ class NodeHeat:
         """Whether the temperature is simulated."""
         if not config.simulated:
             read = read or sensor_reader(config.sensor)
-        self._part = PartSensor(config, read, idle_mw=idle_mw, full_mw=full_mw)
+        self._part = TemperatureSource(config, read, idle_mw=idle_mw, full_mw=full_mw)
         self.sensor = self._part.name
         """The hardware sensor's name, or None if there is none."""
         self._inlet_c = float(config.inlet_c)
@@ -139,7 +139,7 @@ class NodeHeat:
         """Reads the sensor and updates the reserve and cap, given the current power draw."""
         power_w = max(0, power_mw) / 1_000
         t_c = self._part.read(now_ms, power_w)
-        warning = self._sight(now_ms, t_c, power_w)
+        warning = self._check_sensor(now_ms, t_c, power_w)
         if self.blind:
             self.cap_ppm = max(min(self.cap_ppm, BLIND_CAP_PPM), self.cap_ppm - BLIND_FALL_PPM)
         elif usable(t_c):
@@ -180,11 +180,11 @@ class NodeHeat:
         h = (t_c - settings.reference_c) / (settings.trip_c - settings.reference_c)
         return min(max(h, 0.0), 2.0)
 
-    def _sight(self, now_ms: int, t_c: float, power_w: float) -> str | None:
+    def _check_sensor(self, now_ms: int, t_c: float, power_w: float) -> str | None:
         """Checks sensor health and returns a warning if it changed."""
         if not usable(t_c):
             self._good_ms = None
-            if not self.blind and now_ms - self._bad_ms >= BLIND_MS:
+            if not self.blind and now_ms - self._bad_ms >= SENSOR_TIMEOUT_MS:
                 return self._blinded("says nothing usable")
             return None
         self._bad_ms = now_ms
@@ -200,7 +200,7 @@ class NodeHeat:
                 return None if self.blind else self._blinded("is stuck while the power changes")
         if self._good_ms is None:
             self._good_ms = now_ms
-        if self.blind and now_ms - self._good_ms >= SIGHT_MS:
+        if self.blind and now_ms - self._good_ms >= SENSOR_RECOVERY_MS:
             self.blind = False
             # Let the guard restore the cap gradually.
             self._guard.cap_w = self.cap_ppm * self._max_w / PPM

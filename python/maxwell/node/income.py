@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.top_up import TopUps
 
 if TYPE_CHECKING:
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
     from maxwell.node.power import NodeEnergy
 
 
-class Income(Part):
+class Income(Subsystem):
     """Pays income and tops up purses after each settlement.
 
     `accepts_jobs` indicates whether more processes can be submitted later.
@@ -29,14 +29,14 @@ class Income(Part):
     reading: NodeReading
 
     def __init__(
-        self, host: Host, living: Living, energy: NodeEnergy, *, accepts_jobs: bool
+        self, host: EngineContext, living: ProcessTable, energy: NodeEnergy, *, accepts_jobs: bool
     ) -> None:
         self._host = host
         self._living = living
         self._energy = energy
         self._top_ups = TopUps(host.economy.ledger, accepts_jobs=accepts_jobs)
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Mints, pays the basic income, and tops purses up."""
         del slots
         host, energy = self._host, self._energy

@@ -10,24 +10,24 @@ import msgspec
 
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.costs import FUEL_PER_MAC
-from maxwell.inference.desk import NO_BUYER, Desk
-from maxwell.inference.jobs import Done, Job
+from maxwell.inference.desk import NO_BUYER, ClaimSigner
+from maxwell.inference.jobs import Job, JobResult
 from maxwell.inference.layout import (
     CALL_BYTES_MAX,
     TIER_NUMBERS,
-    pack_answer,
     pack_order,
     pack_paid,
+    pack_response,
     parse_delivery,
 )
 from maxwell.inference.memory import memory_bytes_max
 from maxwell.inference.models import load_models
 from maxwell.inference.orders import NoOrder, OrderBook, payee_id
 from maxwell.inference.prover import Prover
-from maxwell.node.entry import Entry
+from maxwell.node.entry import ProcessEntry
 from maxwell.node.inference_bill import Call, InferenceBill
 from maxwell.node.inference_terms import CALL_NS_MAX, InferenceTerms, batch_max
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Inferred
 from maxwell.proofs.claims import SignedClaim
 from maxwell.proofs.tiers import Tier
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel
-    from maxwell.inference.prover import Key
-    from maxwell.node.part import Host
+    from maxwell.inference.prover import JobKey
+    from maxwell.node.part import EngineContext
     from maxwell.node.wire import CellEvent, Message
 
 PENDING_MAX: Final = 64
@@ -66,10 +66,10 @@ _ERRNOS: Final = {
 """Maps error codes to the guest's errno. All other errors become EIO."""
 
 
-class _Answered(msgspec.Struct, frozen=True, kw_only=True):
+class _SettledResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A settled response that is ready to be sent to the guest."""
 
-    entry: Entry
+    entry: ProcessEntry
     id: int
     fund_credits: int
     """The refund plus any payment, to be added to the purse."""
@@ -77,7 +77,7 @@ class _Answered(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes = b""
 
 
-class Inferences(Part):
+class Inferences(Subsystem):
     """Handles the guests' order, infer and deliver calls.
 
     Args:
@@ -94,11 +94,11 @@ class Inferences(Part):
         MaxwellError: a model or an order's inputs are invalid.
     """
 
-    hears = (Inferred,)
+    event_types = (Inferred,)
 
     def __init__(
         self,
-        host: Host,
+        host: EngineContext,
         fleet: FleetConfig,
         model: EnergyModel,
         *,
@@ -129,7 +129,9 @@ class Inferences(Part):
                 hint="what hides is random, and no function of the seed; drop one of the two",
             )
         self._by_digest = {run_model.digest: run_model for run_model in self._models.values()}
-        self._desk = Desk(node_key(), entropy=entropy, interval_ppm=model.relative_interval_ppm)
+        self._claim_signer = ClaimSigner(
+            node_key(), entropy=entropy, interval_ppm=model.relative_interval_ppm
+        )
         for run_model in self._models.values():
             if batch_max(run_model) == 0:
                 raise ConfigError(
@@ -143,13 +145,13 @@ class Inferences(Part):
             self._ledger,
             self._models,
             base_dir=fleet.base_dir,
-            cluster_id=self._desk.cluster_id,
-            node_key=self._desk.node_key,
+            cluster_id=self._claim_signer.cluster_id,
+            node_key=self._claim_signer.node_key,
             entropy=entropy,
         )
         host.economy.remember(self._orders)
-        self._open: dict[Key, Call] = {}
-        self._ready: list[_Answered] = []
+        self._open: dict[JobKey, Call] = {}
+        self._ready: list[_SettledResponse] = []
         self._terms = InferenceTerms(self._models, self._orders, model)
         self.prover = Prover(folder, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
@@ -159,7 +161,7 @@ class Inferences(Part):
         return self._bill.charged_uj
 
     @property
-    def source(self) -> int | None:
+    def poll_fd(self) -> int | None:
         """The prover's descriptor."""
         return self.prover.fileno()
 
@@ -167,7 +169,7 @@ class Inferences(Part):
         """Ends the prover."""
         self.prover.close()
 
-    def announce(self) -> None:
+    def on_start(self) -> None:
         """Logs a `model` event for each loaded model."""
         for model in self._models.values():
             self._journal.event(
@@ -181,13 +183,13 @@ class Inferences(Part):
                 hiding=model.hiding,
             )
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the process's permitted models and prepayments for its spawn message."""
         return {"inference_terms": self._terms.of(entry)}
 
     # Guest calls.
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a call's prepayment and dispatches the call."""
         if not isinstance(event, Inferred):
             raise InternalError(f"inferences hear {event!r}")
@@ -200,14 +202,14 @@ class Inferences(Part):
         else:
             self._deliver(entry, event, slice_id)
 
-    def _issue(self, entry: Entry, event: Inferred) -> None:
+    def _issue(self, entry: ProcessEntry, event: Inferred) -> None:
         reward = entry.config.rewards[event.number]
         expires_ns = self._orders.options_of(reward).expires_ns
         epochs = -(-expires_ns // self._epoch_ns)
         try:
             issued = self._orders.issue(
                 entry.pid,
-                self._desk.process_id(entry.pid),
+                self._claim_signer.process_id(entry.pid),
                 reward,
                 payee=payee_id(entry.config.account),
                 epoch=self._host.epoch,
@@ -232,8 +234,8 @@ class Inferences(Part):
         data = pack_order(issued, left_ns=epochs * self._epoch_ns)
         self._answer(entry, event, data=data)
 
-    def _infer(self, entry: Entry, event: Inferred, slice_id: int) -> None:
-        issued = self._orders.held(entry.pid)
+    def _infer(self, entry: ProcessEntry, event: Inferred, slice_id: int) -> None:
+        issued = self._orders.assigned_order(entry.pid)
         if event.number >= 0 and (issued is None or issued.number != event.number):
             self._refuse(entry, event, _ENOENT)
             return
@@ -262,10 +264,10 @@ class Inferences(Part):
             ),
         )
 
-    def _deliver(self, entry: Entry, event: Inferred, slice_id: int) -> None:
-        issued = self._orders.held(entry.pid)
+    def _deliver(self, entry: ProcessEntry, event: Inferred, slice_id: int) -> None:
+        issued = self._orders.assigned_order(entry.pid)
         if issued is None or issued.number != event.number:
-            self._refuse_stranger(entry, event)
+            self._reject_unknown_order(entry, event)
             return
         call = Call(
             entry=entry,
@@ -290,7 +292,7 @@ class Inferences(Part):
             call.stage = "audit"
             if len(event.data) != 8 * issued.model.shapes.sums * issued.batch:
                 why = f"{len(event.data)} bytes of sums for a batch of {issued.batch}"
-                self._refuse_form(call, "MX1706", why)
+                self._reject_malformed(call, "MX1706", why)
                 return
             self._start(call, msgspec.structs.replace(job, kind="audit", sums=event.data))
             return
@@ -300,7 +302,7 @@ class Inferences(Part):
                 raise ProofError("not an answer of `infer`", code="MX1711")
             call.signed = SignedClaim.decode(given.claim)
         except ProofError as error:
-            self._refuse_form(call, error.code, error.message)
+            self._reject_malformed(call, error.code, error.message)
             return
         call.output = given.output
         self._start(
@@ -325,7 +327,7 @@ class Inferences(Part):
         if call.event.call == "deliver" and call.issued is not None:
             # Delivered on time, so the order must not expire during verification.
             call.issued.is_checked = True
-        self.prover.ask(key, job, lane=account)
+        self.prover.submit(key, job, lane=account)
 
     @staticmethod
     def _call_ns(call: Call) -> int:
@@ -336,14 +338,14 @@ class Inferences(Part):
 
     # Prover results.
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Settles completed prover jobs and sends the responses."""
         if self._virtual:
             self._finish()
-        for key, done in self.prover.take():
+        for key, done in self.prover.take_results():
             call = self._open.get(key)
             if call is not None:
-                self._go_on(key, call, done)
+                self._advance(key, call, done)
         ready, self._ready = self._ready, []
         for answered in ready:
             entry = answered.entry
@@ -351,7 +353,7 @@ class Inferences(Part):
                 # Fund first, since the guest may spend the credits as soon as it resumes.
                 self._host.fund(entry, answered.fund_credits)
                 fields = {"id": answered.id, "errno": answered.errno, "data": answered.data}
-                self._host.tell(entry, {"op": "answer", "pid": entry.pid, **fields})
+                self._host.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
     def _finish(self) -> None:
         """Waits for all pending calls and settles them in request order.
@@ -361,12 +363,12 @@ class Inferences(Part):
         """
         for key in list(self._open):
             while (call := self._open.get(key)) is not None:
-                done = self.prover.finish(key, give_up=self._give_up)
+                done = self.prover.wait(key, give_up=self._give_up)
                 if done is None:
                     return
-                self._go_on(key, call, done)
+                self._advance(key, call, done)
 
-    def _go_on(self, key: Key, call: Call, done: Done) -> None:
+    def _advance(self, key: JobKey, call: Call, done: JobResult) -> None:
         energy_uj = self._bill.meter(call, done)
         if done.code:
             del self._open[key]
@@ -382,7 +384,7 @@ class Inferences(Part):
                 self._make_claim(call, done, energy_uj)
             self._pay(call)
 
-    def _ran(self, key: Key, call: Call, done: Done) -> None:
+    def _ran(self, key: JobKey, call: Call, done: JobResult) -> None:
         self._make_claim(call, done, call.run_uj)
         if not call.tier.has_proof:
             del self._open[key]
@@ -390,7 +392,7 @@ class Inferences(Part):
             return
         assert call.claim is not None
         call.stage = "prove"
-        self.prover.ask(
+        self.prover.submit(
             key,
             Job(
                 kind="prove",
@@ -404,10 +406,10 @@ class Inferences(Part):
             first=True,
         )
 
-    def _make_claim(self, call: Call, done: Done, energy_uj: int) -> None:
+    def _make_claim(self, call: Call, done: JobResult, energy_uj: int) -> None:
         issued = call.issued
         call.output = done.output
-        call.claim, call.signed = self._desk.claim(
+        call.claim, call.signed = self._claim_signer.claim(
             call.entry.pid,
             tier=call.tier,
             nonce=call.nonce,
@@ -429,7 +431,7 @@ class Inferences(Part):
         entry = call.entry
         entry.inferences += call.batch
         entry.macs += call.model.shapes.macs * call.batch
-        data = pack_answer(output=call.output, claim=call.signed.encode(), proof=proof)
+        data = pack_response(output=call.output, claim=call.signed.encode(), proof=proof)
         self._close(call, data=data)
 
     def _pay(self, call: Call) -> None:
@@ -437,7 +439,7 @@ class Inferences(Part):
         assert issued is not None
         assert signed is not None
         # An order cannot expire or be reassigned during verification.
-        assert self._orders.held(entry.pid) is issued
+        assert self._orders.assigned_order(entry.pid) is issued
         try:
             verified = signed.check().digest()
             payment = self._orders.pay(entry.pid, signed, verified=verified, epoch=call.epoch)
@@ -470,18 +472,18 @@ class Inferences(Part):
 
     # Responses and billing.
 
-    def _refuse(self, entry: Entry, event: Inferred, errno: int) -> None:
+    def _refuse(self, entry: ProcessEntry, event: Inferred, errno: int) -> None:
         """Rejects a call free of charge."""
         self._answer(entry, event, errno=errno)
 
-    def _refuse_form(self, call: Call, code: str, why: str) -> None:
+    def _reject_malformed(self, call: Call, code: str, why: str) -> None:
         """Rejects a malformed delivery without involving the prover, and charges a fee."""
         call.fee_credits = self._bill.fee(call.event)
         self._fail(call, code, why)
 
-    def _refuse_stranger(self, entry: Entry, event: Inferred) -> None:
+    def _reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> None:
         """Answers a delivery for an order that the process does not have."""
-        self._answer(entry, event, errno=_ENOENT, fee=self._bill.refuse_stranger(entry, event))
+        self._answer(entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event))
 
     def _fail(self, call: Call, code: str, why: str) -> None:
         entry, issued = call.entry, call.issued
@@ -500,7 +502,7 @@ class Inferences(Part):
         self._bill.note(call, errno, why, charged, uncollected_uj)
         refund = call.event.credits - charged
         self._ready.append(
-            _Answered(
+            _SettledResponse(
                 entry=call.entry,
                 id=call.event.id,
                 fund_credits=refund + paid,
@@ -510,27 +512,33 @@ class Inferences(Part):
         )
 
     def _answer(
-        self, entry: Entry, event: Inferred, *, errno: int = 0, data: bytes = b"", fee: int = 0
+        self,
+        entry: ProcessEntry,
+        event: Inferred,
+        *,
+        errno: int = 0,
+        data: bytes = b"",
+        fee: int = 0,
     ) -> None:
         self._ledger.settle_inference(entry.pid, event.credits, burned=0, premium=fee)
         rest = event.credits - fee
         self._ready.append(
-            _Answered(entry=entry, id=event.id, fund_credits=rest, errno=errno, data=data)
+            _SettledResponse(entry=entry, id=event.id, fund_credits=rest, errno=errno, data=data)
         )
 
     # Expiry and process exit.
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Expires overdue orders."""
         self._orders.expire(self._host.epoch)
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending calls before its lease is closed.
 
         Completed jobs are billed as metered and running jobs at their estimated cost. Queued jobs
         are free, except in deterministic mode.
         """
-        self._orders.give_back(entry.pid)
+        self._orders.release(entry.pid)
         self._bill.let_go(entry)
         for key in [key for key in self._open if key[0] == entry.pid]:
             call = self._open.pop(key)
@@ -538,13 +546,13 @@ class Inferences(Part):
             # whether a job has started depends on timing.
             done, is_running = self.prover.cancel(key)
             if is_running or self._virtual:
-                done = Done(cpu_ns=self._bill.cpu_ns(call))
+                done = JobResult(cpu_ns=self._bill.cpu_ns(call))
             if done is not None:
                 self._bill.meter(call, done)
             charged, uncollected_uj = self._bill.charge(call)
             self._bill.note(call, _EIO, "its process ended", charged, uncollected_uj)
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Discards a process's claim signing key and order history."""
-        self._desk.forget(entry.pid)
+        self._claim_signer.discard_key(entry.pid)
         self._orders.forget(entry.pid)

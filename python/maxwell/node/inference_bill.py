@@ -6,31 +6,31 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.inference.costs import REFUSAL_NS
+from maxwell.inference.costs import REJECTION_NS
 from maxwell.inference.models import RunModel
-from maxwell.inference.orders import Issued
-from maxwell.node.entry import Entry
+from maxwell.inference.orders import IssuedOrder
+from maxwell.node.entry import ProcessEntry
 from maxwell.node.wire import Inferred
 from maxwell.proofs.claims import Claim, SignedClaim
 from maxwell.proofs.tiers import Tier
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
-    from maxwell.inference.jobs import Done
-    from maxwell.node.part import Host
+    from maxwell.inference.jobs import JobResult
+    from maxwell.node.part import EngineContext
 
 
 class Call(msgspec.Struct, kw_only=True):
     """The state of a pending inference call."""
 
-    entry: Entry
+    entry: ProcessEntry
     event: Inferred
     slice_id: int
     nonce: bytes
     model: RunModel
     tier: Tier
     batch: int
-    issued: Issued | None = None
+    issued: IssuedOrder | None = None
     stage: str = "run"
     epoch: int = 0
     """The epoch in which the call was made."""
@@ -44,7 +44,7 @@ class Call(msgspec.Struct, kw_only=True):
     claim: Claim | None = None
 
 
-class _Strangers(msgspec.Struct, kw_only=True):
+class _UnknownDeliveries(msgspec.Struct, kw_only=True):
     """Counts a process's deliveries for unknown orders."""
 
     count: int = 0
@@ -60,13 +60,13 @@ class InferenceBill:
         charged_uj: the prover energy attributed to processes.
     """
 
-    def __init__(self, host: Host, energy: EnergyModel) -> None:
+    def __init__(self, host: EngineContext, energy: EnergyModel) -> None:
         self._host = host
         self._energy = energy
-        self._strangers: dict[int, _Strangers] = {}
+        self._strangers: dict[int, _UnknownDeliveries] = {}
         self.charged_uj = 0
 
-    def meter(self, call: Call, done: Done) -> int:
+    def meter(self, call: Call, done: JobResult) -> int:
         """Counts the time and the joules of a job; returns the joules."""
         cpu_ns = self.cpu_ns(call, done.code) if self._host.clock.is_virtual else done.cpu_ns
         energy_uj = self._energy.cpu_energy_uj(cpu_ns)
@@ -97,30 +97,32 @@ class InferenceBill:
 
         The work counts as system energy, so the fee goes to the commons.
         """
-        energy_uj = self._energy.cpu_energy_uj(REFUSAL_NS)
+        energy_uj = self._energy.cpu_energy_uj(REJECTION_NS)
         fee = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
         return min(fee, event.credits)
 
-    def refuse_stranger(self, entry: Entry, event: Inferred) -> int:
+    def reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> int:
         """Counts a delivery for an order that the process does not have; returns its fee."""
         fee = self.fee(event)
         entry.claims_refused += 1
         entry.inference_premium += fee
-        strangers = self._strangers.setdefault(entry.pid, _Strangers())
+        strangers = self._strangers.setdefault(entry.pid, _UnknownDeliveries())
         strangers.count += 1
         strangers.untold += 1
         strangers.untold_credits += fee
         if strangers.count.bit_count() == 1:
-            self._tell_strangers(entry, strangers, event.number)
+            self._log_unknown_orders(entry, strangers, event.number)
         return fee
 
-    def let_go(self, entry: Entry) -> None:
+    def let_go(self, entry: ProcessEntry) -> None:
         """Logs an exiting process's remaining rejected deliveries."""
         strangers = self._strangers.pop(entry.pid, None)
         if strangers is not None and strangers.untold:
-            self._tell_strangers(entry, strangers, -1)
+            self._log_unknown_orders(entry, strangers, -1)
 
-    def _tell_strangers(self, entry: Entry, strangers: _Strangers, number: int) -> None:
+    def _log_unknown_orders(
+        self, entry: ProcessEntry, strangers: _UnknownDeliveries, number: int
+    ) -> None:
         self.note_refused(
             entry,
             "",
@@ -134,7 +136,7 @@ class InferenceBill:
 
     def note_refused(
         self,
-        entry: Entry,
+        entry: ProcessEntry,
         reward: str,
         number: int,
         code: str,

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.inference.models import RunModel
     from maxwell.inference.orders import OrderBook
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.node.wire import Message
 
 TIMEOUT_NS: Final = 60_000_000_000
@@ -39,7 +39,7 @@ class InferenceTerms:
         self._orders = orders
         self._energy = energy
 
-    def of(self, entry: Entry) -> Message | None:
+    def of(self, entry: ProcessEntry) -> Message | None:
         """Returns a process's inference terms for its cell, or None if it has no models.
 
         Raises:

@@ -6,10 +6,10 @@ import base64
 from typing import TYPE_CHECKING
 
 from maxwell.errors import InternalError
-from maxwell.market.novelty import Novelty
+from maxwell.market.novelty import NoveltyDetector
 from maxwell.market.quality import QUALITY_ONE_PPM, Quality
 from maxwell.market.questions import Claim
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Beliefs, Disbelieved, Output, Reported
 
 if TYPE_CHECKING:
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.market.questions import Score, Stream
-    from maxwell.node.entry import Entry
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
     from maxwell.node.results import Results
     from maxwell.node.wire import CellEvent, Message
 
 
-class Information(Part):
+class Information(Subsystem):
     """Connects prediction rewards to the ledger, the cells and the event log.
 
     Args:
@@ -36,12 +36,12 @@ class Information(Part):
         reference: the bits per joule that give a quality of 1; None fixes all qualities at 1.
     """
 
-    hears = (Output, Reported, Beliefs, Disbelieved)
+    event_types = (Output, Reported, Beliefs, Disbelieved)
 
     def __init__(
         self,
-        host: Host,
-        living: Living,
+        host: EngineContext,
+        living: ProcessTable,
         results: Results,
         folder: Path,
         *,
@@ -54,7 +54,7 @@ class Information(Part):
         self._qualities: dict[str, Quality] = {}
         self._empty: frozenset[str] = frozenset()
         """Questions whose exhausted escrow has already been reported to processes."""
-        self._said: dict[int, Novelty] = {}
+        self._said: dict[int, NoveltyDetector] = {}
         """Output novelty of unsponsored processes by pid, when bids are quality-weighted."""
         self._repeated: dict[int, int] = {}
         self._book = host.economy.questions
@@ -66,7 +66,7 @@ class Information(Part):
             path.write_bytes(stream.text)
             self._paths[stream.name] = path
 
-    def announce(self) -> None:
+    def on_start(self) -> None:
         """Logs each question with the parameters needed to recompute its scores."""
         for stream in self._book.streams:
             options = stream.options
@@ -97,7 +97,7 @@ class Information(Part):
                 deadline_ns=predicate.options.deadline_ns,
             )
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the quality, stake and question fields of a spawn message."""
         return {
             "quality_ppm": self.quality_ppm(entry.config.account),
@@ -125,7 +125,7 @@ class Information(Part):
             return QUALITY_ONE_PPM
         return self._quality_of(account).ppm
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Settles the qualities of all accounts, and tells the cells of those that changed."""
         del slots
         if self._reference is None:
@@ -148,23 +148,23 @@ class Information(Part):
         """Resets the quality of unsponsored accounts that have produced novel output."""
         sponsored = {e.config.account for e in self._living if e.config.rewards}
         for pid, said in self._said.items():
-            entry, is_new = self._living.known[pid], said.look()
+            entry, is_new = self._living.known[pid], said.evaluate()
             if entry.config.account in sponsored or is_new is None:
                 continue
             if is_new:
-                self._quality_of(entry.config.account).renew()
+                self._quality_of(entry.config.account).reset_window()
                 continue
             times = self._repeated[pid] = self._repeated.get(pid, 0) + 1
             if times & (times - 1) == 0:
                 now_ns = self._host.clock.elapsed_ns
                 self._journal.event("repeated", now_ns, process=entry.name, times=times)
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Discards a process's output novelty state."""
         self._said.pop(entry.pid, None)
         self._repeated.pop(entry.pid, None)
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Stops tracking an exiting process's output."""
         self._said.pop(entry.pid, None)
 
@@ -172,13 +172,13 @@ class Information(Part):
         assert self._reference is not None
         return self._qualities.setdefault(account, Quality(self._reference))
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Handles output, staked claims, and accepted or rejected predictions."""
         now_ns = self._host.clock.elapsed_ns
         match event:
             case Output():
                 if self._reference is not None and not entry.config.rewards and entry.is_alive:
-                    self._said.setdefault(entry.pid, Novelty()).hear(event.data)
+                    self._said.setdefault(entry.pid, NoveltyDetector()).feed(event.data)
             case Reported():
                 if event.staked:
                     self._host.settle(entry)
@@ -191,7 +191,7 @@ class Information(Part):
             case _:
                 raise InternalError(f"information hears {event!r}")
 
-    def _pay(self, entry: Entry, credits: int) -> None:
+    def _pay(self, entry: ProcessEntry, credits: int) -> None:
         """Credits prediction earnings to a purse and closes questions that are out of funds."""
         if credits and entry.is_alive:
             self._host.fund(entry, credits)
@@ -200,7 +200,7 @@ class Information(Part):
             self._results.close_empty()
         self._empty = empty
 
-    def _on_block(self, entry: Entry, event: Beliefs, now_ns: int) -> int:
+    def _on_block(self, entry: ProcessEntry, event: Beliefs, now_ns: int) -> int:
         """Settles the predictions for one stream block and returns the credits earned."""
         score = self._book.on_block(
             entry.pid, event.question, start=event.start, bits=event.bits_q32, lost=event.lost
@@ -219,7 +219,7 @@ class Information(Part):
         )
         return score.paid_credits
 
-    def _on_report(self, entry: Entry, event: Reported, now_ns: int) -> int:
+    def _on_report(self, entry: ProcessEntry, event: Reported, now_ns: int) -> int:
         """Settles the claims in a report and returns the credits due to the purse."""
         results, credits = self._book.on_report(
             entry.pid, event.line, staked=event.staked, now_ns=now_ns
@@ -241,7 +241,7 @@ class Information(Part):
                 )
         return credits
 
-    def _on_refused(self, entry: Entry, event: Disbelieved, now_ns: int) -> None:
+    def _on_refused(self, entry: ProcessEntry, event: Disbelieved, now_ns: int) -> None:
         """Counts and logs predictions that the kernel rejected."""
         entry.beliefs_refused += event.count
         self._journal.event(
@@ -254,7 +254,7 @@ class Information(Part):
             count=event.count,
         )
 
-    def _claim(self, entry: Entry, claim: Claim, now_ns: int) -> None:
+    def _claim(self, entry: ProcessEntry, claim: Claim, now_ns: int) -> None:
         _count(entry, claim.score, believed=1)
         self._journal.event(
             "claim",
@@ -278,7 +278,7 @@ def _fields(score: Score) -> dict[str, object]:
     }
 
 
-def _count(entry: Entry, score: Score, *, believed: int) -> None:
+def _count(entry: ProcessEntry, score: Score, *, believed: int) -> None:
     entry.beliefs += believed
     entry.bits_q32 += score.bits
     entry.stake_lost_credits += score.lost_credits

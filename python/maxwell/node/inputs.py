@@ -13,12 +13,12 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 MESSAGE_BYTES_MAX: Final = 64 << 10
 """Maximum input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
@@ -43,7 +43,7 @@ class _Input:
         """IDs of the write requests to acknowledge once the buffer drains."""
 
 
-class Inputs(Part):
+class Inputs(Subsystem):
     """Buffers client input and forwards it to processes.
 
     Args:
@@ -57,11 +57,11 @@ class Inputs(Part):
         self._taken: list[int] = []
 
     @property
-    def source(self) -> int | None:
+    def poll_fd(self) -> int | None:
         """Readable when a guest requests input or a command's pipe has space."""
         return self._selector.fileno()
 
-    def open(self, entry: Entry) -> None:
+    def open(self, entry: ProcessEntry) -> None:
         """Creates the input socket for a process. Call before placement."""
         path = self._folder / f"stdin-{entry.number}"
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -71,12 +71,12 @@ class Inputs(Part):
         self._inputs[entry.number] = one = _Input(listening, path)
         self._selector.register(listening, selectors.EVENT_READ, one)
 
-    def path_of(self, entry: Entry) -> Path | None:
+    def path_of(self, entry: ProcessEntry) -> Path | None:
         """Returns the path of a process's input socket, or None if no client is attached."""
         one = self._inputs.get(entry.number)
         return None if one is None else one.path
 
-    def take_pipe(self, entry: Entry, descriptor: int) -> None:
+    def take_pipe(self, entry: ProcessEntry, descriptor: int) -> None:
         """Attaches a command's stdin pipe and writes any buffered input to it."""
         one = self._inputs[entry.number]
         os.set_blocking(descriptor, False)
@@ -84,7 +84,9 @@ class Inputs(Part):
         os.set_blocking(one.pipe, False)
         self._write(one)
 
-    def write(self, entry: Entry, data: bytes, *, is_last: bool, question: int) -> bool | None:
+    def write(
+        self, entry: ProcessEntry, data: bytes, *, is_last: bool, question: int
+    ) -> bool | None:
         """Buffers input from a client.
 
         Returns:
@@ -109,7 +111,7 @@ class Inputs(Part):
         taken, self._taken = self._taken, []
         return taken
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Serves guests' read requests and fills writable pipes."""
         for key, _ in self._selector.select(0):
             one: _Input = key.data
@@ -192,7 +194,7 @@ class Inputs(Part):
             self._selector.unregister(one)
         one.close()
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Closes the input of a process that ended."""
         one = self._inputs.pop(entry.number, None)
         if one is None:

@@ -14,7 +14,7 @@ from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
-    from maxwell.node.entry import Death, Entry
+    from maxwell.node.entry import ExitStatus, ProcessEntry
 
 SHUTDOWN_DIVISOR: Final = 10
 """A command gets SIGTERM with a tenth of its energy left. Model calls cannot use that tenth."""
@@ -22,7 +22,7 @@ GRACE_NS: Final = 5_000_000_000
 """Time between SIGTERM and SIGKILL."""
 
 
-def received_credits(ledger: Ledger, entry: Entry) -> int:
+def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
     """Returns the credits that this attempt has received for its purse, spent or not."""
     books = ledger.statement(entry.pid)
     received = books.leased + books.rewards + books.received - books.sent - books.stakes_lost
@@ -32,7 +32,7 @@ def received_credits(ledger: Ledger, entry: Entry) -> int:
     return received - from_account - entry.parked_credits
 
 
-def headroom(ledger: Ledger, entry: Entry) -> int | None:
+def headroom(ledger: Ledger, entry: ProcessEntry) -> int | None:
     """Returns the part of `energy_max` that is not spent, reserved or in the purse.
 
     None without a limit. Negative while the lease holds credits that `admit_credits` must park.
@@ -44,7 +44,7 @@ def headroom(ledger: Ledger, entry: Entry) -> int | None:
     return limit_uj - entry.prior.used_uj - received_credits(ledger, entry) - calls_uj
 
 
-def refill_max(ledger: Ledger, entry: Entry) -> int | None:
+def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
     """Returns the most that a top-up may add to the purse; None without a limit."""
     room = headroom(ledger, entry)
     budget_uj = entry.config.default_budget_uj
@@ -53,7 +53,7 @@ def refill_max(ledger: Ledger, entry: Entry) -> int | None:
     return None if room is None else max(0, room)
 
 
-def admit_credits(ledger: Ledger, entry: Entry, credits: int) -> int:
+def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
     """Returns how many credits may enter the purse after `credits` were added to the lease.
 
     Any excess over `energy_max` is parked in the lease and returns to the account at exit.
@@ -66,7 +66,7 @@ def admit_credits(ledger: Ledger, entry: Entry, credits: int) -> int:
     return admitted
 
 
-def energy_exhausted(entry: Entry) -> str:
+def energy_exhausted(entry: ProcessEntry) -> str:
     """Returns the exit reason if the job has used up its `energy_max`, or an empty string."""
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
@@ -75,14 +75,14 @@ def energy_exhausted(entry: Entry) -> str:
     return _energy_reason(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else ""
 
 
-def _energy_reason(entry: Entry, limit_uj: int) -> str:
+def _energy_reason(entry: ProcessEntry, limit_uj: int) -> str:
     used_uj = entry.usage.used_uj
     text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
     has_reserve = entry.config.command and used_uj < limit_uj
     return f"{text} (the rest is reserved for shutdown)" if has_reserve else text
 
 
-def stop_reason(entry: Entry, now_ns: int) -> str:
+def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
     """Returns why a running command must stop because of a limit, or an empty string."""
     if reason := energy_exhausted(entry):
         return reason
@@ -95,7 +95,7 @@ def stop_reason(entry: Entry, now_ns: int) -> str:
     return "" if entry.calls is None else entry.calls.stop_reason(now_ns)
 
 
-def apply_limits(ledger: Ledger, entry: Entry, death: Death) -> Death:
+def apply_limits(ledger: Ledger, entry: ProcessEntry, death: ExitStatus) -> ExitStatus:
     """Returns the final exit status of a process, and sets `entry.limit_reached`.
 
     Call it after the gateway is closed and before the lease is.

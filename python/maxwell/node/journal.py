@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import asdict
 
-from maxwell.records.events import BULKY_EVENTS, EventLog
+from maxwell.records.events import HIGH_VOLUME_EVENTS, EventLog
 
 if TYPE_CHECKING:
     from codecs import IncrementalDecoder
@@ -65,9 +65,9 @@ class Journal:
         self.warnings: list[str] = []
         if out is not None:
             from maxwell.node.receipts import Receipts
-            from maxwell.records.folder import RunFolder
+            from maxwell.records.folder import RunDirectory
 
-            self.receipts = receipts = Receipts(RunFolder(out))
+            self.receipts = receipts = Receipts(RunDirectory(out))
             if receipts.warning is not None:
                 self.warnings.append(receipts.warning)
         self._on_start = on_start
@@ -95,7 +95,7 @@ class Journal:
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes one event."""
-        if name not in BULKY_EVENTS:
+        if name not in HIGH_VOLUME_EVENTS:
             _log.debug("%.3f s %s %s", t_ns / 1e9, name, fields.get("process", ""))
         if self._log is not None:
             self._log.write(name, t_ns, **fields)

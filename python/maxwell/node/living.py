@@ -12,10 +12,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell._native import Slot
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 
-class Living:
+class ProcessTable:
     """Indexes a node's processes and allocates their meter slots.
 
     Args:
@@ -37,14 +37,14 @@ class Living:
     """
 
     def __init__(self, path: Path, capacity: int, *, last_pid: int = 0) -> None:
-        self.known: dict[int, Entry] = {}
-        self.current: dict[int, Entry] = {}
-        self.by_name: dict[str, Entry] = {}
-        self.by_number: dict[int, Entry] = {}
+        self.known: dict[int, ProcessEntry] = {}
+        self.current: dict[int, ProcessEntry] = {}
+        self.by_name: dict[str, ProcessEntry] = {}
+        self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
         self.capacity: Final = (capacity - 1) // 2
-        self._began: list[Entry] = []
-        self._departed: list[Entry] = []
+        self._began: list[ProcessEntry] = []
+        self._departed: list[ProcessEntry] = []
         self.last_pid = last_pid
         self._free: list[int] = []
         self._leased: set[int] = set()
@@ -60,7 +60,7 @@ class Living:
             ) from error
         self._empty: Final = self._slots.read(0)
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[ProcessEntry]:
         """Yields the processes that have been placed and have not exited."""
         return (entry for entry in self.current.values() if entry.is_alive)
 
@@ -79,36 +79,36 @@ class Living:
         self.last_pid += 1
         return self.last_pid
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: ProcessEntry) -> None:
         """Registers a process and allocates its meter slot."""
-        self._meter(entry)
+        self._allocate_slot(entry)
         self.known[entry.pid] = self.current[entry.pid] = entry
         self.by_name[entry.name] = entry
         self.by_number[entry.number] = entry
 
-    def move(self, entry: Entry) -> None:
+    def move(self, entry: ProcessEntry) -> None:
         """Assigns a new pid and slot to a process that migrates before it has run."""
         del self.known[entry.pid], self.current[entry.pid]
-        place = entry.place
+        place = entry.slot_index
         entry.pid = self.new_pid()
-        self._meter(entry)
+        self._allocate_slot(entry)
         self._free.append(place)
         self.known[entry.pid] = self.current[entry.pid] = entry
 
-    def _meter(self, entry: Entry) -> None:
+    def _allocate_slot(self, entry: ProcessEntry) -> None:
         if self._free:
-            entry.place = self._free.pop()
+            entry.slot_index = self._free.pop()
         else:
-            entry.place = self._next_slot
+            entry.slot_index = self._next_slot
             self._next_slot += 1
-        self.keep(entry, entry.epoch)
+        self.set_lease_epoch(entry, entry.epoch)
 
-    def keep(self, entry: Entry, epoch: int) -> None:
+    def set_lease_epoch(self, entry: ProcessEntry, epoch: int) -> None:
         """Binds a process to an epoch of the node's cluster lease."""
         entry.epoch = epoch
-        if epoch or entry.place in self._leased:  # only cluster jobs have an epoch
-            self._slots.set_epoch(entry.place, epoch)
-            (self._leased.add if epoch else self._leased.discard)(entry.place)
+        if epoch or entry.slot_index in self._leased:  # only cluster jobs have an epoch
+            self._slots.set_epoch(entry.slot_index, epoch)
+            (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
 
     def lease(self, epoch: int, until_ms: int) -> None:
         """Sets when the jobs of a lease epoch must stop, in milliseconds since system boot.
@@ -117,46 +117,46 @@ class Living:
         """
         self._slots.set_lease(epoch, until_ms)
 
-    def end(self, entry: Entry) -> None:
+    def end(self, entry: ProcessEntry) -> None:
         """Marks a process as exited."""
         del self.current[entry.pid]
         self.ended_uj += entry.energy_uj
         self._departed.append(entry)
 
-    def begin(self, entry: Entry) -> None:
+    def begin(self, entry: ProcessEntry) -> None:
         """Marks a process as started. Repeated calls have no effect."""
         if not entry.started:
             entry.started = True
             self._began.append(entry)
 
-    def take_began(self) -> list[Entry]:
+    def drain_started(self) -> list[ProcessEntry]:
         """Returns the processes that started since the last call."""
         taken, self._began = self._began, []
         return taken
 
-    def take_departed(self) -> list[Entry]:
+    def drain_exited(self) -> list[ProcessEntry]:
         """Returns the processes that exited since the last call."""
         taken, self._departed = self._departed, []
         return taken
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Removes an exited process and frees its meter slot."""
         del self.known[entry.pid]
         if self.by_number.get(entry.number) is entry:
             del self.by_number[entry.number]
         if self.by_name.get(entry.name) is entry:
             del self.by_name[entry.name]
-        self._free.append(entry.place)
+        self._free.append(entry.slot_index)
 
-    def slot(self, entry: Entry) -> Slot:
+    def slot(self, entry: ProcessEntry) -> Slot:
         """Reads a process's meter."""
-        slot = self._slots.read(entry.place)
+        slot = self._slots.read(entry.slot_index)
         return slot if slot.pid == entry.pid else self._empty
 
     def slots(self) -> dict[int, Slot]:
         """Reads the meter slots of all live processes, keyed by pid."""
         entries = list(self)
-        found = self._slots.read_many([entry.place for entry in entries])
+        found = self._slots.read_many([entry.slot_index for entry in entries])
         return {
             entry.pid: slot if slot.pid == entry.pid else self._empty
             for entry, slot in zip(entries, found, strict=True)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import InternalError
 from maxwell.gateway.environment import GATEWAY_VARIABLE, is_set_up
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Withdrawn
 
 if TYPE_CHECKING:
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
 
     from maxwell.command.calls import ModelCalls
     from maxwell.node.call_refusals import Mode
-    from maxwell.node.entry import Entry
-    from maxwell.node.part import Host, UsageStore
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.part import EngineContext, UsageStore
     from maxwell.node.wire import CellEvent
 
 CALLERS_MAX: Final = 1_000
 """Number of commands whose original environment is remembered."""
 
 
-class CommandCalls(Part):
+class CommandCalls(Subsystem):
     """Opens, polls and closes gateways; implements `maxwell.command.calls.CallContext`.
 
     Args:
@@ -33,15 +33,15 @@ class CommandCalls(Part):
         mode: whether the engine runs a fleet or a node.
     """
 
-    hears = (Withdrawn,)
+    event_types = (Withdrawn,)
 
-    def __init__(self, host: Host, *, has_budget: bool, mode: Mode) -> None:
+    def __init__(self, host: EngineContext, *, has_budget: bool, mode: Mode) -> None:
         self._host = host
         self.ledger = host.economy.ledger
         self.journal = host.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
-        self._open: dict[int, tuple[Entry, ModelCalls]] = {}
+        self._open: dict[int, tuple[ProcessEntry, ModelCalls]] = {}
         """By the gateway's descriptor."""
         self._waiting: dict[int, None] = {}
         """Descriptors of the gateways with a waiting call, oldest first."""
@@ -50,11 +50,11 @@ class CommandCalls(Part):
         self._epoll = select.epoll()
 
     @property
-    def source(self) -> int:
+    def poll_fd(self) -> int:
         """Readable when a gateway has sent a message."""
         return self._epoll.fileno()
 
-    def start(self, entry: Entry, environ: Mapping[str, str]) -> dict[str, str]:
+    def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
         """Opens a gateway if the command can call models; returns the command's environment.
 
         Raises:
@@ -82,7 +82,7 @@ class CommandCalls(Part):
         """
         return self._callers.get(environ.get(GATEWAY_VARIABLE, ""))
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Handles the gateways' messages, then retries the calls that were waiting."""
         ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
         for descriptor in (*ready, *self._waiting):
@@ -93,13 +93,13 @@ class CommandCalls(Part):
             else:
                 self._waiting.pop(descriptor, None)
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Books the credits that a cell took out of a purse."""
         if not isinstance(event, Withdrawn) or entry.calls is None:
             raise InternalError(f"unexpected event for model calls: {event!r}")
         entry.calls.energy.withdrawn(event.requested, event.credits)
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Closes the gateway of an exiting command."""
         if entry.calls is not None:
             descriptor = entry.calls.gateway.fileno()
@@ -126,21 +126,24 @@ class CommandCalls(Part):
         """Persists usage."""
         return self._host.usage_store
 
-    def peers(self, entry: Entry) -> Iterator[ModelCalls]:
+    def peers(self, entry: ProcessEntry) -> Iterator[ModelCalls]:
         """Yields the gateways of the other processes that draw on the same account or grant."""
-        payer = self.ledger.grants.purse(entry.config.account)
+        payer = self.ledger.grants.root_account(entry.config.account)
         for other, calls in self._open.values():
-            if other is not entry and self.ledger.grants.purse(other.config.account) == payer:
+            if (
+                other is not entry
+                and self.ledger.grants.root_account(other.config.account) == payer
+            ):
                 yield calls
 
-    def settle(self, entry: Entry) -> None:
+    def settle(self, entry: ProcessEntry) -> None:
         """Books what a process has spent so far."""
         self._host.settle(entry)
 
-    def withdraw(self, entry: Entry, credits: int) -> None:
+    def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Asks a process's cell for credits from its purse."""
-        self._host.tell(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
+        self._host.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
-    def fund(self, entry: Entry, credits: int) -> None:
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Returns credits to a process's purse."""
         self._host.fund(entry, credits)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.records.states import Outcome
 
 
-class Node:
+class FleetRunner:
     """Runs one fleet to completion.
 
     Args:
@@ -78,7 +78,7 @@ class Node:
     def kill(self, name: str, reason: str) -> None:
         """Ends one process at the next epoch."""
         if self._engine is not None:
-            self._engine.placing.kill(name, reason)
+            self._engine.placement.kill(name, reason)
 
     def pause(self) -> None:
         """Suspends the cells and the prover before this process is suspended."""
@@ -87,7 +87,7 @@ class Node:
 
     def go_on(self) -> None:
         """Resumes after `pause`. Paused time counts toward no limit and mints no credits."""
-        self._clock.go_on()
+        self._clock.resume()
         self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
@@ -129,9 +129,9 @@ class Node:
             )
 
     def _run_wall(self, engine: Engine) -> None:
-        clock, crew = self._clock, engine.crew
+        clock, crew = self._clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
-        engine.placing.epoch()
+        engine.placement.on_epoch()
         crew.flush()
         while not self._is_over(engine):
             now = time.monotonic_ns()
@@ -140,24 +140,24 @@ class Node:
             clock.read()
             for cell in crew:
                 for report in cell.take_reports():
-                    engine.take(report)
+                    engine.handle_report(report)
                 if not (cell.is_open or cell.given_up):
-                    engine.lose(cell)
-            engine.turn()
+                    engine.handle_cell_crash(cell)
+            engine.poll()
             if time.monotonic_ns() >= next_epoch:
                 next_epoch += EPOCH_NS * max(1, (time.monotonic_ns() - next_epoch) // EPOCH_NS + 1)
                 engine.end_epoch()
             crew.flush()
 
     def _run_virtual(self, engine: Engine) -> None:
-        engine.placing.epoch()
+        engine.placement.on_epoch()
         self._barrier(engine)
         while not self._is_over(engine):
             reports = self._await_reports(engine)
             self._clock.set((engine.epoch + 1) * EPOCH_NS)
             for report in reports:
-                engine.take(report)
-            engine.turn()
+                engine.handle_report(report)
+            engine.poll()
             engine.end_epoch()
             if self._is_over(engine):
                 break
@@ -167,11 +167,11 @@ class Node:
         if self._streams is not None:
             self._streams.await_reader(give_up=lambda: self._interrupted)
         engine.broadcast({"op": "barrier"})
-        engine.crew.flush()
+        engine.cell_pool.flush()
 
     def _await_reports(self, engine: Engine) -> list[EpochReport]:
         """Waits for every cell's epoch reports and returns them in cell order."""
-        crew = engine.crew
+        crew = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in crew}
         complete: set[int] = set()
         while waiting := [c for c in crew if c.number not in complete and not c.given_up]:
@@ -185,7 +185,7 @@ class Node:
                 if not cell.is_open and cell.number not in complete:
                     # A restarted cell's first report counts for this epoch. The next barrier
                     # releases it together with the other cells.
-                    engine.lose(cell)
+                    engine.handle_cell_crash(cell)
         return [report for number in sorted(reports) for report in reports[number]]
 
     def _is_over(self, engine: Engine) -> bool:
@@ -194,9 +194,9 @@ class Node:
         duration = self._fleet.node.duration_ns
         if duration is not None and self._clock.run_ns >= duration:
             self._stop = ("deadline", "the run's duration is over")
-        elif not engine.living.current:
+        elif not engine.processes.current:
             self._stop = ("deadline", "every process has ended")
-        elif not engine.crew.open:
+        elif not engine.cell_pool.open:
             self._stop = ("lost", "no cell is left")
         return self._stop is not None
 

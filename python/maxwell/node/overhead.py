@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.kept import keep, recall
+from maxwell.kept import load_measurement, store_measurement
 from maxwell.node.place import child_environment
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def metering_overhead(programs: Iterable[Program]) -> float:
     for program in list(programs)[:SAMPLE_PROGRAMS_MAX]:
         if program.cpu_ns < SAMPLE_NS_MIN or not _is_small(program.path):
             continue
-        kept = recall(KIND, program.digest, Sample, age_s_max=AGE_S_MAX)
+        kept = load_measurement(KIND, program.digest, Sample, age_s_max=AGE_S_MAX)
         if kept is not None and (kept.unmetered_ns or kept.args == program.args[1:]):
             samples.append(kept)
         else:
@@ -77,7 +77,7 @@ def metering_overhead(programs: Iterable[Program]) -> float:
         found += [(0, 0)] if len(found) < len(unknown) else []
         for program, times in zip(unknown, found, strict=False):
             samples.append(Sample(*times, args=program.args[1:]))
-            keep(KIND, program.digest, samples[-1])
+            store_measurement(KIND, program.digest, samples[-1])
     if sum(one.unmetered_ns for one in samples) < SAMPLE_NS_MIN:
         samples = [_sieve()]
     unmetered_ns = sum(one.unmetered_ns for one in samples)
@@ -91,12 +91,12 @@ def _is_small(path: Path) -> bool:
 
 
 def _sieve() -> Sample:
-    known = recall(KIND, "sieve", Sample, age_s_max=AGE_S_MAX)
+    known = load_measurement(KIND, "sieve", Sample, age_s_max=AGE_S_MAX)
     if known is None:
         from maxwell.node.calibration import sample_bytes
 
         known = Sample(*sample(sample_bytes("sieve"), ("sieve", "10000000")))
-        keep(KIND, "sieve", known)
+        store_measurement(KIND, "sieve", known)
     return known
 
 

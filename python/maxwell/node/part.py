@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.node.clock import RunClock
     from maxwell.node.economy import Economy
-    from maxwell.node.entry import Death, Entry
+    from maxwell.node.entry import ExitStatus, ProcessEntry
     from maxwell.node.journal import Journal
     from maxwell.node.wire import CellEvent, Message
 
@@ -23,16 +23,16 @@ if TYPE_CHECKING:
 class UsageStore:
     """Persists the usage of running processes. A run restarts nothing and uses these defaults."""
 
-    def save(self, entry: Entry, *, is_reservation: bool) -> None:
+    def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
 
-    def is_committed(self, entry: Entry) -> bool:
+    def is_committed(self, entry: ProcessEntry) -> bool:
         """Returns whether the last reservation that was saved would survive a crash."""
         del entry
         return True
 
 
-class Host(Protocol):
+class EngineContext(Protocol):
     """The engine operations that are available to subsystems."""
 
     @property
@@ -66,7 +66,7 @@ class Host(Protocol):
         ...
 
     @property
-    def secure(self) -> Callable[[], bool]:
+    def commit(self) -> Callable[[], bool]:
         """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
         ...
 
@@ -75,31 +75,31 @@ class Host(Protocol):
         """Persists the usage that lifetime limits depend on."""
         ...
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the fields that subsystems add to a process's spawn message."""
         ...
 
-    def settle(self, entry: Entry) -> Slot:
+    def settle(self, entry: ProcessEntry) -> Slot:
         """Posts a live process's spending to the ledger and returns its meter slot."""
         ...
 
-    def close(self, entry: Entry, ending: str, t_ns: int) -> int:
+    def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
         """Closes a process's lease and returns the credits refunded to its account."""
         ...
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Dispatches a process event that did not arrive through a cell."""
         ...
 
-    def end(self, entry: Entry, death: Death, t_ns: int) -> None:
+    def end(self, entry: ProcessEntry, death: ExitStatus, t_ns: int) -> None:
         """Records the exit of a process that has left its cell or never reached one."""
         ...
 
-    def fund(self, entry: Entry, credits: int) -> None:
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Adds credits that are already in a process's lease to its purse."""
         ...
 
-    def tell(self, entry: Entry, message: Message) -> None:
+    def send(self, entry: ProcessEntry, message: Message) -> None:
         """Sends a message to a process's cell."""
         ...
 
@@ -108,47 +108,47 @@ class Host(Protocol):
         ...
 
 
-class Part:
+class Subsystem:
     """Base class for engine subsystems. Subclasses override the hooks they need.
 
     Attributes:
-        hears: the cell event types that the subsystem subscribes to.
+        event_types: the cell event types that the subsystem subscribes to.
     """
 
-    hears: ClassVar[tuple[type[CellEvent], ...]] = ()
+    event_types: ClassVar[tuple[type[CellEvent], ...]] = ()
 
     @property
-    def source(self) -> int | None:
+    def poll_fd(self) -> int | None:
         """A file descriptor that wakes the event loop when it is readable, or None."""
         return None
 
-    def announce(self) -> None:
+    def on_start(self) -> None:
         """Logs the subsystem's startup events."""
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns extra fields for a process's spawn message."""
         del entry
         return {}
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Handles an event from a live process, or late output from an exited one."""
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Polls for completed work, once per event-loop iteration."""
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Runs at the end of each epoch, before leases are settled."""
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Runs after settlement, with the meter slots of all live processes by pid."""
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending operations before its lease is closed."""
 
-    def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Runs after a lease is closed. `ending` is the process's outcome or `MOVED`."""
 
-    def forget(self, entry: Entry) -> None:
+    def forget(self, entry: ProcessEntry) -> None:
         """Discards the subsystem's state for an exited process."""
 
     def close(self) -> None:

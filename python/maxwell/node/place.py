@@ -40,7 +40,7 @@ def child_environment() -> dict[str, str]:
     return environ
 
 
-class Workplace:
+class WorkDir:
     """Manages a run's temporary directories and removes those left by killed runs.
 
     Args:

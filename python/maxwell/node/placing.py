@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from maxwell.config.records import HORIZON_DIVISOR
 from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.node.crew import derived_key
-from maxwell.node.entry import MOVED, Death
+from maxwell.node.entry import MOVED, ExitStatus
 from maxwell.node.job_limits import energy_exhausted
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.streams import standard_input
 from maxwell.node.wire import Revoked, Started
 
@@ -19,49 +19,49 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
     from maxwell.node.cells import Cell
-    from maxwell.node.commands import Commands
-    from maxwell.node.crew import Crew
-    from maxwell.node.entry import Entry
-    from maxwell.node.fresh import FreshFolders
+    from maxwell.node.commands import ProcessDriver
+    from maxwell.node.crew import CellPool
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.fresh import DirectoryCopies
     from maxwell.node.inputs import Inputs
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
-    from maxwell.node.place import Workplace
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
+    from maxwell.node.place import WorkDir
     from maxwell.node.streams import GuestStreams
     from maxwell.node.wire import CellEvent, Message
 
 
-class Surroundings(NamedTuple):
+class SpawnResources(NamedTuple):
     """The directories, streams and process driver needed to start a process."""
 
-    place: Workplace
-    folders: FreshFolders | None
+    place: WorkDir
+    folders: DirectoryCopies | None
     """Private copies of writable directories, in deterministic mode."""
     streams: GuestStreams | None
     """The caller's standard streams, in a single-process run."""
-    commands: Commands | None
+    commands: ProcessDriver | None
     """The process driver, or None for a fleet without commands."""
     inputs: Inputs | None
     """Standard input supplied by daemon clients."""
 
 
-class Placing(Part):
+class Placement(Subsystem):
     """Assigns processes to cells.
 
     `horizon_uj` is the default bidding horizon. If it is None, each process defaults to a quarter
     of its own funds.
     """
 
-    hears = (Started, Revoked)
+    event_types = (Started, Revoked)
 
     def __init__(
         self,
-        host: Host,
-        living: Living,
-        crew: Crew,
+        host: EngineContext,
+        living: ProcessTable,
+        crew: CellPool,
         *,
         config: NodeConfig,
-        around: Surroundings,
+        around: SpawnResources,
         horizon_uj: int | None,
     ) -> None:
         self._host = host
@@ -78,9 +78,9 @@ class Placing(Part):
         """Ends a process at the end of this epoch."""
         self._kills.append((name, reason))
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Applies pending kill requests and places processes whose start time has come."""
-        self.end_killed()
+        self.apply_kills()
         now_ns = self._host.clock.elapsed_ns
         for entry in list(self._living.current.values()):
             if entry.placed:
@@ -89,7 +89,7 @@ class Placing(Part):
             if entry.config.start_after_ns <= now_ns:
                 self.place(entry)
 
-    def end_killed(self) -> None:
+    def apply_kills(self) -> None:
         """Applies pending kill requests, deferring those for migrating processes."""
         later: list[tuple[str, str]] = []
         for name, reason in self._kills:
@@ -97,7 +97,7 @@ class Placing(Part):
             if entry is None or entry.death is not None:
                 continue
             if not entry.placed:
-                death = Death(outcome="killed", reason=reason)
+                death = ExitStatus(outcome="killed", reason=reason)
                 self._host.end(entry, death, self._host.clock.elapsed_ns)
             elif entry.config.command:
                 assert self._around.commands is not None
@@ -106,10 +106,10 @@ class Placing(Part):
                 later.append((name, reason))
             else:
                 end: Message = {"op": "kill", "pid": entry.pid, "outcome": "killed"}
-                self._host.tell(entry, {**end, "reason": reason})
+                self._host.send(entry, {**end, "reason": reason})
         self._kills = later
 
-    def place(self, entry: Entry) -> None:
+    def place(self, entry: ProcessEntry) -> None:
         """Places a process on the least loaded cell, if its account can fund it."""
         cells = self._crew.open
         if not cells:
@@ -117,7 +117,7 @@ class Placing(Part):
         if reason := energy_exhausted(entry):
             entry.limit_reached = True
             self._host.end(
-                entry, Death(outcome="bankrupt", reason=reason), self._host.clock.elapsed_ns
+                entry, ExitStatus(outcome="bankrupt", reason=reason), self._host.clock.elapsed_ns
             )
             return
         economy = self._host.economy
@@ -130,7 +130,7 @@ class Placing(Part):
             entry.limit_reached = (
                 limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
             )
-            death = Death(outcome="bankrupt", reason=f"it could not be placed: {error}")
+            death = ExitStatus(outcome="bankrupt", reason=f"it could not be placed: {error}")
             self._host.end(entry, death, self._host.clock.elapsed_ns)
             return
         entry.placed = True
@@ -144,12 +144,12 @@ class Placing(Part):
             funds_credits=credits,
         )
 
-    def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Decrements the process count of the cell that the process has left."""
         del slot, ending, t_ns
         self._uncount(entry)
 
-    def _uncount(self, entry: Entry) -> None:
+    def _uncount(self, entry: ProcessEntry) -> None:
         before = self._cell_of.pop(entry.pid, None)
         if before is not None:
             self._placed[before] -= 1
@@ -158,7 +158,7 @@ class Placing(Part):
         placed, load = self._placed[cell.number], self._crew.loads[cell.number]
         return (load, placed) if load else (0, placed)
 
-    def send(self, entry: Entry, credits: int, cell: Cell) -> None:
+    def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
         """Spawns a process on `cell` with an opening balance of `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
@@ -174,7 +174,7 @@ class Placing(Part):
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
-            "slot": entry.place,
+            "slot": entry.slot_index,
             "account": self._host.economy.bidder_number(entry),
             "artifact": str(entry.admitted.artifact),
             "args": [entry.name, *config.args],
@@ -184,7 +184,7 @@ class Placing(Part):
             "horizon_uj": horizon,
             "memory_bytes_max": config.memory_max_bytes,
             "deadline_ns": config.deadline_ns,
-            **self._host.terms(entry),
+            **self._host.spawn_fields(entry),
         }
         if config.command:
             self._start(entry, credits, cell, common)
@@ -209,14 +209,14 @@ class Placing(Part):
             }
         )
 
-    def _input(self, entry: Entry) -> Message | None:
+    def _input(self, entry: ProcessEntry) -> Message | None:
         inputs, place = self._around.inputs, self._around.place
         path = None if inputs is None else inputs.path_of(entry)
         if path is not None:
             return {"socket": str(path)}
         return standard_input(entry.config, self._around.streams, place)
 
-    def _start(self, entry: Entry, credits: int, cell: Cell, common: Message) -> None:
+    def _start(self, entry: ProcessEntry, credits: int, cell: Cell, common: Message) -> None:
         """Starts a command asynchronously and registers it with its cell once it is ready."""
         commands = self._around.commands
         assert commands is not None, "a fleet with commands has what starts them"
@@ -232,7 +232,7 @@ class Placing(Part):
         entry.is_held = False
         commands.start(entry, cell.core, spawn)
 
-    def host_dir(self, entry: Entry, host: Path, read_only: bool) -> Path:
+    def host_dir(self, entry: ProcessEntry, host: Path, read_only: bool) -> Path:
         """Returns the directory to mount; deterministic runs get a copy if it is writable."""
         if self._around.folders is None or read_only:
             return host.resolve()
@@ -240,7 +240,7 @@ class Placing(Part):
 
     # Work stealing.
 
-    def feed(self, idle: Cell) -> None:
+    def steal_work(self, idle: Cell) -> None:
         """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
         if not self._living.has_room:
             return
@@ -250,26 +250,26 @@ class Placing(Part):
             assert entry.cell is not None
             if self._is_busy(self._crew.cells[entry.cell]):
                 entry.revoking = True
-                self._host.tell(entry, {"op": "revoke", "pid": entry.pid})
+                self._host.send(entry, {"op": "revoke", "pid": entry.pid})
                 return
 
     @staticmethod
     def _is_busy(cell: Cell) -> bool:
         return cell.is_open and cell.last is not None and cell.last.runnable > 1
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Handles a process starting, or being released by its cell for migration."""
         match event:
             case Started():
                 self._living.begin(entry)
-                self._keep(entry)
+                self._cancel_migration(entry)
                 self._host.journal.event("started", event.t_ns, process=entry.name)
             case Revoked():
                 self._move(entry)
             case _:
                 raise InternalError(f"placing hears {event!r}")
 
-    def _keep(self, entry: Entry) -> None:
+    def _cancel_migration(self, entry: ProcessEntry) -> None:
         """Cancels the migration of a process that has started; delivers withheld credits."""
         if not entry.revoking:
             return
@@ -278,10 +278,10 @@ class Placing(Part):
         if credits:
             self._host.fund(entry, credits)
 
-    def _move(self, entry: Entry) -> None:
+    def _move(self, entry: ProcessEntry) -> None:
         """Places a released process again, with a new pid and the same balance."""
         economy, now_ns = self._host.economy, self._host.clock.elapsed_ns
-        credits = self._host.close(entry, MOVED, now_ns)
+        credits = self._host.close_lease(entry, MOVED, now_ns)
         entry.revoking = False
         entry.withheld_credits = 0
         cells, reason = self._crew.open, self._host.stopping
@@ -289,7 +289,7 @@ class Placing(Part):
             entry.placed = False
             entry.returned_credits = credits
             why = reason if reason is not None else "no cell is left"
-            death = Death(outcome="deadline", reason=f"it had not started: {why}")
+            death = ExitStatus(outcome="deadline", reason=f"it had not started: {why}")
             self._host.end(entry, death, now_ns)
             return
         self._living.move(entry)

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.kept import machine_id, write_whole
+from maxwell.kept import machine_id, write_atomic
 
 FOLDER: Final = "ready"
 CODE_BYTES_MAX: Final = 64 << 20
@@ -41,13 +41,13 @@ class ModuleInfo(msgspec.Struct, frozen=True):
     cached: bool
 
 
-class _Ready(msgspec.Struct, frozen=True, array_like=True):
+class _CacheEntry(msgspec.Struct, frozen=True, array_like=True):
     info: ModuleInfo
     sha256: bytes
     code: bytes
 
 
-class ReadyCode:
+class CodeCache:
     """Reads and writes cached compiled modules.
 
     Args:
@@ -59,31 +59,31 @@ class ReadyCode:
         self._folder = cache / FOLDER
         self._timed = timed
 
-    def take(self, digest: str, artifact: Path) -> ModuleInfo | None:
+    def load(self, digest: str, artifact: Path) -> ModuleInfo | None:
         """Copies cached code to `artifact` and returns its metadata, or None on a miss."""
         path = self._path(digest)
         with suppress(OSError, msgspec.MsgspecError):
-            ready = msgspec.msgpack.decode(path.read_bytes(), type=_Ready)
+            ready = msgspec.msgpack.decode(path.read_bytes(), type=_CacheEntry)
             if hashlib.sha256(ready.code).digest() != ready.sha256:
                 return None
-            write_whole(artifact, ready.code)  # atomic: a cell may be running the old file
+            write_atomic(artifact, ready.code)  # atomic: a cell may be running the old file
             with suppress(OSError):
                 os.utime(path)
             return msgspec.structs.replace(ready.info, cached=True)
         return None
 
-    def keep(self, digest: str, artifact: Path, info: ModuleInfo) -> None:
+    def store(self, digest: str, artifact: Path, info: ModuleInfo) -> None:
         """Caches a compiled module. I/O errors such as a full disk are ignored."""
         if info.artifact_bytes > CODE_BYTES_MAX:
             return
         with suppress(OSError):
             code = artifact.read_bytes()
-            data = msgspec.msgpack.encode(_Ready(info, hashlib.sha256(code).digest(), code))
+            data = msgspec.msgpack.encode(_CacheEntry(info, hashlib.sha256(code).digest(), code))
             self._folder.mkdir(parents=True, exist_ok=True)
-            self._make_room(len(data))
-            write_whole(self._path(digest), data)
+            self._evict(len(data))
+            write_atomic(self._path(digest), data)
 
-    def _make_room(self, needed: int) -> None:
+    def _evict(self, needed: int) -> None:
         files = [(entry.stat(), entry.path) for entry in os.scandir(self._folder)]
         files.sort(key=lambda file: file[0].st_mtime_ns)
         used = sum(stat.st_size for stat, _ in files)

@@ -14,9 +14,9 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.files import write_file
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.place import encode_names
-from maxwell.token.book import EPOCH_NS, ReceiptBook
+from maxwell.token.book import EPOCH_NS, RunReceiptWriter
 from maxwell.token.key import run_signer
 from maxwell.token.receipt import Identity
 from maxwell.token.registry import (
@@ -39,13 +39,13 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.market.accounts import Statement
+    from maxwell.market.accounts import ProcessStatement
     from maxwell.market.ledger import Ledger
-    from maxwell.node.entry import Entry
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
     from maxwell.node.wire import Message
-    from maxwell.records.folder import RunFolder
+    from maxwell.records.folder import RunDirectory
     from maxwell.token.book import Totals
 
 LATER_KEYS: Final = (
@@ -71,7 +71,7 @@ class Accounting:
     def open(self, fleet: FleetConfig) -> None:
         """Starts recording, after the run has passed validation."""
 
-    def placed(self, entry: Entry) -> None:
+    def placed(self, entry: ProcessEntry) -> None:
         """Records a newly opened lease."""
 
     def turn(self) -> None:
@@ -80,7 +80,7 @@ class Accounting:
     def epoch(
         self,
         t_ns: int,
-        entries: list[Entry],
+        entries: list[ProcessEntry],
         slots: Mapping[int, Slot],
         ledger: Ledger,
         reading: NodeReading,
@@ -90,7 +90,7 @@ class Accounting:
     def end(
         self,
         t_ns: int,
-        entry: Entry,
+        entry: ProcessEntry,
         slot: Slot,
         ledger: Ledger,
         reading: NodeReading,
@@ -118,11 +118,11 @@ class Receipts(Accounting):
         ConfigError: MX1601 if the node's key is unavailable.
     """
 
-    def __init__(self, folder: RunFolder) -> None:
+    def __init__(self, folder: RunDirectory) -> None:
         self._folder = folder
         self._signer, self.warning = run_signer()
         self._file: ReceiptFile | None = None
-        self._book: ReceiptBook | None = None
+        self._book: RunReceiptWriter | None = None
         self._totals: Totals | None = None
 
     def open(self, fleet: FleetConfig) -> None:
@@ -144,12 +144,12 @@ class Receipts(Accounting):
             nonce=bytes(NONCE_BYTES) if deterministic else os.urandom(NONCE_BYTES),
         )
         self._file = ReceiptFile(self._folder.receipts)
-        self._book = ReceiptBook(self._file, self._signer, opening)
+        self._book = RunReceiptWriter(self._file, self._signer, opening)
 
     def epoch(
         self,
         t_ns: int,
-        entries: list[Entry],
+        entries: list[ProcessEntry],
         slots: Mapping[int, Slot],
         ledger: Ledger,
         reading: NodeReading,
@@ -165,7 +165,7 @@ class Receipts(Accounting):
     def end(
         self,
         t_ns: int,
-        entry: Entry,
+        entry: ProcessEntry,
         slot: Slot,
         ledger: Ledger,
         reading: NodeReading,
@@ -205,7 +205,7 @@ class Receipts(Accounting):
 
     def _add(
         self,
-        entry: Entry,
+        entry: ProcessEntry,
         t_ns: int,
         slot: Slot,
         ledger: Ledger,
@@ -215,42 +215,42 @@ class Receipts(Accounting):
         book = self._book
         if book is None:
             return
-        if not book.knows(entry.pid):
-            book.introduce(identity_of(entry), min(t_ns, slot.born_ns))
+        if not book.has_chain(entry.pid):
+            book.start_chain(identity_of(entry), min(t_ns, slot.born_ns))
         figures = figures_of(slot, ledger.statement(entry.pid), reading, entry)
         book.add(entry.pid, t_ns, figures, ending=ending)
 
 
-class Signing(Part):
+class Signing(Subsystem):
     """Forwards placement, settlement and exit events to the receipt writer."""
 
-    def __init__(self, host: Host, living: Living, receipts: Accounting) -> None:
+    def __init__(self, host: EngineContext, living: ProcessTable, receipts: Accounting) -> None:
         self._host = host
         self._living = living
         self._receipts = receipts
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Records a placement. Adds no fields to the spawn message."""
         self._receipts.placed(entry)
         return {}
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Lets the receipt writer sign pending receipts."""
         self._receipts.turn()
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Makes the receipts of an epoch, when they are due."""
         host = self._host
         now_ns, ledger = host.clock.elapsed_ns, host.economy.ledger
         self._receipts.epoch(now_ns, list(self._living), slots, ledger, host.reading)
 
-    def ended(self, entry: Entry, slot: Slot, ending: str, t_ns: int) -> None:
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Makes the last receipt of a lease."""
         ledger, reading = self._host.economy.ledger, self._host.reading
         self._receipts.end(t_ns, entry, slot, ledger, reading, ending)
 
 
-def identity_of(entry: Entry) -> Identity:
+def identity_of(entry: ProcessEntry) -> Identity:
     """Returns the immutable fields that identify a process in receipts."""
     return Identity(
         engine=ENGINE_VERSION,
@@ -263,7 +263,7 @@ def identity_of(entry: Entry) -> Identity:
 
 
 def figures_of(
-    slot: Slot, books: Statement, reading: NodeReading, entry: Entry
+    slot: Slot, books: ProcessStatement, reading: NodeReading, entry: ProcessEntry
 ) -> dict[int, dict[int, int | str]]:
     """Returns a receipt's values, keyed and ordered as in `maxwell.token.registry`."""
     metered = reading.metered_uj
@@ -315,7 +315,7 @@ def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
     }
 
 
-def credits_of(slot: Slot | None, books: Statement) -> dict[int, int | str]:
+def credits_of(slot: Slot | None, books: ProcessStatement) -> dict[int, int | str]:
     """Returns the credits section of a receipt. Without a slot, holds and debts are zero."""
     return {
         1: books.leased,
@@ -365,7 +365,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     return sha256(encode_names(plain)).digest()
 
 
-def file_hash(folder: RunFolder) -> bytes | None:
+def file_hash(folder: RunDirectory) -> bytes | None:
     """Returns the SHA-256 of the events file; None when there is no regular file to read."""
     if not folder.events.is_file():
         return None

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.config import NodeConfig
     from maxwell.node.cells import Cell
     from maxwell.node.engine import Engine
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 
 def record_of(
@@ -29,9 +29,9 @@ def record_of(
     reading = energy.read()
     if energy.idle_power_mw < engine.model.idle_power_mw:
         keep_idle(energy.idle_power_mw)
-    split = energy.split(reading, engine.living.processes_uj)
+    split = energy.split(reading, engine.processes.processes_uj)
     credits = engine.economy.totals({})
-    entries = engine.living.by_name.values()
+    entries = engine.processes.by_name.values()
     processes = tuple(entry.record() for entry in entries)
     uncollected = sum(process.uncollected_uj for process in processes)
     conserved = (
@@ -40,7 +40,7 @@ def record_of(
         and split.metered == split.processes + split.idle + split.system + split.unattributed
         and all(entry.calls is None or entry.calls.is_conserved for entry in entries)
     )
-    names = {pid: entry.name for pid, entry in engine.living.known.items()}
+    names = {pid: entry.name for pid, entry in engine.processes.known.items()}
     for warning in (
         energy.warning(split, provenance=reading.provenance),
         engine.economy.unjudged_warning(names),
@@ -48,7 +48,7 @@ def record_of(
     ):
         if warning is not None:
             engine.warn(warning)
-    cells = tuple(_cell_record(cell) for cell in engine.crew)
+    cells = tuple(_cell_record(cell) for cell in engine.cell_pool)
     cpu_ns = sum(cell.cpu_ns for cell in cells)
     slice_ns = sum(cell.slice_ns for cell in cells)
     burned = sum(p.energy_uj - p.uncollected_uj for p in processes)
@@ -72,8 +72,8 @@ def record_of(
         wall_ns=clock.elapsed_ns,
         conservation_ok=conserved,
         energy=split,
-        setup=engine.figures.setup,
-        setup_ns=engine.figures.setup_ns,
+        setup=engine.stats.setup,
+        setup_ns=engine.stats.setup_ns,
         interval_uj=reading.interval_uj,
         uncollected_uj=uncollected,
         credits=credits,
@@ -92,7 +92,7 @@ def record_of(
     )
 
 
-def _process_warnings(entries: Iterable[Entry]) -> list[str]:
+def _process_warnings(entries: Iterable[ProcessEntry]) -> list[str]:
     warned = [(entry.name, entry.warnings) for entry in entries if entry.warnings]
     if not warned:
         return []
@@ -101,10 +101,10 @@ def _process_warnings(entries: Iterable[Entry]) -> list[str]:
     return fleet_wide(warned)
 
 
-def _metering_overhead(entries: Iterable[Entry]) -> float:
+def _metering_overhead(entries: Iterable[ProcessEntry]) -> float:
     """Returns the metering overhead ratio of the processes' modules."""
     worked_ns: dict[str, int] = {}
-    distinct: dict[str, Entry] = {}
+    distinct: dict[str, ProcessEntry] = {}
     for entry in entries:
         digest = entry.admitted.digest
         worked_ns[digest] = worked_ns.get(digest, 0) + entry.record().cpu_ns

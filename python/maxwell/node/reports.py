@@ -11,76 +11,76 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from maxwell.market.resolvers import LINE_BYTES_MAX
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Reported
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.node.entry import Entry
-    from maxwell.node.part import Host
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.part import EngineContext
 
 VARIABLE: Final = "MAXWELL_GUEST"
 """Environment variable that holds the path of a command's report socket."""
-LINES_A_TURN: Final = 256
+LINES_PER_POLL: Final = 256
 """Read limit per command and iteration, so that one command cannot starve the event loop."""
 
 
-class Reports(Part):
+class Reports(Subsystem):
     """Manages the commands' report sockets, created in the private directory `folder`."""
 
-    def __init__(self, host: Host, folder: Path) -> None:
+    def __init__(self, host: EngineContext, folder: Path) -> None:
         self._host = host
         self._folder = folder
-        self._open: dict[int, tuple[Entry, socket.socket, Path]] = {}
+        self._open: dict[int, tuple[ProcessEntry, socket.socket, Path]] = {}
         self._epoll = select.epoll()
 
     @property
-    def source(self) -> int:
+    def poll_fd(self) -> int:
         """Readable when a command has reported a result."""
         return self._epoll.fileno()
 
-    def open(self, entry: Entry) -> dict[str, str]:
+    def open(self, entry: ProcessEntry) -> dict[str, str]:
         """Opens a report socket if the command has rewards; returns the variables to set."""
         if not entry.config.rewards:
             return {}
         path = self._folder / f"guest-{entry.pid}"
-        heard = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        heard.setblocking(False)
-        heard.bind(str(path))
-        self._open[heard.fileno()] = (entry, heard, path)
-        self._epoll.register(heard, select.EPOLLIN)
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        sock.bind(str(path))
+        self._open[sock.fileno()] = (entry, sock, path)
+        self._epoll.register(sock, select.EPOLLIN)
         return {VARIABLE: str(path)}
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Reads pending reports."""
         for descriptor, _ in self._epoll.poll(0):
-            self._read(descriptor, LINES_A_TURN)
+            self._read(descriptor, LINES_PER_POLL)
 
     def _read(self, descriptor: int, lines: int) -> None:
-        entry, heard, _ = self._open[descriptor]
+        entry, sock, _ = self._open[descriptor]
         for _ in range(lines):
             try:
-                line = heard.recv(LINE_BYTES_MAX + 1)
+                line = sock.recv(LINE_BYTES_MAX + 1)
             except BlockingIOError:
                 return
-            self._host.hear(entry, Reported(pid=entry.pid, line=line, staked=0))
+            self._host.dispatch(entry, Reported(pid=entry.pid, line=line, staked=0))
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Drains and closes an exiting command's report socket."""
-        for descriptor, (sender, heard, path) in list(self._open.items()):
+        for descriptor, (sender, sock, path) in list(self._open.items()):
             if sender is entry:
                 # This drains the socket, which buffers only a few hundred messages.
                 self._read(descriptor, 1 << 16)
                 self._epoll.unregister(descriptor)
                 del self._open[descriptor]
-                heard.close()
+                sock.close()
                 path.unlink(missing_ok=True)
 
     def close(self) -> None:
         """Closes and removes all report sockets."""
-        for _, heard, path in self._open.values():
-            heard.close()
+        for _, sock, path in self._open.values():
+            sock.close()
             path.unlink(missing_ok=True)
         self._open.clear()
         self._epoll.close()

@@ -6,32 +6,32 @@ import os
 from typing import TYPE_CHECKING
 
 from maxwell.errors import ConfigError, InternalError
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Requested
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.config import FleetConfig, RequestConfig
-    from maxwell.node.entry import Entry
-    from maxwell.node.part import Host
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.part import EngineContext
     from maxwell.node.wire import CellEvent, Message
-    from maxwell.outbound.broker import Answer, Asked, Broker
+    from maxwell.outbound.broker import Broker, PendingRequest, RequestResult
 
 
-class _Open:
+class _PendingRequest:
     """An outbound request that is awaiting its response."""
 
-    def __init__(self, entry: Entry, event: Requested, price_unanswered: int) -> None:
+    def __init__(self, entry: ProcessEntry, event: Requested, price_unanswered: int) -> None:
         self.entry = entry
         self.event = event
         self.price_unanswered = price_unanswered
         """The price if the process exits before the response arrives."""
-        self.asked: Asked | None = None
+        self.asked: PendingRequest | None = None
         """The broker's handle, or None until the request is sent."""
 
 
-class Requests(Part):
+class Requests(Subsystem):
     """Sends and bills the node's outbound requests.
 
     Args:
@@ -43,16 +43,16 @@ class Requests(Part):
         ConfigError: MX1016 if a secret header's variable is unset or invalid.
     """
 
-    hears = (Requested,)
+    event_types = (Requested,)
 
     def __init__(
-        self, host: Host, fleet: FleetConfig, environ: Mapping[str, str] = os.environ
+        self, host: EngineContext, fleet: FleetConfig, environ: Mapping[str, str] = os.environ
     ) -> None:
         self._host = host
         self._rules = {rule.name: rule for rule in fleet.requests}
-        self._open: dict[int, dict[int, _Open]] = {}
+        self._open: dict[int, dict[int, _PendingRequest]] = {}
         """Pending requests by pid and request ID."""
-        self._unsent: list[_Open] = []
+        self._unsent: list[_PendingRequest] = []
         """Pending requests whose reservation may not be persisted yet."""
         self._broker: Broker | None = None
         granted = {name for process in fleet.processes for name in process.requests}
@@ -64,59 +64,59 @@ class Requests(Part):
             self._broker = Broker(_secrets([self._rules[name] for name in granted], environ))
 
     @property
-    def source(self) -> int | None:
+    def poll_fd(self) -> int | None:
         """The broker's descriptor, or None if outbound requests are disabled."""
         return None if self._broker is None else self._broker.fileno()
 
-    def terms(self, entry: Entry) -> Message:
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the request prices that the cell charges in advance."""
         granted = self._granted(entry)
         if not granted:
             return {"request_terms": None}
-        from maxwell.outbound.rules import terms
+        from maxwell.outbound.rules import reservation_terms
 
-        return {"request_terms": terms(granted)}
+        return {"request_terms": reservation_terms(granted)}
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a request's prepayment and queues it for sending."""
         if not isinstance(event, Requested) or self._broker is None:
             raise InternalError(f"requests hear {event!r}")
-        from maxwell.outbound.rules import terms
+        from maxwell.outbound.rules import reservation_terms
 
         self._host.settle(entry)
         rules = self._granted(entry)
         self._host.economy.ledger.hold_request(entry.pid, event.credits)
-        agreed = terms(rules)
+        agreed = reservation_terms(rules)
         assert agreed is not None
         kib = -(-len(event.data) // 1024)
         unanswered = agreed["credits_per_request"] + kib * agreed["credits_per_kib"]
-        is_open = _Open(entry, event, min(event.credits, unanswered))
-        self._open.setdefault(entry.pid, {})[event.id] = is_open
-        self._unsent.append(is_open)
+        pending = _PendingRequest(entry, event, min(event.credits, unanswered))
+        self._open.setdefault(entry.pid, {})[event.id] = pending
+        self._unsent.append(pending)
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Sends queued requests, then bills and delivers completed responses."""
         if self._broker is None:
             return
         # Persist reservations first: the remote service may charge even if this node crashes.
-        if self._unsent and self._host.secure():
-            for is_open in self._unsent:
-                entry, event = is_open.entry, is_open.event
+        if self._unsent and self._host.commit():
+            for pending in self._unsent:
+                entry, event = pending.entry, pending.event
                 rules = self._granted(entry)
-                is_open.asked = self._broker.ask(entry.pid, event.id, rules, event.data)
+                pending.asked = self._broker.submit(entry.pid, event.id, rules, event.data)
             self._unsent.clear()
-        for answer in self._broker.take():
+        for answer in self._broker.take_results():
             of_process = self._open.get(answer.pid, {})
-            is_open = of_process.pop(answer.id, None)
-            if is_open is None:
+            pending = of_process.pop(answer.id, None)
+            if pending is None:
                 continue  # The process has exited.
             if not of_process:
                 del self._open[answer.pid]
-            price = min(answer.credits, is_open.event.credits)
-            refund = self._settle(is_open, price)
-            self._tell(is_open.entry, answer, refund)
+            price = min(answer.credits, pending.event.credits)
+            refund = self._settle(pending, price)
+            self._tell(pending.entry, answer, refund)
 
-    def _tell(self, entry: Entry, answer: Answer, refund_credits: int) -> None:
+    def _tell(self, entry: ProcessEntry, answer: RequestResult, refund_credits: int) -> None:
         self._host.journal.event(
             "request",
             self._host.clock.elapsed_ns,
@@ -137,30 +137,30 @@ class Requests(Part):
         # Refund first, since the guest may spend the credits as soon as it resumes.
         self._host.fund(entry, refund_credits)
         fields: Message = {"id": answer.id, "errno": answer.errno, "data": answer.data}
-        self._host.tell(entry, {"op": "answer", "pid": entry.pid, **fields})
+        self._host.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending requests before its lease is closed.
 
         A request that was already sent is billed as if its response were empty.
         """
-        for is_open in self._open.pop(entry.pid, {}).values():
-            if is_open.asked is None:
-                self._unsent.remove(is_open)
-                self._settle(is_open, 0)
+        for pending in self._open.pop(entry.pid, {}).values():
+            if pending.asked is None:
+                self._unsent.remove(pending)
+                self._settle(pending, 0)
             else:
-                is_open.asked.drop()
-                self._settle(is_open, is_open.price_unanswered)
+                pending.asked.cancel()
+                self._settle(pending, pending.price_unanswered)
 
-    def _settle(self, is_open: _Open, price: int) -> int:
-        entry = is_open.entry
-        entry.requests += is_open.asked is not None
+    def _settle(self, pending: _PendingRequest, price: int) -> int:
+        entry = pending.entry
+        entry.requests += pending.asked is not None
         entry.request_credits += price
-        held = is_open.event.credits
+        held = pending.event.credits
         self._host.economy.ledger.settle_request(entry.pid, held, price)
         return held - price
 
-    def _granted(self, entry: Entry) -> list[RequestConfig]:
+    def _granted(self, entry: ProcessEntry) -> list[RequestConfig]:
         return [self._rules[name] for name in entry.config.requests]
 
 

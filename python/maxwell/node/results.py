@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.errors import InternalError
-from maxwell.node.part import Part
+from maxwell.node.part import Subsystem
 from maxwell.node.wire import Output, Reported, Transferred
 
 if TYPE_CHECKING:
@@ -13,22 +13,22 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.market.rewards import Payout
-    from maxwell.node.entry import Entry
-    from maxwell.node.living import Living
-    from maxwell.node.part import Host
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.living import ProcessTable
+    from maxwell.node.part import EngineContext
     from maxwell.node.wire import CellEvent
 
 
-class Results(Part):
+class Results(Subsystem):
     """Evaluates the results that processes report and pays their rewards."""
 
-    hears = (Output, Reported, Transferred)
+    event_types = (Output, Reported, Transferred)
 
-    def __init__(self, host: Host, living: Living) -> None:
+    def __init__(self, host: EngineContext, living: ProcessTable) -> None:
         self._host = host
         self._living = living
 
-    def hear(self, entry: Entry, event: CellEvent) -> None:
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Forwards output, pays rewards and records transfers."""
         rewards = self._host.economy.rewards
         match event:
@@ -45,22 +45,22 @@ class Results(Part):
             case _:
                 raise InternalError(f"results hear {event!r}")
 
-    def _transfer(self, entry: Entry, event: Transferred) -> None:
+    def _transfer(self, entry: ProcessEntry, event: Transferred) -> None:
         slot = self._living.slot(entry)
         receiver = self._living.by_number.get(event.to)
         target = self._host.economy.transfer(entry, receiver, event.credits, slot)
         self._host.fund(target, event.credits)
 
-    def epoch(self) -> None:
+    def on_epoch(self) -> None:
         """Pays rewards for results whose evaluation was deferred."""
         for process, payouts in self._host.economy.rewards.epoch().items():
             self._pay(self._living.known[int(process)], payouts)
 
-    def let_go(self, entry: Entry) -> None:
+    def before_exit(self, entry: ProcessEntry) -> None:
         """Evaluates an exiting process's final line of output if it has no newline."""
         self._pay(entry, self._host.economy.rewards.finish(entry.pid))
 
-    def _pay(self, entry: Entry, payouts: list[Payout]) -> None:
+    def _pay(self, entry: ProcessEntry, payouts: list[Payout]) -> None:
         credits = self._host.economy.note_payouts(entry, payouts)
         for payout in payouts:
             self._host.journal.event(
@@ -83,12 +83,12 @@ class Results(Part):
         """Notifies processes whose sponsor's escrow is exhausted."""
         for entry in self._living:
             for message in self._host.economy.close_questions(entry.pid):
-                self._host.tell(entry, message)
+                self._host.send(entry, message)
             if entry.rewards_open and not self._host.economy.takes_reports(entry):
                 entry.rewards_open = False
-                self._host.tell(entry, {"op": "rewards", "pid": entry.pid, "open": False})
+                self._host.send(entry, {"op": "rewards", "pid": entry.pid, "open": False})
 
-    def settled(self, slots: Mapping[int, Slot]) -> None:
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Logs rejected results."""
         del slots
         for refusal in self._host.economy.refusals():

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.config import ProcessConfig
-    from maxwell.node.place import Workplace
+    from maxwell.node.place import WorkDir
     from maxwell.node.wire import Message
 
 RELAY_BYTES: Final = 64 << 10
 """Input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
-HELD_BYTES: Final = 1 << 20
+HIGH_WATERMARK_BYTES: Final = 1 << 20
 """High watermark of pending output, at which cells stop forwarding it."""
-RESUMED_BYTES: Final = 256 << 10
+LOW_WATERMARK_BYTES: Final = 256 << 10
 """Low watermark of pending output, below which cells resume forwarding it."""
 
 _STREAMS: Final = {"stdout": 1, "stderr": 2}
@@ -85,15 +85,15 @@ class GuestStreams:
     # Interface for the event loop.
 
     def fileno(self) -> int:
-        """Descriptor that wakes the node when there is `news`."""
+        """Descriptor that wakes the node when there is `pending_messages`."""
         return self._awake.fileno()
 
-    def news(self) -> list[Message]:
+    def pending_messages(self) -> list[Message]:
         """Returns pending flow-control and closed-stream messages for the cells."""
         with suppress(BlockingIOError):
             self._awake.recv(4096)
         with self._lock:
-            limit = RESUMED_BYTES if self._is_held else HELD_BYTES
+            limit = LOW_WATERMARK_BYTES if self._is_held else HIGH_WATERMARK_BYTES
             held, unread = self._waiting_bytes >= limit, self._unread
             self._unread = []
         messages: list[Message] = [{"op": "unread", "stream": _STREAMS[name]} for name in unread]
@@ -104,7 +104,7 @@ class GuestStreams:
 
     def await_reader(self, *, give_up: Callable[[], bool]) -> None:
         """Blocks until pending output is below the high watermark. Virtual time is paused."""
-        while self._waiting_bytes >= HELD_BYTES and not give_up():
+        while self._waiting_bytes >= HIGH_WATERMARK_BYTES and not give_up():
             waiting.wait(self._awake.fileno(), select.POLLIN, timeout_ms=100)
             with suppress(BlockingIOError):
                 self._awake.recv(4096)
@@ -170,7 +170,7 @@ class GuestStreams:
             with self._lock:
                 before = self._waiting_bytes
                 self._waiting_bytes -= len(data)
-                is_news = self._waiting_bytes < RESUMED_BYTES <= before or bool(self._unread)
+                is_news = self._waiting_bytes < LOW_WATERMARK_BYTES <= before or bool(self._unread)
             if is_news:
                 with suppress(OSError):  # The socket is full or closed.
                     self._alarm.send(b"!")
@@ -181,7 +181,7 @@ class GuestStreams:
 
 
 def standard_input(
-    process: ProcessConfig, streams: GuestStreams | None, place: Workplace
+    process: ProcessConfig, streams: GuestStreams | None, place: WorkDir
 ) -> Message | None:
     """Returns the stdin settings for a spawn message, or None for no input.
 

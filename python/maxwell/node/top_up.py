@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from maxwell.market.ledger import Ledger
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 RUNWAY_EPOCHS: Final = 20
 """A busy purse may hold this many epochs of spending, so that small funds do not throttle it."""
@@ -34,7 +34,7 @@ class TopUps:
         """Each refilled process's charges at the previous epoch, by pid."""
 
     def refill(
-        self, entries: Collection[Entry], income: Mapping[str, int], now_ns: int
+        self, entries: Collection[ProcessEntry], income: Mapping[str, int], now_ns: int
     ) -> dict[int, int]:
         """Moves credits from accounts to leases; returns them by pid.
 
@@ -43,7 +43,7 @@ class TopUps:
             income: what each account received in this epoch.
             now_ns: the node's clock.
         """
-        takers: dict[str, list[Entry]] = {}
+        takers: dict[str, list[ProcessEntry]] = {}
         for entry in entries:
             if (entry.config.top_up or entry.config.default_budget_uj) and entry.is_alive:
                 takers.setdefault(entry.config.account, []).append(entry)
@@ -70,7 +70,7 @@ class TopUps:
         self._spent_uj = {entry.pid: entry.local_uj for group in takers.values() for entry in group}
         return topped
 
-    def _wanted(self, entry: Entry, share: int, *, is_shared: bool) -> int:
+    def _wanted(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
         """Returns how much of its share a process takes."""
         if is_shared:
             level = entry.config.funds_uj
@@ -83,7 +83,7 @@ class TopUps:
         return share if most is None else min(share, most)
 
 
-def _needs_account(entry: Entry) -> bool:
+def _needs_account(entry: ProcessEntry) -> bool:
     """Returns whether a process may draw on its account other than through `top_up`."""
     config = entry.config
     return not entry.placed or (

@@ -23,7 +23,7 @@ from maxwell.config.question_options import is_question
 from maxwell.config.records import AccountConfig, SponsorConfig
 from maxwell.errors import ConfigError
 from maxwell.market.resolvers import CallableResolver
-from maxwell.node.fresh import FreshFolders
+from maxwell.node.fresh import DirectoryCopies
 from maxwell.node.trial_key import Inputs, trial_key
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ _UNIT_Q32: Final = 1 << 32
 _MACS_PER_UNIT: Final = 1_000_000
 
 
-class Alone(msgspec.Struct, frozen=True, kw_only=True):
+class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's resource usage and output in a trial run."""
 
     units_q32: int
@@ -92,7 +92,7 @@ class Trying(msgspec.Struct, frozen=True, kw_only=True):
     worker: str
 
 
-RunAlone: TypeAlias = (
+TrialRunner: TypeAlias = (
     "Callable[[FleetConfig, Mapping[str, Resolver], Callable[[NodeView], bool]], RunRecord]"
 )
 """Runs a fleet with the given resolvers until a condition holds; returns its record."""
@@ -101,7 +101,7 @@ RunAlone: TypeAlias = (
 def price_fleet(
     fleet: FleetConfig,
     model: EnergyModel,
-    run: RunAlone,
+    run: TrialRunner,
     folder: Path,
     *,
     resolvers: Mapping[str, Resolver] | None = None,
@@ -128,11 +128,11 @@ def price_fleet(
         key, inputs = trial_key(fleet, reward, worker), Inputs(worker)
         # A custom resolver can depend on any state of the caller, so skip the cache.
         is_kept = not any(name in (resolvers or {}) for name in worker.rewards)
-        alone = kept.recall(KIND, key, Alone) if is_kept else None
+        alone = kept.load_measurement(KIND, key, TrialResult) if is_kept else None
         if alone is None or alone.units_q32 <= 0 or alone.inputs != inputs.stamp(alone.written):
             if on_trial is not None:
                 on_trial(Trying(reward=reward.name, worker=worker.name))
-            alone = _try(
+            alone = _run_trial(
                 fleet,
                 reward,
                 worker,
@@ -143,7 +143,7 @@ def price_fleet(
                 work_uj_max=model.cpu_energy_uj(TRIAL_CPU_NS_MAX),
             )
             if is_kept:
-                kept.keep(KIND, key, alone)
+                kept.store_measurement(KIND, key, alone)
         costs[reward.name] = alone.unit_uj(model)
     return settle_prices(fleet, costs)
 
@@ -179,24 +179,24 @@ def _not_priced(reward: RewardConfig, why: str) -> ConfigError:
     )
 
 
-def _try(
+def _run_trial(
     fleet: FleetConfig,
     reward: RewardConfig,
     worker: ProcessConfig,
-    run: RunAlone,
+    run: TrialRunner,
     folder: Path,
     resolvers: Mapping[str, Resolver],
     inputs: Inputs,
     *,
     work_uj_max: int,
-) -> Alone:
+) -> TrialResult:
     """Runs a worker by itself."""
     try:
         dirs = _copies(worker, folder)
         record = run(
-            _alone(fleet, worker, dirs),
+            _trial_fleet(fleet, worker, dirs),
             _fresh(reward, worker, resolvers),
-            _Enough(reward, work_uj_max),
+            _StopCondition(reward, work_uj_max),
         )
         written = inputs.written(dirs)
     finally:
@@ -216,7 +216,7 @@ def _try(
     return measured
 
 
-class _Enough:
+class _StopCondition:
     """Stop condition that ends a trial once the cost per result can be estimated."""
 
     def __init__(self, reward: RewardConfig, work_uj_max: int) -> None:
@@ -247,7 +247,9 @@ def _is_steady(first: ProcessView, seen: ProcessView) -> bool:
     return more > 0 and 10 * seen.energy_uj * more <= 11 * more_uj * seen.results
 
 
-def _alone(fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...]) -> FleetConfig:
+def _trial_fleet(
+    fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...]
+) -> FleetConfig:
     """Builds a single-worker fleet with ample funds and private directories."""
     rewards = tuple(
         msgspec.structs.replace(
@@ -288,7 +290,7 @@ def _copies(worker: ProcessConfig, folder: Path) -> tuple[DirConfig, ...]:
     """Copies a worker's writable directories so that the trial has no side effects."""
     dirs: list[DirConfig] = []
     left = COPY_BYTES_MAX
-    copies = FreshFolders(folder, folder, _log.info)
+    copies = DirectoryCopies(folder, folder, _log.info)
     for given in worker.dirs:
         if given.read_only:
             dirs.append(given)
@@ -324,14 +326,14 @@ def _fresh(
     return fresh
 
 
-def _measured(reward: RewardConfig, process: ProcessRecord, model: EnergyModel) -> Alone:
+def _measured(reward: RewardConfig, process: ProcessRecord, model: EnergyModel) -> TrialResult:
     units_q32 = process.results * _UNIT_Q32
     if is_question(reward.resolver):
         units_q32 = process.bits_q32
     elif is_proof(reward.resolver):
         units_q32 = process.macs * _UNIT_Q32 // _MACS_PER_UNIT if process.claims_paid else 0
     host_uj = process.inference_uj + process.proof_uj
-    return Alone(
+    return TrialResult(
         units_q32=units_q32,
         fuel=process.fuel,
         cpu_ns=process.cpu_ns,

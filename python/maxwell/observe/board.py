@@ -239,7 +239,7 @@ ROWS: Final = (
 )
 
 
-def board_text() -> str:
+def dashboard_json() -> str:
     """Returns the dashboard as JSON for import into Grafana."""
     board: dict[str, object] = {
         "uid": "maxwell",
@@ -318,7 +318,7 @@ def _panel(panel: Panel) -> dict[str, object]:
             "textMode": "value",
         }
     else:
-        defaults |= {"min": 0, "custom": _drawn(panel)}
+        defaults |= {"min": 0, "custom": _line_style(panel)}
         options = {
             "legend": {"displayMode": "list", "placement": "bottom", "showLegend": True},
             "tooltip": {"mode": "multi", "sort": "desc"},
@@ -344,7 +344,7 @@ def _panel(panel: Panel) -> dict[str, object]:
     }
 
 
-def _drawn(panel: Panel) -> dict[str, object]:
+def _line_style(panel: Panel) -> dict[str, object]:
     """Returns a panel's line style options."""
     return {
         "drawStyle": "bars" if panel.bars else "line",

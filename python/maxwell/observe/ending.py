@@ -18,7 +18,7 @@ _NS: Final = 1_000_000_000
 _PPM: Final = 1_000_000
 
 
-def ending_lines(report: Report) -> list[str]:
+def exit_summary_lines(report: Report) -> list[str]:
     """Returns the bill of a run of one process, and the command that explains a failure."""
     record = report.record
     process = record.processes[0]

@@ -98,7 +98,7 @@ def read_history(path: Path) -> History:
             _add_sample(history, event, keep=epoch % stride == 0)
             epoch += 1
             if len(history.node) >= POINTS_MAX:
-                _thin(history)
+                _downsample(history)
                 stride *= 2
         else:
             _add_event(history, event)
@@ -179,7 +179,7 @@ def _row(t_ns: int, row: object) -> tuple[str, Sample]:
     return name, Sample(t_ns, state, bid_ppm, price_ppm, balance_credits, energy_uj)
 
 
-def _thin(history: History) -> None:
+def _downsample(history: History) -> None:
     """Drops every second sample of every series."""
     del history.node[1::2]
     for process in history.processes.values():

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from maxwell.observe.exposition import Kind
     from maxwell.serve.api import Process
-    from maxwell.serve.measured import AccountMeasure, Commits, Measured
+    from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
 
 T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))
@@ -27,7 +27,7 @@ def _milli(value: int) -> str:
     return f"{value / 1e3:.3f}"
 
 
-_ACCOUNT: Final[Mapping[str, tuple[Kind, str, Callable[[AccountMeasure], str]]]] = {
+_ACCOUNT: Final[Mapping[str, tuple[Kind, str, Callable[[AccountMetrics], str]]]] = {
     "balance_credits": ("gauge", "What an account holds", lambda a: str(a.balance_credits)),
     "energy_joules_total": (
         "counter",
@@ -86,7 +86,7 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
 }
 
 
-def metrics_text(measured: Measured) -> str:
+def metrics_text(measured: MetricsSnapshot) -> str:
     """Renders a metrics snapshot."""
     lines = [
         *_node(measured),
@@ -97,7 +97,7 @@ def metrics_text(measured: Measured) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _node(measured: Measured) -> list[str]:
+def _node(measured: MetricsSnapshot) -> list[str]:
     node = measured.node
     started_s = datetime.fromisoformat(node.started_at).timestamp()
     cap_mw = node.power_cap_mw
@@ -144,7 +144,7 @@ def _node(measured: Measured) -> list[str]:
     ]
 
 
-def _money(measured: Measured) -> list[str]:
+def _money(measured: MetricsSnapshot) -> list[str]:
     credits = measured.credits
     places = {
         name: getattr(credits, name)
@@ -159,7 +159,7 @@ def _money(measured: Measured) -> list[str]:
     )
 
 
-def _processes(measured: Measured) -> list[str]:
+def _processes(measured: MetricsSnapshot) -> list[str]:
     return [
         *_by("processes", "state", "Processes that live", measured.states, str, "gauge"),
         *_by(
@@ -174,7 +174,7 @@ def _processes(measured: Measured) -> list[str]:
     ]
 
 
-def _store(commits: Commits) -> list[str]:
+def _store(commits: CommitMetrics) -> list[str]:
     return histogram_lines(
         "maxwell_store_commit_seconds",
         "Time that transactions of the node's store took",

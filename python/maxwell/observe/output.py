@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
-    from maxwell.records.folder import RunFolder
+    from maxwell.records.folder import RunDirectory
 
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size limit per stream, so that 100 processes use at most 3.2 GiB."""
@@ -28,7 +28,7 @@ class OutputFiles:
         stream_bytes_max: Kept of each stream.
     """
 
-    def __init__(self, folder: RunFolder, *, stream_bytes_max: int = STREAM_BYTES_MAX) -> None:
+    def __init__(self, folder: RunDirectory, *, stream_bytes_max: int = STREAM_BYTES_MAX) -> None:
         assert stream_bytes_max > 0
         self._folder = folder
         self._bytes_max = stream_bytes_max

@@ -8,8 +8,8 @@ from maxwell.errors import ConfigError
 from maxwell.observe.history import ProcessHistory
 from maxwell.records.events import read_events
 from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
-from maxwell.records.run import DEATH_FIGURES, OPTIONAL_FIELDS, ProcessRecord
-from maxwell.records.segments import segment_name, segments_in
+from maxwell.records.run import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
+from maxwell.records.segments import list_segments, segment_name
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,9 +31,9 @@ def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistor
     born: Event | None = None
     died: Event | None = None
     where = records
-    for number in reversed(segments_in(records)):
+    for number in reversed(list_segments(records)):
         there = records / segment_name(number)
-        first, last = _life_in(there / EVENTS_FILE, name, is_over=died is None)
+        first, last = _last_attempt(there / EVENTS_FILE, name, is_over=died is None)
         if died is None and last is not None:
             died, where = last, there
         if died is not None and first is not None:
@@ -47,17 +47,17 @@ def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistor
         )
     figures = {
         key: died.integer(key)
-        for key in DEATH_FIGURES
+        for key in EXIT_EVENT_FIELDS
         if key in died.fields and key not in _WORDS
     }  # fmt: skip
     if not figures:
-        figures = _signed_figures(where / RECEIPTS_FILE, name)
+        figures = _receipt_totals(where / RECEIPTS_FILE, name)
     return _record(born, died, figures), ProcessHistory(
         name=name, funds_credits=0 if born is None else born.integer("funds_credits")
     )
 
 
-def _life_in(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Event | None]:
+def _last_attempt(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Event | None]:
     """Returns the spawn and exit events of a process's last attempt in a segment.
 
     With `is_over`, considers only attempts that exit in this segment.
@@ -75,18 +75,18 @@ def _life_in(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Eve
     return found if is_over else (spawned, None)
 
 
-def _signed_figures(path: Path, name: str) -> dict[str, int]:
+def _receipt_totals(path: Path, name: str) -> dict[str, int]:
     """Returns the totals in the last receipt of a lost process, which no cell reported."""
-    from maxwell.token.report_audit import account_of
-    from maxwell.token.single import receipts_in
+    from maxwell.token.report_audit import expected_values
+    from maxwell.token.single import iter_receipts
     from maxwell.token.store import read_file
     from maxwell.token.verify import Chain
 
     last: Chain | None = None
-    for placed in receipts_in(read_file(path), what=path.name):
+    for placed in iter_receipts(read_file(path), what=path.name):
         if placed.receipt.identity.name == name and placed.receipt.ending is not None:
             last = Chain(last=placed.receipt, count=0, head=b"")
-    return {} if last is None else account_of([last])[1]
+    return {} if last is None else expected_values([last])[1]
 
 
 def _record(born: Event | None, died: Event, figures: dict[str, int]) -> ProcessRecord:

@@ -29,25 +29,25 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
         Column(title="power", cells=[_of_living(p, watts(p.power_mw)) for p in processes], rank=3),
         Column(title="purse", cells=[joules(p.balance_credits) for p in processes], rank=0),
-        Column(title="broke in", cells=[broke_in(p) for p in processes], rank=1),
+        Column(title="broke in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
         Column(title="account", cells=[p.account for p in processes], rank=4, justify="left"),
     ]
     if any(p.node for p in processes):
         nodes = [p.node or "–" for p in processes]
         columns.insert(2, Column(title="node", cells=nodes, rank=0, justify="left"))
     if width is None:
-        columns.append(_whats(processes, None))
+        columns.append(_command_column(processes, None))
         return plain_lines(columns, None)
     taken = sum(column.width + GAP for column in columns)
     if width - taken < WHAT_WIDTH_CLEAR and len({p.account for p in processes}) == 1:
         # The command is more informative than an account that all processes share.
         taken -= columns.pop().width + GAP
     if width - taken >= WHAT_WIDTH_MIN:
-        columns.append(_whats(processes, width - taken))
+        columns.append(_command_column(processes, width - taken))
     return plain_lines(columns, width)
 
 
-def _whats(processes: Sequence[Process], room: int | None) -> Column:
+def _command_column(processes: Sequence[Process], room: int | None) -> Column:
     """Returns the command column, truncated to `room` characters."""
     cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
     if room is not None:
@@ -108,7 +108,7 @@ def bid_text(process: Process) -> str:
         least = price(RESERVE_PPM_DEFAULT)
         bids += f", below the lowest price of {least}: it gets no slice"
     else:
-        bids += f", broke in {broke_in(process)}"
+        bids += f", broke in {time_to_bankruptcy(process)}"
     return f"{process.name}: purse {joules(process.balance_credits)}, {bids}"
 
 
@@ -119,7 +119,7 @@ def state(process: Process) -> str:
     return (process.outcome or process.state).replace("_", " ")
 
 
-def broke_in(process: Process) -> str:
+def time_to_bankruptcy(process: Process) -> str:
     """Formats the time to bankruptcy; a dash after exit or if the balance is not falling."""
     if process.outcome is not None or process.bankrupt_in_ms is None:
         return "–"

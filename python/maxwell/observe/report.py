@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.files import read_file, write_file
 from maxwell.observe.report_json import report_from_json, report_text, report_to_json
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -96,9 +96,9 @@ class Report:
         """
         from maxwell.observe.history import History, read_history
 
-        if self._run_dir is None or not RunFolder(self._run_dir).events.is_file():
+        if self._run_dir is None or not RunDirectory(self._run_dir).events.is_file():
             return History()
-        return read_history(RunFolder(self._run_dir).events)
+        return read_history(RunDirectory(self._run_dir).events)
 
     def process(self, name: str) -> ProcessRecord:
         """Returns the process of a name.
@@ -135,7 +135,7 @@ class Report:
         """
         from maxwell.records.own import check_files
 
-        folder = RunFolder(run_dir)
+        folder = RunDirectory(run_dir)
         self._run_dir = run_dir if self._run_dir is None else self._run_dir
         names = (folder.report.name, folder.processes.name, folder.prices.name)
         check_files(run_dir, names, what="cannot save a report")
@@ -154,7 +154,7 @@ class Report:
         self._save_sheet(folder)
         self._save_picture(folder)
 
-    def _save_sheet(self, folder: RunFolder) -> None:
+    def _save_sheet(self, folder: RunDirectory) -> None:
         """Writes `processes.csv`, or warns that it could not."""
         from maxwell.observe.sheet import sheet
 
@@ -163,7 +163,7 @@ class Report:
         except OSError as error:
             self._later_warnings += (f"{folder.processes.name} was not written: {error}",)
 
-    def _save_picture(self, folder: RunFolder) -> None:
+    def _save_picture(self, folder: RunDirectory) -> None:
         """Draws `prices.svg`, or warns that it could not."""
         from maxwell.observe.prices import save_prices
 
@@ -181,7 +181,7 @@ class Report:
             ConfigError: MX1002 when there is none, or it is not a report of this version.
         """
         run_dir = Path(run_dir)
-        path = RunFolder(run_dir).report
+        path = RunDirectory(run_dir).report
         try:
             data = read_file(path, REPORT_BYTES_MAX)
         except OSError as error:

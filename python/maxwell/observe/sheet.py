@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from maxwell.records.folder import SHEET_COLUMNS
+from maxwell.records.folder import CSV_COLUMNS
 
 if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord, RunRecord
@@ -24,7 +24,7 @@ _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "�
 def sheet(record: RunRecord) -> bytes:
     """Returns the file's content."""
     rows = [_row(process) for process in record.processes]
-    names = dict.fromkeys((*SHEET_COLUMNS, *(name for row in rows for name in row)))
+    names = dict.fromkeys((*CSV_COLUMNS, *(name for row in rows for name in row)))
     buffer = io.StringIO(newline="")
     writer = csv.DictWriter(buffer, names, restval="")
     writer.writeheader()
@@ -39,16 +39,16 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
     del plain["prior"]  # only a node restarts processes
     return {
-        name: as_text(value) if isinstance(value, str) else value
+        name: escape_formula(value) if isinstance(value, str) else value
         for name, value in plain.items()
         if value is None or isinstance(value, str | int | float)
     }
 
 
-def as_text(text: str) -> str:
+def escape_formula(text: str) -> str:
     """Escapes text so that spreadsheets do not evaluate it as a formula.
 
-    >>> as_text("=1+1"), as_text("leech"), as_text("")
+    >>> escape_formula("=1+1"), escape_formula("leech"), escape_formula("")
     ("'=1+1", 'leech', '')
     """
     return f"'{text}" if text.startswith(_FORMULA) else text

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.model_calls import CallEvents
 from maxwell.records.events import as_integer, read_events
-from maxwell.records.run import DEATH_FIGURES, ProcessRecord
+from maxwell.records.run import EXIT_EVENT_FIELDS, ProcessRecord
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 REASON: Final = "the run was ended from outside before it wrote its report"
 
 FIGURES: Final = tuple(
-    name for name in DEATH_FIGURES if name not in {"outcome", "reason", "exit_code"}
+    name for name in EXIT_EVENT_FIELDS if name not in {"outcome", "reason", "exit_code"}
 )
 """Record fields that the `died` event carries."""
 
 
-class _Life:
+class _ProcessReplay:
     """Accumulates one process's state from events."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class _Life:
         self.dead = False
         self.calls = CallEvents()
 
-    def take(self, event: Event) -> None:
+    def apply_event(self, event: Event) -> None:
         """Applies an event about this process."""
         match event.name:
             case "admitted":
@@ -102,7 +102,7 @@ class _Life:
             case _:
                 pass
 
-    def see(self, t_ns: int, row: list[object]) -> None:
+    def apply_sample(self, t_ns: int, row: list[object]) -> None:
         """Applies this process's row of a sample event."""
         if self.dead:
             return
@@ -124,7 +124,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
     Raises:
         ConfigError: MX1001 if the run had no such process; MX1000 if the file is corrupt.
     """
-    life = _Life()
+    life = _ProcessReplay()
     fleet: list[str] = []
     for event in read_events(events):
         if event.name == "run_started":
@@ -134,9 +134,9 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
             for row in cast("list[object]", rows) if isinstance(rows, list) else []:
                 columns = cast("list[object]", row) if isinstance(row, list) else []
                 if len(columns) == 6 and columns[0] == name:
-                    life.see(event.t_ns, columns)
+                    life.apply_sample(event.t_ns, columns)
         elif event.text("process") == name:
-            life.take(event)
+            life.apply_event(event)
     if not fleet:
         raise ConfigError(
             f"no events yet: {events}: the run was killed, or is looked at, before it had started",
@@ -159,6 +159,8 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         module_digest=life.texts.get("digest", ""),
         metered_by=life.texts.get("metered_by", ""),
         models=models,
+        prior=None,
+        warnings=(),
         requests=sum(model.calls for model in models),
         request_credits=life.calls.paid_credits,
         larger_purse="",

@@ -78,7 +78,7 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
     if len(rows) > 1:
         total = AccountDay(day="all", account="")
         for day in days:
-            total.add(day.figures)
+            total.add(day.counters)
         rows.append(total)
     columns = [
         Column(title="day", cells=[row.day for row in rows], rank=0, justify="left"),

@@ -6,7 +6,7 @@ import ipaddress
 import socket
 from typing import TYPE_CHECKING, Final
 
-from maxwell.outbound.refused import EACCES, EHOSTUNREACH, Refused
+from maxwell.outbound.refused import EACCES, EHOSTUNREACH, OutboundError
 
 if TYPE_CHECKING:
     from maxwell.outbound.message import Target
@@ -37,12 +37,12 @@ def resolve(target: Target, *, local: bool) -> list[str]:
     try:
         found = socket.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        raise Refused(EHOSTUNREACH, f"no address for {target.host}: {error}") from error
+        raise OutboundError(EHOSTUNREACH, f"no address for {target.host}: {error}") from error
     addresses = list(dict.fromkeys(str(entry[4][0]) for entry in found))
     if not local:
         for address in addresses:
             if _is_local(address):
-                raise Refused(EACCES, f"{target.host} is {address}, a local address")
+                raise OutboundError(EACCES, f"{target.host} is {address}, a local address")
     return addresses
 
 
@@ -58,10 +58,10 @@ def _is_local(text: str) -> bool:
             return _is_local(str(inner))
     elif any(address in network for network in _LOCAL_V4):
         return True
-    return not address.is_global or address.is_multicast or _is_own(str(address))
+    return not address.is_global or address.is_multicast or _is_host_address(str(address))
 
 
-def _is_own(address: str) -> bool:
+def _is_host_address(address: str) -> bool:
     """Returns whether the address belongs to this machine, by trying to bind to it."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:

@@ -21,14 +21,14 @@ import msgspec
 
 from maxwell.config.records import RequestConfig
 from maxwell.outbound.address import resolve
-from maxwell.outbound.message import Request, parse_request, write_answer
+from maxwell.outbound.message import Request, encode_response, parse_request
 from maxwell.outbound.refused import (
     ECONNREFUSED,
     EFBIG,
     EHOSTUNREACH,
     EPROTO,
     ETIMEDOUT,
-    Refused,
+    OutboundError,
 )
 from maxwell.outbound.rules import find_rule, price_credits
 
@@ -43,7 +43,7 @@ _READ_BYTES: Final = 64 << 10
 _NS: Final = 1_000_000_000
 
 
-class Answer(msgspec.Struct, frozen=True, kw_only=True):
+class RequestResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of an outbound request."""
 
     pid: int
@@ -64,7 +64,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     took_ns: int = 0
 
 
-class Asked(msgspec.Struct):
+class PendingRequest(msgspec.Struct):
     """A queued or in-flight request."""
 
     pid: int
@@ -74,7 +74,7 @@ class Asked(msgspec.Struct):
     since_ns: int
     is_wanted: bool = True
 
-    def drop(self) -> None:
+    def cancel(self) -> None:
         """Cancels the request, unless sending has already started."""
         self.is_wanted, self.data = False, b""
 
@@ -84,7 +84,7 @@ class _Readable(Protocol):
 
 
 class Broker:
-    """Performs HTTP requests. `fileno` becomes readable when `take` has results.
+    """Performs HTTP requests. `fileno` becomes readable when `take_results` has results.
 
     Args:
         secrets: Values of the environment variables referenced by rules, read once at startup.
@@ -92,8 +92,8 @@ class Broker:
 
     def __init__(self, secrets: dict[str, str]) -> None:
         self._secrets = secrets
-        self._asked: queue.SimpleQueue[Asked] = queue.SimpleQueue()
-        self._answers: queue.SimpleQueue[Answer] = queue.SimpleQueue()
+        self._pending: queue.SimpleQueue[PendingRequest] = queue.SimpleQueue()
+        self._results: queue.SimpleQueue[RequestResult] = queue.SimpleQueue()
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._threads = 0
         self._busy = 0
@@ -103,74 +103,80 @@ class Broker:
         """Returns a file descriptor that becomes readable when results are available."""
         return self._wake_read
 
-    def ask(self, pid: int, id: int, rules: Sequence[RequestConfig], data: bytes) -> Asked:  # noqa: A002
+    def submit(
+        self, pid: int, request_id: int, rules: Sequence[RequestConfig], data: bytes
+    ) -> PendingRequest:
         """Queues a process's request, to be checked against the given rules."""
-        asked = Asked(pid, id, tuple(rules), data, time.monotonic_ns())
+        pending = PendingRequest(pid, request_id, tuple(rules), data, time.monotonic_ns())
         with self._lock:
             self._busy += 1
             start = self._threads < min(THREADS, self._busy)
             self._threads += start
-        self._asked.put(asked)
+        self._pending.put(pending)
         if start:
             # Use a daemon thread so that an unresponsive server cannot block shutdown.
             threading.Thread(target=self._work, name="maxwell-request", daemon=True).start()
-        return asked
+        return pending
 
-    def take(self) -> list[Answer]:
+    def take_results(self) -> list[RequestResult]:
         """Returns the results of requests completed since the last call."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake_read, 4096)
-        answers: list[Answer] = []
-        while not self._answers.empty():
-            answers.append(self._answers.get_nowait())
-        return answers
+        results: list[RequestResult] = []
+        while not self._results.empty():
+            results.append(self._results.get_nowait())
+        return results
 
     def _work(self) -> None:
         while True:
-            asked = self._asked.get()
+            pending = self._pending.get()
             # Skip cancelled requests so that exited processes cannot clog the queue with slow ones.
-            answer = self._answer(asked) if asked.is_wanted else None
+            result = self._perform(pending) if pending.is_wanted else None
             with self._lock:
                 self._busy -= 1
-            if answer is None:
+            if result is None:
                 continue
-            self._answers.put(answer)
+            self._results.put(result)
             # A full pipe is readable already.
             with contextlib.suppress(BlockingIOError):
                 os.write(self._wake_write, b"\0")
 
-    def _answer(self, asked: Asked) -> Answer:
-        begin, data_out = time.monotonic_ns(), asked.data
-        known = {"pid": asked.pid, "id": asked.id, "bytes_out": len(data_out)}
+    def _perform(self, pending: PendingRequest) -> RequestResult:
+        begin, data_out = time.monotonic_ns(), pending.data
+        common_fields = {"pid": pending.pid, "id": pending.id, "bytes_out": len(data_out)}
         request: Request | None = None
         rule: RequestConfig | None = None
         transfer = _Transfer()
         errno, why, data = 0, "", b""
         try:
-            if begin - asked.since_ns > max((r.timeout_ns for r in asked.rules), default=0):
-                raise Refused(ETIMEDOUT, "it waited too long for its turn, and was not sent")
+            if begin - pending.since_ns > max((r.timeout_ns for r in pending.rules), default=0):
+                raise OutboundError(ETIMEDOUT, "it waited too long for its turn, and was not sent")
             request = parse_request(data_out)
-            rule = find_rule(asked.rules, request)
+            rule = find_rule(pending.rules, request)
             if len(data_out) > rule.request_bytes_max:
-                raise Refused(EFBIG, f"the request is longer than {rule.request_bytes_max} bytes")
+                raise OutboundError(
+                    EFBIG, f"the request is longer than {rule.request_bytes_max} bytes"
+                )
             data = transfer.run(request, rule, self._secrets)
-        except Refused as refused:
-            errno, why = refused.errno, refused.why
+        except OutboundError as refused:
+            errno, why = refused.errno, refused.reason
         except Exception as error:
             # Omit the exception message, which may quote a secret header.
             errno, why = EPROTO, type(error).__name__
-        moved = len(data_out) + transfer.bytes_in
-        return Answer(
-            **known,
+        transferred_bytes = len(data_out) + transfer.bytes_in
+        return RequestResult(
+            **common_fields,
             errno=errno,
             why=why[:300],
             data=data,
             rule=rule.name if rule is not None else "",
             method=request.method if request is not None else "",
-            url=request.target.shown[:2048] if request is not None else "",
+            url=request.target.display_url[:2048] if request is not None else "",
             status=transfer.status,
             bytes_in=transfer.bytes_in,
-            credits=price_credits(rule, moved) if rule is not None and transfer.left else 0,
+            credits=price_credits(rule, transferred_bytes)
+            if rule is not None and transfer.was_sent
+            else 0,
             took_ns=time.monotonic_ns() - begin,
         )
 
@@ -179,7 +185,7 @@ class _Transfer:
     """One exchange with a server."""
 
     def __init__(self) -> None:
-        self.left = False
+        self.was_sent = False
         """Whether sending has started. Unsent requests are not billed."""
         self.status = 0
         self.bytes_in = 0
@@ -201,18 +207,18 @@ class _Transfer:
         for name, variable in rule.secret_headers:
             headers[name.lower()] = secrets[variable]
         # DNS resolution counts against the timeout.
-        left_s = max(0.001, (deadline_ns - time.monotonic_ns()) / _NS)
-        connection = connection_to(target, addresses, left_s)
-        ripcord: threading.Timer | None = None
+        remaining_s = max(0.001, (deadline_ns - time.monotonic_ns()) / _NS)
+        connection = connection_to(target, addresses, remaining_s)
+        deadline_timer: threading.Timer | None = None
         try:
             connection.connect()
             # Enforce an overall deadline, since a server that trickles bytes never hits the
             # per-read timeout. Pass the socket itself: urllib3 drops its reference on `Connection:
             # close`.
-            ripcord = threading.Timer(left_s, _cut, [connection.sock])
-            ripcord.daemon = True
-            ripcord.start()
-            self.left = True
+            deadline_timer = threading.Timer(remaining_s, _shutdown_socket, [connection.sock])
+            deadline_timer.daemon = True
+            deadline_timer.start()
+            self.was_sent = True
             connection.request(
                 request.method,
                 target.path,
@@ -225,48 +231,50 @@ class _Transfer:
             self.status = response.status
             coding = response.headers.get("transfer-encoding", "chunked")
             if coding.lower() not in ("chunked", "identity"):
-                raise Refused(EPROTO, f"{target.shown}: an answer in the coding {coding[:40]!r}")
+                raise OutboundError(
+                    EPROTO, f"{target.display_url}: an answer in the coding {coding[:40]!r}"
+                )
             body = self._body(response, rule.answer_bytes_max, deadline_ns)
         except (urllib3.exceptions.HTTPError, HTTPException, OSError) as error:
-            late = time.monotonic_ns() >= deadline_ns
-            raise _refused(error, target.shown, late=late) from error
+            timed_out = time.monotonic_ns() >= deadline_ns
+            raise _to_request_error(error, target.display_url, late=timed_out) from error
         finally:
-            if ripcord is not None:
-                ripcord.cancel()
+            if deadline_timer is not None:
+                deadline_timer.cancel()
             connection.close()
         if time.monotonic_ns() >= deadline_ns:
             # Without a Content-Length, a response cut off at the deadline looks complete.
-            raise Refused(ETIMEDOUT, f"no whole answer from {target.shown} in time")
-        return write_answer(self.status, response.reason or "", response.headers, body)
+            raise OutboundError(ETIMEDOUT, f"no whole answer from {target.display_url} in time")
+        return encode_response(self.status, response.reason or "", response.headers, body)
 
-    def _body(self, response: _Readable, most: int, deadline_ns: int) -> bytes:
+    def _body(self, response: _Readable, bytes_max: int, deadline_ns: int) -> bytes:
         body = bytearray()
         while chunk := response.read1(_READ_BYTES):
             body += chunk
             self.bytes_in = len(body)
-            if len(body) > most:
-                raise Refused(EFBIG, f"the answer is longer than {most} bytes")
+            if len(body) > bytes_max:
+                raise OutboundError(EFBIG, f"the answer is longer than {bytes_max} bytes")
             if time.monotonic_ns() >= deadline_ns:
                 raise TimeoutError
         return bytes(body)
 
 
-def _cut(sock: socket.socket) -> None:
+def _shutdown_socket(sock: socket.socket) -> None:
     """Shuts down the socket to interrupt any blocked read."""
     # The connection may already be closed.
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
 
 
-def _refused(error: Exception, where: str, *, late: bool) -> Refused:
+def _to_request_error(error: Exception, url: str, *, late: bool) -> OutboundError:
     """Maps an HTTP client exception to a guest errno."""
     import urllib3
 
     # Check this first: urllib3 derives NewConnectionError from TimeoutError.
     if isinstance(error, urllib3.exceptions.NewConnectionError):
-        return Refused(ECONNREFUSED, f"no connection to {where}: {error}")
+        return OutboundError(ECONNREFUSED, f"no connection to {url}: {error}")
     if late or isinstance(error, (urllib3.exceptions.TimeoutError, TimeoutError)):
-        return Refused(ETIMEDOUT, f"no whole answer from {where} in time")
+        return OutboundError(ETIMEDOUT, f"no whole answer from {url} in time")
     if isinstance(error, (urllib3.exceptions.HTTPError, HTTPException, ssl.SSLError)):
-        return Refused(EPROTO, f"{where}: {error}")
-    return Refused(EHOSTUNREACH, f"{where}: {error}")
+        return OutboundError(EPROTO, f"{url}: {error}")
+    return OutboundError(EHOSTUNREACH, f"{url}: {error}")

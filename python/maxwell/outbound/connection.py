@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.outbound.message import Target
 
-ATTEMPT_S: Final = 0.25
+ATTEMPT_DELAY_S: Final = 0.25
 """Delay between the starts of consecutive connection attempts (RFC 8305 §5)."""
 
 
@@ -29,13 +29,14 @@ def connect_any(addresses: Sequence[str], port: int, timeout_s: float) -> socket
     """Connects to the first address that accepts, using Happy Eyeballs (RFC 8305).
 
     Addresses are tried in order, alternating IPv6 and IPv4. The next attempt starts when the
-    previous one fails or after `ATTEMPT_S`. The first connection wins and the others are closed.
+    previous one fails or after `ATTEMPT_DELAY_S`. The first connection wins and the others are
+    closed.
 
     Raises:
         OSError: All attempts failed.
         TimeoutError: No attempt succeeded within the timeout.
     """
-    places = [
+    addr_infos = [
         (_family(address), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, port))
         for address in addresses
     ]
@@ -43,7 +44,7 @@ def connect_any(addresses: Sequence[str], port: int, timeout_s: float) -> socket
     async def connect() -> socket.socket:
         async with asyncio.timeout(timeout_s):
             connected: socket.socket = await cast(Any, aiohappyeyeballs).start_connection(
-                places, happy_eyeballs_delay=ATTEMPT_S, interleave=1
+                addr_infos, happy_eyeballs_delay=ATTEMPT_DELAY_S, interleave=1
             )
             return connected
 
@@ -68,23 +69,23 @@ class _Response(HTTPResponse):
         return version, HTTPStatus.CONTINUE if 100 <= status < 200 else status, reason
 
 
-class _Plain(urllib3.connection.HTTPConnection):
+class _PinnedHTTPConnection(urllib3.connection.HTTPConnection):
     response_class = _Response
     addresses: Sequence[str] = ()
 
     def _new_conn(self) -> socket.socket:
-        return _connected(self, self.addresses)
+        return _connect(self, self.addresses)
 
 
-class _Secure(urllib3.connection.HTTPSConnection):
+class _PinnedHTTPSConnection(urllib3.connection.HTTPSConnection):
     response_class = _Response
     addresses: Sequence[str] = ()
 
     def _new_conn(self) -> socket.socket:
-        return _connected(self, self.addresses)
+        return _connect(self, self.addresses)
 
 
-def _connected(
+def _connect(
     connection: urllib3.connection.HTTPConnection, addresses: Sequence[str]
 ) -> socket.socket:
     """Connects and translates socket errors into urllib3 exceptions."""
@@ -101,9 +102,9 @@ def connection_to(
 ) -> urllib3.connection.HTTPConnection:
     """Returns an unopened HTTP connection restricted to the validated addresses."""
     if target.scheme == "http":
-        connection = _Plain(target.host, target.port, timeout=timeout_s)
+        connection = _PinnedHTTPConnection(target.host, target.port, timeout=timeout_s)
     else:
-        connection = _Secure(
+        connection = _PinnedHTTPSConnection(
             target.host, target.port, timeout=timeout_s, cert_reqs="CERT_REQUIRED",
             server_hostname=target.host, assert_hostname=target.host,
         )  # fmt: skip

@@ -18,7 +18,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import msgspec
 
-from maxwell.outbound.refused import EINVAL, Refused
+from maxwell.outbound.refused import EINVAL, OutboundError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -30,7 +30,7 @@ VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _URL: Final = re.compile(r"[\x21-\x7e]+")
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_OWN_HEADERS: Final = frozenset(
+_RESERVED_HEADERS: Final = frozenset(
     {
         "connection",
         "content-length",
@@ -58,7 +58,7 @@ _HOP_HEADERS: Final = frozenset(
     }
 )
 """Hop-by-hop headers, removed from responses before the guest sees them."""
-ANSWER_HEAD_BYTES_MAX: Final = 16 << 10
+RESPONSE_HEAD_BYTES_MAX: Final = 16 << 10
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -77,7 +77,7 @@ class Target(msgspec.Struct, frozen=True):
         return (f"[{self.host}]" if ":" in self.host else self.host) + port
 
     @property
-    def shown(self) -> str:
+    def display_url(self) -> str:
         """The URL without its query, which may hold secrets."""
         return f"{self.scheme}://{self.authority}{self.path.partition('?')[0]}"
 
@@ -98,22 +98,22 @@ def parse_target(url: str) -> Target:
         Refused: EINVAL, with the reason.
     """
     if not _URL.fullmatch(url) or "\\" in url or "#" in url:
-        raise Refused(EINVAL, "not a URL of printable ASCII without backslash and fragment")
+        raise OutboundError(EINVAL, "not a URL of printable ASCII without backslash and fragment")
     try:
         parts: SplitResult = urlsplit(url)
         port = parts.port
         host = parts.hostname
     except ValueError as error:
-        raise Refused(EINVAL, f"not a URL: {error}") from error
+        raise OutboundError(EINVAL, f"not a URL: {error}") from error
     if parts.scheme not in _DEFAULT_PORTS:
-        raise Refused(EINVAL, "not an http or https URL")
+        raise OutboundError(EINVAL, "not an http or https URL")
     if not host or "@" in parts.netloc or "%" in parts.netloc:
-        raise Refused(EINVAL, "a URL names one host, without user and password")
+        raise OutboundError(EINVAL, "a URL names one host, without user and password")
     path = parts.path or "/"
     # Reject dot segments and encoded slashes, which a server may normalize before routing.
-    steps = re.sub(r"%2e", ".", path, flags=re.IGNORECASE).split("/")
-    if ".." in steps or "." in steps or re.search(r"%(2f|5c)", path, flags=re.IGNORECASE):
-        raise Refused(EINVAL, "a path without . and .. and without encoded slashes")
+    segments = re.sub(r"%2e", ".", path, flags=re.IGNORECASE).split("/")
+    if ".." in segments or "." in segments or re.search(r"%(2f|5c)", path, flags=re.IGNORECASE):
+        raise OutboundError(EINVAL, "a path without . and .. and without encoded slashes")
     query = f"?{parts.query}" if parts.query else ""
     return Target(
         scheme=parts.scheme,
@@ -134,20 +134,20 @@ def parse_request(data: bytes) -> Request:
     first, *lines = head.decode("latin-1").replace("\r\n", "\n").split("\n")
     method, _, url = first.partition(" ")
     if not _TOKEN.fullmatch(method):
-        raise Refused(EINVAL, "the first line is METHOD URL")
+        raise OutboundError(EINVAL, "the first line is METHOD URL")
     headers: list[tuple[str, str]] = []
     for line in lines:
         name, colon, value = line.partition(":")
         value = value.strip(" \t")
         if not colon or not _TOKEN.fullmatch(name) or not VALUE.fullmatch(value):
-            raise Refused(EINVAL, f"a header is name: value, not {line[:40]!r}")
-        if name.lower() in _OWN_HEADERS:
-            raise Refused(EINVAL, f"the header {name.lower()} is the broker's")
+            raise OutboundError(EINVAL, f"a header is name: value, not {line[:40]!r}")
+        if name.lower() in _RESERVED_HEADERS:
+            raise OutboundError(EINVAL, f"the header {name.lower()} is the broker's")
         headers.append((name.lower(), value))
     return Request(method.upper(), parse_target(url), tuple(headers), body)
 
 
-def write_answer(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> bytes:
+def encode_response(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> bytes:
     """Encodes a response for the guest, dropping headers beyond 16 KiB.
 
     A chunked body is already reassembled, so it is given a Content-Length (RFC 9112 §7.1.3).
@@ -155,16 +155,18 @@ def write_answer(status: int, reason: str, headers: Mapping[str, str], body: byt
     head = [f"{status} {reason[:200]}".rstrip()]
     size = len(head[0])
     given = [(name.lower(), value) for name, value in headers.items()]
-    named = ",".join(value for name, value in given if name == "connection").lower().split(",")
-    hidden = _HOP_HEADERS | {name.strip() for name in named}
-    kept = [(name, value) for name, value in given if name not in hidden]
+    connection_options = (
+        ",".join(value for name, value in given if name == "connection").lower().split(",")
+    )
+    hidden = _HOP_HEADERS | {name.strip() for name in connection_options}
+    forwarded = [(name, value) for name, value in given if name not in hidden]
     if body and any(name == "transfer-encoding" for name, _ in given):
-        kept = [(name, value) for name, value in kept if name != "content-length"]
-        kept.insert(0, ("content-length", str(len(body))))
-    for name, value in kept:
+        forwarded = [(name, value) for name, value in forwarded if name != "content-length"]
+        forwarded.insert(0, ("content-length", str(len(body))))
+    for name, value in forwarded:
         line = f"{name}: {value}"
         size += len(line) + 1
-        if size > ANSWER_HEAD_BYTES_MAX:
+        if size > RESPONSE_HEAD_BYTES_MAX:
             break
         head.append(line)
     return "\n".join(head).encode("latin-1", "replace") + b"\n\n" + body

@@ -14,10 +14,10 @@ EPROTO: Final = 65
 ETIMEDOUT: Final = 73
 
 
-class Refused(Exception):
+class OutboundError(Exception):
     """An outbound request was rejected or failed. Holds the guest's errno and a reason."""
 
-    def __init__(self, errno: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, errno: int, reason: str) -> None:
+        super().__init__(reason)
         self.errno = errno
-        self.why = why
+        self.reason = reason

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.outbound.message import ANSWER_HEAD_BYTES_MAX, Request, parse_target
-from maxwell.outbound.refused import EACCES, Refused
+from maxwell.outbound.message import RESPONSE_HEAD_BYTES_MAX, Request, parse_target
+from maxwell.outbound.refused import EACCES, OutboundError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -16,14 +16,16 @@ if TYPE_CHECKING:
 def matches(rule: RequestConfig, request: Request) -> bool:
     """Returns whether a request matches a rule's origin, path prefix and methods."""
     allowed, target = parse_target(rule.url), request.target
-    place = (target.scheme, target.host, target.port) == (
+    same_origin = (target.scheme, target.host, target.port) == (
         allowed.scheme,
         allowed.host,
         allowed.port,
     )
     path, prefix = target.path.partition("?")[0], allowed.path
-    below = path == prefix or path.startswith(prefix if prefix.endswith("/") else prefix + "/")
-    return place and below and request.method in rule.methods
+    path_matches = path == prefix or path.startswith(
+        prefix if prefix.endswith("/") else prefix + "/"
+    )
+    return same_origin and path_matches and request.method in rule.methods
 
 
 def find_rule(rules: Iterable[RequestConfig], request: Request) -> RequestConfig:
@@ -35,7 +37,7 @@ def find_rule(rules: Iterable[RequestConfig], request: Request) -> RequestConfig
     for rule in rules:
         if matches(rule, request):
             return rule
-    raise Refused(EACCES, f"no rule allows {request.method} {request.target.shown}")
+    raise OutboundError(EACCES, f"no rule allows {request.method} {request.target.display_url}")
 
 
 def price_credits(rule: RequestConfig, bytes_moved: int) -> int:
@@ -43,7 +45,7 @@ def price_credits(rule: RequestConfig, bytes_moved: int) -> int:
     return rule.price_credits + -(-bytes_moved // 1024) * rule.price_per_kib_credits
 
 
-def terms(rules: Sequence[RequestConfig]) -> dict[str, int] | None:
+def reservation_terms(rules: Sequence[RequestConfig]) -> dict[str, int] | None:
     """Returns the highest prices and limits in `rules`, or None if there are no rules.
 
     The cell uses them to reserve credits before a request is sent.
@@ -54,6 +56,6 @@ def terms(rules: Sequence[RequestConfig]) -> dict[str, int] | None:
         "credits_per_request": max(rule.price_credits for rule in rules),
         "credits_per_kib": max(rule.price_per_kib_credits for rule in rules),
         "request_bytes_max": max(rule.request_bytes_max for rule in rules),
-        "answer_bytes_max": max(rule.answer_bytes_max for rule in rules) + ANSWER_HEAD_BYTES_MAX,
+        "answer_bytes_max": max(rule.answer_bytes_max for rule in rules) + RESPONSE_HEAD_BYTES_MAX,
         "timeout_ns": max(rule.timeout_ns for rule in rules),
     }

@@ -11,7 +11,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from maxwell.prepare.steps import PrepareError, run_command, say
+from maxwell.prepare.steps import PrepareError, log_progress, run_command
 
 DOWNLOAD_TIMEOUT_S: Final = 900
 
@@ -23,7 +23,7 @@ def pins() -> dict[str, str]:
     return {name: version for name, _, version in (line.partition("==") for line in lines if line)}
 
 
-def package_folder(package: str, cache: Path) -> Path:
+def package_dir(package: str, cache: Path) -> Path:
     """Returns a package's directory, downloading and caching it if it is not installed.
 
     Args:
@@ -38,12 +38,12 @@ def package_folder(package: str, cache: Path) -> Path:
     found = importlib.util.find_spec(module)
     if found is not None and found.submodule_search_locations:
         return Path(next(iter(found.submodule_search_locations)))
-    folder = cache / "pypi" / package
-    mark = folder / ".version"
-    if mark.is_file() and mark.read_text(encoding="utf-8") == version:
-        return folder
-    say("packages", f"downloading {package} {version}")
-    folder.parent.mkdir(parents=True, exist_ok=True)
+    directory = cache / "pypi" / package
+    version_file = directory / ".version"
+    if version_file.is_file() and version_file.read_text(encoding="utf-8") == version:
+        return directory
+    log_progress("packages", f"downloading {package} {version}")
+    directory.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="maxwell-", dir=cache) as name:
         scratch = Path(name)
         archive = download(f"{package}=={version}", scratch, "--only-binary", ":all:")
@@ -51,13 +51,13 @@ def package_folder(package: str, cache: Path) -> Path:
             wheel.extractall(scratch, [m for m in wheel.namelist() if m.startswith(f"{module}/")])
         if not (scratch / module).is_dir():
             raise PrepareError(f"{archive.name} has no folder {module}")
-        (scratch / module / mark.name).write_text(version, encoding="utf-8")
-        shutil.rmtree(folder, ignore_errors=True)
-        (scratch / module).replace(folder)
-    return folder
+        (scratch / module / version_file.name).write_text(version, encoding="utf-8")
+        shutil.rmtree(directory, ignore_errors=True)
+        (scratch / module).replace(directory)
+    return directory
 
 
-def download(requirement: str, folder: Path, *options: str) -> Path:
+def download(requirement: str, directory: Path, *options: str) -> Path:
     """Downloads one archive with pip, using the user's configured package index.
 
     Installations by uv or pipx may lack pip; a temporary virtual environment then provides it.
@@ -67,24 +67,37 @@ def download(requirement: str, folder: Path, *options: str) -> Path:
     """
     python = sys.executable
     if importlib.util.find_spec("pip") is None:
-        python = str(folder / "pip" / "bin" / "python")
+        python = str(directory / "pip" / "bin" / "python")
         run_command(
-            [sys.executable, "-P", "-m", "venv", str(folder / "pip")],
+            [sys.executable, "-P", "-m", "venv", str(directory / "pip")],
             timeout_s=DOWNLOAD_TIMEOUT_S,
             what="making an environment for pip",
             hint=f"give {sys.prefix} a pip, or this Python its module ensurepip",
         )
-    wanted = folder / "wanted.txt"
-    wanted.write_text(f"{requirement}\n", encoding="utf-8")
-    into = folder / "downloaded"
+    requirements_file = directory / "wanted.txt"
+    requirements_file.write_text(f"{requirement}\n", encoding="utf-8")
+    destination = directory / "downloaded"
     run_command(
-        [python, "-P", "-m", "pip", "download", "--quiet", "--disable-pip-version-check",
-         "--no-deps", *options, "--requirement", str(wanted), "--dest", str(into)],
+        [
+            python,
+            "-P",
+            "-m",
+            "pip",
+            "download",
+            "--quiet",
+            "--disable-pip-version-check",
+            "--no-deps",
+            *options,
+            "--requirement",
+            str(requirements_file),
+            "--dest",
+            str(destination),
+        ],
         timeout_s=DOWNLOAD_TIMEOUT_S,
         what=f"downloading {requirement.partition(' ')[0]}",
         hint="it comes from the package index that pip is set up with; is it reachable?",
-    )  # fmt: skip
-    archives = sorted(into.iterdir())
+    )
+    archives = sorted(destination.iterdir())
     if len(archives) != 1:
         raise PrepareError(f"pip left {len(archives)} archives of {requirement}, not one")
     return archives[0]

@@ -22,7 +22,7 @@ class PrepareError(ModuleError):
     exit_code = 1
 
 
-def say(step: str, message: str) -> None:
+def log_progress(step: str, message: str) -> None:
     """Prints one progress line."""
     sys.stderr.write(f"prepare {step:8} {message}\n")
     sys.stderr.flush()
@@ -30,14 +30,14 @@ def say(step: str, message: str) -> None:
 
 def digest(*parts: bytes) -> str:
     """Returns the SHA-256 of the parts, each prefixed with its length."""
-    whole = hashlib.sha256()
+    hasher = hashlib.sha256()
     for part in parts:
-        whole.update(len(part).to_bytes(8, "little"))
-        whole.update(part)
-    return whole.hexdigest()
+        hasher.update(len(part).to_bytes(8, "little"))
+        hasher.update(part)
+    return hasher.hexdigest()
 
 
-class Steps:
+class StepCache:
     """Records the input hash and output sizes of each completed step."""
 
     def __init__(self, root: Path, *, force: bool) -> None:
@@ -82,7 +82,7 @@ def run_command(command: list[str], *, timeout_s: int, what: str, hint: str | No
     """
     try:
         # Callers run only this interpreter, pip or Maxwell, with trusted paths.
-        done = subprocess.run(  # noqa: S603
+        result = subprocess.run(  # noqa: S603
             command,
             capture_output=True,
             text=True,
@@ -92,8 +92,8 @@ def run_command(command: list[str], *, timeout_s: int, what: str, hint: str | No
         )
     except subprocess.TimeoutExpired as error:
         raise PrepareError(f"{what} took over {timeout_s} s", hint=hint) from error
-    if done.returncode != 0:
-        lines = (done.stderr.strip() or done.stdout.strip()).splitlines()[-12:]
+    if result.returncode != 0:
+        lines = (result.stderr.strip() or result.stdout.strip()).splitlines()[-12:]
         raise PrepareError(
-            f"{what} failed with code {done.returncode}\n" + "\n".join(lines), hint=hint
+            f"{what} failed with code {result.returncode}\n" + "\n".join(lines), hint=hint
         )

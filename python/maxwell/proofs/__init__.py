@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.store import ModelStore
     from maxwell.proofs.tiers import Tier
 
-_HOMES: Final = {
+_LAZY_EXPORTS: Final = {
     "maxwell.proofs.calibrate": ("Options",),
     "maxwell.proofs.claims": ("Claim", "MeterStatement", "Order", "Payments", "SignedClaim"),
     "maxwell.proofs.importer": ("Network", "load_onnx"),
@@ -36,7 +36,7 @@ _HOMES: Final = {
     "maxwell.proofs.store": ("ModelStore",),
     "maxwell.proofs.tiers": ("Tier",),
 }
-__getattr__, __dir__ = lazy_names(__name__, _HOMES)
+__getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)
 
 __all__ = [
     "Claim",

@@ -49,7 +49,9 @@ def load_array(path: Path, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.ge
         ) from error
 
 
-def load_packed(path: Path, name: str, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.generic]:
+def load_npz_array(
+    path: Path, name: str, *, bytes_max: int = ARRAY_BYTES_MAX
+) -> NDArray[np.generic]:
     """Reads one array of at most `bytes_max` bytes from an `.npz` file, skipping the others.
 
     Raises:
@@ -77,7 +79,7 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
     import numpy as np
     from numpy.lib import format as npy
 
-    counted = _Counted(file)
+    counted = _CountingReader(file)
     stream = cast("Any", counted)
     version = npy.read_magic(stream)
     readers: dict[tuple[int, int], Any] = {
@@ -87,7 +89,7 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
     if version not in readers:
         raise ValueError(f"version {version} of the format")
     # numpy limits the header length.
-    shape, by_columns, dtype = cast(
+    shape, fortran_order, dtype = cast(
         "tuple[tuple[int, ...], bool, np.dtype[Any]]", readers[version](stream)
     )
     if dtype.kind not in _KINDS or dtype.subdtype is not None:
@@ -105,11 +107,11 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
         if not part:
             raise EOFError(f"it ends after {len(data):,} of {size:,} bytes of cells")
         data += part
-    cells = np.frombuffer(data, dtype)
-    return cells.reshape(shape[::-1]).T if by_columns else cells.reshape(shape)
+    elements = np.frombuffer(data, dtype)
+    return elements.reshape(shape[::-1]).T if fortran_order else elements.reshape(shape)
 
 
-class _Counted:
+class _CountingReader:
     """A file wrapper that counts bytes read, used to measure the header."""
 
     def __init__(self, file: _Readable) -> None:

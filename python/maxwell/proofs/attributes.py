@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
-from maxwell.proofs.flow import refuse
+from maxwell.proofs.flow import node_error
 from maxwell.proofs.model import KERNEL_MAX, WEIGHTS_MAX, windows
 
 if TYPE_CHECKING:
@@ -17,54 +17,56 @@ if TYPE_CHECKING:
     from maxwell.proofs.onnx_file import Node
 
 
-def int_of(node: Node, key: str, default: int) -> int:
+def int_attribute(node: Node, key: str, default: int) -> int:
     """Returns an integer attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, int):
-        raise refuse(node.where, f"the attribute {key!r} must be an integer", code="MX1703")
+        raise node_error(node.label, f"the attribute {key!r} must be an integer", code="MX1703")
     return value
 
 
-def float_of(node: Node, key: str, default: float) -> float:
+def float_attribute(node: Node, key: str, default: float) -> float:
     """Returns a float attribute or its default. Rejects infinity if the default is finite."""
     value = node.attributes.get(key, default)
     if not isinstance(value, int | float):
-        raise refuse(node.where, f"the attribute {key!r} must be a number", code="MX1703")
+        raise node_error(node.label, f"the attribute {key!r} must be a number", code="MX1703")
     if isnan(value) or (isfinite(default) and not isfinite(value)):
-        raise refuse(node.where, f"{key} = {value}", code="MX1703")
+        raise node_error(node.label, f"{key} = {value}", code="MX1703")
     return float(value)
 
 
-def text_of(node: Node, key: str, default: str) -> str:
+def string_attribute(node: Node, key: str, default: str) -> str:
     """Returns a string attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, str):
-        raise refuse(node.where, f"the attribute {key!r} must be a text", code="MX1703")
+        raise node_error(node.label, f"the attribute {key!r} must be a text", code="MX1703")
     return value
 
 
-def ints_of(node: Node, key: str, default: tuple[int, ...]) -> tuple[int, ...]:
+def ints_attribute(node: Node, key: str, default: tuple[int, ...]) -> tuple[int, ...]:
     """Returns an integer-list attribute, which must be the same length as the default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, tuple) or len(cast("tuple[object, ...]", value)) != len(default):
-        raise refuse(node.where, f"{key} must be {len(default)} integers", code="MX1703")
+        raise node_error(node.label, f"{key} must be {len(default)} integers", code="MX1703")
     return cast("tuple[int, ...]", value)
 
 
-def window_of(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad]:
+def strides_and_pads(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad]:
     """Returns strides (default 1) and pads (default 0), resolving `auto_pad`."""
-    if ints_of(node, "dilations", (1, 1)) != (1, 1):
-        raise refuse(node.where, f"dilations = {node.attributes['dilations']}", "only 1 is proved")
-    strides = cast("Pair", ints_of(node, "strides", (1, 1)))
+    if ints_attribute(node, "dilations", (1, 1)) != (1, 1):
+        raise node_error(
+            node.label, f"dilations = {node.attributes['dilations']}", "only 1 is proved"
+        )
+    strides = cast("Pair", ints_attribute(node, "strides", (1, 1)))
     if min(strides) < 1:
-        raise refuse(node.where, f"strides = {strides}", code="MX1703")
-    mode = text_of(node, "auto_pad", "NOTSET")
+        raise node_error(node.label, f"strides = {strides}", code="MX1703")
+    mode = string_attribute(node, "auto_pad", "NOTSET")
     if mode == "NOTSET":
-        return strides, cast("Quad", ints_of(node, "pads", (0, 0, 0, 0)))
+        return strides, cast("Quad", ints_attribute(node, "pads", (0, 0, 0, 0)))
     if mode == "VALID":
         return strides, (0, 0, 0, 0)
     if mode not in ("SAME_UPPER", "SAME_LOWER"):
-        raise refuse(node.where, f"auto_pad = {mode!r}", code="MX1703")
+        raise node_error(node.label, f"auto_pad = {mode!r}", code="MX1703")
     before: list[int] = []
     after: list[int] = []
     for size, k, stride in zip(image[1:], kernel, strides, strict=True):
@@ -75,7 +77,7 @@ def window_of(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad]:
     return strides, (before[0], before[1], after[0], after[1])
 
 
-def wide_kernel(
+def pad_kernel(
     node: Node, values: NDArray[np.generic], pads: Quad
 ) -> tuple[NDArray[np.generic], Quad]:
     """Zero-pads a `[O, C, KH, KW]` kernel until it is larger than its padding.
@@ -90,7 +92,7 @@ def wide_kernel(
         return values, pads
     size = kh + above + below, kw + before + after
     if max(size) > KERNEL_MAX or prod(values.shape[:2]) * prod(size) > WEIGHTS_MAX:
-        raise refuse(node.where, f"pads {pads} make a kernel of {size[0]}×{size[1]}")
+        raise node_error(node.label, f"pads {pads} make a kernel of {size[0]}×{size[1]}")
     wide = np.pad(values, ((0, 0), (0, 0), (above, below), (before, after)))
     return wide, (top + above, left + before, bottom + below, right + after)
 
@@ -100,4 +102,4 @@ def window_count(node: Node, image: Shape, kernel: Pair, strides: Pair, pads: Qu
     try:
         return windows(image, kernel, strides, pads)
     except ValueError as error:
-        raise refuse(node.where, str(error), code="MX1703") from error
+        raise node_error(node.label, str(error), code="MX1703") from error

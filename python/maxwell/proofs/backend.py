@@ -175,10 +175,10 @@ def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) 
         ProofError: Any error from `prove`, or MX1705 for a non-hiding model.
     """
     try:
-        made = native.proof_prove_hidden_input(model, to_bytes(x), context=context, batch=len(x))
+        result = native.proof_prove_hidden_input(model, to_bytes(x), context=context, batch=len(x))
     except native.ProofFailure as error:
         _raise(error)
-    return HiddenProof(*made)
+    return HiddenProof(*result)
 
 
 def verify_hidden_input(

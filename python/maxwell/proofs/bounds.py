@@ -15,7 +15,7 @@ import numpy as np
 from maxwell.errors import ProofError
 from maxwell.proofs.model import (
     BIAS_MAX,
-    CELLS_MAX,
+    ELEMENTS_MAX,
     MULTIPLIER_MAX,
     NAMES,
     OPS_MAX,
@@ -35,7 +35,7 @@ from maxwell.proofs.model import (
     Op,
     ProofModel,
     Table,
-    reads,
+    input_tensors,
 )
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class Bound:
     q_hi: int
 
 
-def padded(cells: int) -> int:
+def next_power_of_two(cells: int) -> int:
     """Rounds `cells` up to a power of two."""
     return 1 << max(0, (cells - 1).bit_length())
 
@@ -87,8 +87,8 @@ def requant_bound(bounds: Sequence[int], requant: Requant) -> Bound:
     """Propagates accumulator bounds through requantisation."""
     half = 1 << (requant.shift - 1)
     count = max(len(bounds), len(requant.multipliers))
-    channels = _spread(bounds, count)
-    multipliers = _spread(requant.multipliers, count)
+    channels = _broadcast(bounds, count)
+    multipliers = _broadcast(requant.multipliers, count)
     reach = [b * m for b, m in zip(channels, multipliers, strict=True)]
     return Bound(
         max(channels),
@@ -98,7 +98,7 @@ def requant_bound(bounds: Sequence[int], requant: Requant) -> Bound:
     )
 
 
-def _spread(values: Sequence[int], count: int) -> Sequence[int]:
+def _broadcast(values: Sequence[int], count: int) -> Sequence[int]:
     return list(values) * count if len(values) == 1 else values
 
 
@@ -128,12 +128,12 @@ def check(model: ProofModel, names: Sequence[str] | None = None, batch: int = 1)
         _check_bound(bound, model.tables[op.requant.table], where)
         bounds.append(bound)
     for index, shape in enumerate(shapes):
-        if batch * prod(padded(size) for size in shape) > CELLS_MAX:
+        if batch * prod(next_power_of_two(size) for size in shape) > ELEMENTS_MAX:
             raise ProofError(
-                f"tensor {index}: {batch} × {shape} cells, more than {CELLS_MAX:,} with padding",
+                f"tensor {index}: {batch} × {shape} cells, more than {ELEMENTS_MAX:,} with padding",
                 code="MX1703",
             )
-    read = {tensor for op in model.ops for tensor in reads(op)}
+    read = {tensor for op in model.ops for tensor in input_tensors(op)}
     unread = sorted(set(range(len(model.ops))) - read)
     if unread:
         raise ProofError(f"tensor {unread[0]} is read by no operation", code="MX1703")
@@ -143,14 +143,14 @@ def check(model: ProofModel, names: Sequence[str] | None = None, batch: int = 1)
 def _check_size(model: ProofModel) -> None:
     weights = sum(0 if w is None else w.size for w in model.weights)
     values = sum(len(table.values) for table in model.tables)
-    for have, most, what in (
+    for actual, limit, what in (
         (len(model.ops), OPS_MAX, "operations"),
         (len(model.tables), TABLES_MAX, "tables"),
         (values, TABLE_VALUES_MAX, "table values"),
         (weights, WEIGHTS_MAX, "weights"),
     ):
-        if have > most:
-            raise ProofError(f"the model has {have:,} {what}, at most {most:,}", code="MX1703")
+        if actual > limit:
+            raise ProofError(f"the model has {actual:,} {what}, at most {limit:,}", code="MX1703")
     if not model.ops:
         raise ProofError("the model has no operation", code="MX1703")
     rank = len(model.input_shape)

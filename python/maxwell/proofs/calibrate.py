@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Final, Literal
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.flow import AddPart, ConvPart, DensePart, Flow, PoolPart, SamePart, Step
+from maxwell.proofs.flow import AddPart, ConvPart, DensePart, Flow, IdentityPart, PoolPart, Step
 from maxwell.proofs.quantise import (
     GRID_MAX,
     GRID_MIN,
     Clamp,
-    Curve,
-    Fn,
+    ElementwiseFn,
+    FakeQuantise,
     Grid,
-    Snap,
+    SmoothActivation,
     apply,
     apply_all,
-    own_step,
+    leading_scale,
 )
 
 if TYPE_CHECKING:
@@ -90,20 +90,20 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
     Raises:
         ProofError: MX1705 if the samples have the wrong shape or are not finite.
     """
-    own = flow.input_shape
-    if samples.ndim < 2 or len(samples) < 1 or samples[0].size != int(np.prod(own)):
+    input_shape = flow.input_shape
+    if samples.ndim < 2 or len(samples) < 1 or samples[0].size != int(np.prod(input_shape)):
         raise ProofError(
             f"calibration data of shape {samples.shape}: the model takes (count, "
-            f"{', '.join(map(str, own))})",
+            f"{', '.join(map(str, input_shape))})",
             code="MX1705",
         )
-    real = samples.astype(np.float64).reshape(len(samples), *own)
+    real = samples.astype(np.float64).reshape(len(samples), *input_shape)
     if not bool(np.isfinite(real).all()):
         raise ProofError("calibration data holds a NaN or an infinity", code="MX1705")
     if flow.input_grid is None:
         flow.input_grid = _grid(real, options)
     else:
-        real = apply(Snap(flow.input_grid), real)
+        real = apply(FakeQuantise(flow.input_grid), real)
     tensors = [real]
     for step in flow.steps:
         before = linear(step, tensors)
@@ -113,7 +113,7 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
         after = apply_all(step.fns, before)
         if step.grid is None:
             try:
-                step.fns.append(Snap(_grid(after, options)))
+                step.fns.append(FakeQuantise(_grid(after, options)))
             except ProofError as error:
                 raise ProofError(
                     f"{step.where}: {error.message}", code=error.code, hint=error.hint
@@ -124,7 +124,7 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
 def run_real(flow: Flow, x: NDArray[np.floating]) -> Floats:
     """Evaluates a flow in floating point, including its quantisation steps."""
     real = x.astype(np.float64).reshape(len(x), *flow.input_shape)
-    tensors = [real if flow.input_grid is None else apply(Snap(flow.input_grid), real)]
+    tensors = [real if flow.input_grid is None else apply(FakeQuantise(flow.input_grid), real)]
     for step in flow.steps:
         tensors.append(apply_all(step.fns, linear(step, tensors)))
     return tensors[-1].reshape(len(x), *flow.output_shape)
@@ -146,7 +146,7 @@ def linear(step: Step, tensors: Sequence[Floats]) -> Floats:
         return _views(x, part.kernel, part.strides, part.pads).mean(axis=(-2, -1))
     if isinstance(part, AddPart):
         return x + tensors[step.reads[1]]
-    assert isinstance(part, SamePart)
+    assert isinstance(part, IdentityPart)
     return x
 
 
@@ -159,14 +159,14 @@ def _views(x: Floats, kernel: Pair, strides: Pair, pads: Quad) -> Floats:
 
 def _needs_fine_step(step: Step) -> bool:
     """Returns whether a step needs an intermediate scale before its smooth activation."""
-    if isinstance(step.part, SamePart) or step.fine_step is not None:
+    if isinstance(step.part, IdentityPart) or step.fine_step is not None:
         return False
-    return own_step(step.fns) is None and _has_curve(step.fns)
+    return leading_scale(step.fns) is None and _has_curve(step.fns)
 
 
-def _has_curve(fns: Sequence[Fn]) -> bool:
+def _has_curve(fns: Sequence[ElementwiseFn]) -> bool:
     first = next((fn for fn in fns if not isinstance(fn, Clamp)), None)
-    return isinstance(first, Curve)
+    return isinstance(first, SmoothActivation)
 
 
 def _grid(real: Floats, options: Options) -> Grid:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from maxwell.errors import ProofError
-from maxwell.proofs.extras import optional
+from maxwell.proofs.extras import import_optional
 from maxwell.proofs.model import BATCH_MAX
 from maxwell.proofs.tiers import Tier
 
@@ -352,14 +352,14 @@ def encode(record: MeterStatement | Claim | SignedClaim) -> bytes:
     """Encodes a record as a canonical CBOR map keyed by field name."""
     values = {item.name: getattr(record, item.name) for item in fields(record)}
     _check_fields(type(record), values)
-    data = optional("cbor2").dumps(values, canonical=True)
+    data = import_optional("cbor2").dumps(values, canonical=True)
     assert isinstance(data, bytes)
     return data
 
 
 def _decode(kind: type[Record], data: bytes) -> Record:
     """Parses a CBOR record, rejecting non-canonical encodings."""
-    cbor2 = optional("cbor2")
+    cbor2 = import_optional("cbor2")
     if len(data) > CLAIM_BYTES_MAX:
         raise ProofError(
             f"{len(data):,} bytes: a claim has {CLAIM_BYTES_MAX:,} at most", code="MX1711"
@@ -397,10 +397,10 @@ def _check_fields(kind: type[object], values: Mapping[str, object]) -> None:
             )
 
 
-def _check_signature(key: bytes, signature: bytes, message: bytes, whose: str) -> None:
-    exceptions = optional("cryptography.exceptions")
-    ed25519 = optional("cryptography.hazmat.primitives.asymmetric.ed25519")
+def _check_signature(key: bytes, signature: bytes, message: bytes, signer: str) -> None:
+    exceptions = import_optional("cryptography.exceptions")
+    ed25519 = import_optional("cryptography.hazmat.primitives.asymmetric.ed25519")
     try:
         ed25519.Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
     except (exceptions.InvalidSignature, ValueError) as error:
-        raise ProofError(f"the {whose}'s signature does not hold", code="MX1711") from error
+        raise ProofError(f"the {signer}'s signature does not hold", code="MX1711") from error

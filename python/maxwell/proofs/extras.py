@@ -8,7 +8,7 @@ from typing import Any
 from maxwell.errors import ProofError
 
 
-def optional(name: str) -> Any:  # noqa: ANN401 - dynamically imported module
+def import_optional(name: str) -> Any:  # noqa: ANN401 - dynamically imported module
     """Imports a module from the `proofs` extra.
 
     Raises:

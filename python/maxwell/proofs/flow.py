@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.quantise import Fn, Grid, Snap
+from maxwell.proofs.quantise import ElementwiseFn, FakeQuantise, Grid
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -86,11 +86,11 @@ class AddPart:
 
 
 @dataclass(frozen=True, slots=True)
-class SamePart:
+class IdentityPart:
     """The identity, for steps that only apply elementwise functions."""
 
 
-Part: TypeAlias = DensePart | ConvPart | PoolPart | AddPart | SamePart
+Part: TypeAlias = DensePart | ConvPart | PoolPart | AddPart | IdentityPart
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ class Step:
     """Output shape, without the batch axis."""
     weights: Weights | None = None
     bias: Weights | None = None
-    fns: list[Fn] = field(default_factory=list[Fn])
+    fns: list[ElementwiseFn] = field(default_factory=list[ElementwiseFn])
     fine_step: float | None = None
     """Quantisation scale applied before a leading smooth activation; set by calibration."""
 
@@ -114,11 +114,11 @@ class Step:
     def grid(self) -> Grid | None:
         """The output's quantisation grid, or None if it is not yet assigned."""
         last = self.fns[-1] if self.fns else None
-        return last.grid if isinstance(last, Snap) else None
+        return last.grid if isinstance(last, FakeQuantise) else None
 
 
 @dataclass(frozen=True, slots=True)
-class Ref:
+class TensorRef:
     """The tensor that an ONNX name refers to, possibly reshaped."""
 
     tensor: int
@@ -157,12 +157,12 @@ class Flow:
         """Returns a tensor's quantisation grid, or None if it is not yet assigned."""
         return self.input_grid if tensor == 0 else self.steps[tensor - 1].grid
 
-    def add(self, step: Step) -> Ref:
+    def add(self, step: Step) -> TensorRef:
         """Appends a step and returns its output."""
         self.steps.append(step)
-        return Ref(len(self.steps), step.shape)
+        return TensorRef(len(self.steps), step.shape)
 
 
-def refuse(where: str, what: str, hint: str | None = None, code: str = "MX1702") -> ProofError:
+def node_error(where: str, what: str, hint: str | None = None, code: str = "MX1702") -> ProofError:
     """Builds the error for an unsupported or invalid ONNX node."""
     return ProofError(f"{where}: {what}", code=code, hint=hint)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
 from maxwell.proofs import backend
-from maxwell.proofs.extras import optional
+from maxwell.proofs.extras import import_optional
 from maxwell.proofs.openings import (
     TOTAL_DEFAULT,
     TOTAL_MAX,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.openings import Openings
 
 SEED_BYTES: Final = 32
-FOLDER: Final = "hiding"
+COMMITMENTS_DIR: Final = "hiding"
 """Subdirectory of a stored model that holds one directory per commitment: `0`, `1`, …"""
 
 LINEAGE_MAX: Final = 1_024
@@ -47,7 +47,7 @@ Lineage = tuple[tuple[bytes, bytes], ...]
 
 
 @dataclass(frozen=True)
-class Hidden:
+class HidingCommitment:
     """The current commitment of a model that hides its weights.
 
     Attributes:
@@ -61,7 +61,7 @@ class Hidden:
     lineage: Lineage = ()
 
     @classmethod
-    def new(cls, total: int = TOTAL_DEFAULT, *, lineage: Lineage = ()) -> Hidden:
+    def new(cls, total: int = TOTAL_DEFAULT, *, lineage: Lineage = ()) -> HidingCommitment:
         """Creates a commitment with a random seed and an in-memory opening counter.
 
         Raises:
@@ -71,7 +71,7 @@ class Hidden:
             raise ProofError(f"{total} openings; {TOTAL_MIN} to {TOTAL_MAX} are allowed")
         return cls(secrets.token_bytes(SEED_BYTES), MemoryOpenings(total), lineage)
 
-    def save(self, model_folder: Path, header: bytes) -> Hidden:
+    def save(self, model_folder: Path, header: bytes) -> HidingCommitment:
         """Atomically saves the commitment next to earlier ones, with owner-only permissions.
 
         Returns:
@@ -80,46 +80,48 @@ class Hidden:
         Raises:
             FileExistsError: Another process saved the next commitment first.
         """
-        folder = model_folder / FOLDER
-        folder.mkdir(mode=0o700, exist_ok=True)
-        target = folder / str(len(self.lineage))
-        with tempfile.TemporaryDirectory(dir=folder, prefix=".new-") as made:
-            whole = Path(made) / "commitment"
-            whole.mkdir(mode=0o700)
-            _write_private(whole / "seed", self.seed)
-            _write_private(whole / "header.bin", header)
-            _write_private(whole / "total", str(self.openings.total).encode())
+        directory = model_folder / COMMITMENTS_DIR
+        directory.mkdir(mode=0o700, exist_ok=True)
+        target = directory / str(len(self.lineage))
+        with tempfile.TemporaryDirectory(dir=directory, prefix=".new-") as temp_dir:
+            staging = Path(temp_dir) / "commitment"
+            staging.mkdir(mode=0o700)
+            _write_private(staging / "seed", self.seed)
+            _write_private(staging / "header.bin", header)
+            _write_private(staging / "total", str(self.openings.total).encode())
             if self.lineage:
-                _write_private(whole / "link.bin", self.lineage[-1][1])
-            FileOpenings.create(whole / "openings", self.openings.total, used=self.openings.used())
-            _sync(whole)
+                _write_private(staging / "link.bin", self.lineage[-1][1])
+            FileOpenings.create(
+                staging / "openings", self.openings.total, used=self.openings.used()
+            )
+            _fsync_dir(staging)
             if target.exists():
                 raise FileExistsError(target)
-            whole.rename(target)
-        _sync(folder)
+            staging.rename(target)
+        _fsync_dir(directory)
         return replace(self, openings=FileOpenings(target / "openings", self.openings.total))
 
     @classmethod
-    def load(cls, model_folder: Path) -> tuple[Hidden, bytes]:
+    def load(cls, model_folder: Path) -> tuple[HidingCommitment, bytes]:
         """Loads a model's latest commitment and its header.
 
         Raises:
             ProofError: MX1715 if a file is missing or unreadable.
         """
-        folder = model_folder / FOLDER
+        directory = model_folder / COMMITMENTS_DIR
         lineage: list[tuple[bytes, bytes]] = []
         try:
-            count = sum(1 for entry in folder.iterdir() if entry.name.isdecimal())
+            count = sum(1 for entry in directory.iterdir() if entry.name.isdecimal())
             for number in range(1, count):
-                before = (folder / str(number - 1) / "header.bin").read_bytes()
-                lineage.append((before, (folder / str(number) / "link.bin").read_bytes()))
-            newest = folder / str(count - 1)
+                before = (directory / str(number - 1) / "header.bin").read_bytes()
+                lineage.append((before, (directory / str(number) / "link.bin").read_bytes()))
+            newest = directory / str(count - 1)
             total = int((newest / "total").read_text())
             seed = (newest / "seed").read_bytes()
             header = (newest / "header.bin").read_bytes()
         except (OSError, ValueError) as error:
             raise ProofError(
-                f"the secrets of a hiding model in {folder} cannot be read: {error}",
+                f"the secrets of a hiding model in {directory} cannot be read: {error}",
                 code="MX1715",
                 hint="register the model again with --zk",
             ) from error
@@ -135,9 +137,9 @@ def _write_private(path: Path, data: bytes) -> None:
         os.fsync(file.fileno())
 
 
-def _sync(folder: Path) -> None:
+def _fsync_dir(directory: Path) -> None:
     """Flushes directory entries to disk."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
     finally:
@@ -148,7 +150,7 @@ def encode_lineage(lineage: Lineage) -> bytes:
     """Encodes a lineage as canonical CBOR, or as empty bytes if it has no entries."""
     if not lineage:
         return b""
-    data = optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
+    data = import_optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
     assert isinstance(data, bytes)
     return data
 
@@ -167,7 +169,7 @@ def decode_lineage(data: bytes) -> Lineage:
         )
     malformed = ProofError("the lineage of the proof's model is malformed", code="MX1706")
     try:
-        decoded: object = optional("cbor2").loads(data)
+        decoded: object = import_optional("cbor2").loads(data)
     # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
         raise malformed from error
@@ -185,7 +187,7 @@ def decode_lineage(data: bytes) -> Lineage:
     return tuple(entries)
 
 
-def has_room(lineage: Lineage, header: bytes) -> bool:
+def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:
     """Returns whether the lineage stays within verifier limits after adding `header`.
 
     This runs before any opening is spent, so it estimates the size of the new link. Shapes and

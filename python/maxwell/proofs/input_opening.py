@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from maxwell.errors import ProofError
 from maxwell.files import read_file, write_file
-from maxwell.proofs.extras import optional
+from maxwell.proofs.extras import import_optional
 
 FORMAT: Final = "maxwell-input-opening/1"
 COMMITMENT_BYTES: Final = 32
@@ -78,7 +78,7 @@ class InputOpening:
     def encode(self) -> bytes:
         """Returns the canonical encoding, which contains the seed and must be kept secret."""
         values = {item.name: getattr(self, item.name) for item in fields(self)}
-        data = optional("cbor2").dumps(values | {"format": FORMAT}, canonical=True)
+        data = import_optional("cbor2").dumps(values | {"format": FORMAT}, canonical=True)
         assert isinstance(data, bytes)
         return data
 
@@ -88,7 +88,7 @@ def _decode(data: bytes) -> InputOpening | None:
     if len(data) > FILE_BYTES_MAX:
         return None
     try:
-        decoded: object = optional("cbor2").loads(data)
+        decoded: object = import_optional("cbor2").loads(data)
     except ProofError:
         raise
     # The decoder raises many exception types; report all as invalid input, not internal errors.

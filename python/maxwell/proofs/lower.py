@@ -21,11 +21,11 @@ from maxwell.proofs.flow import (
     ConvPart,
     DensePart,
     Flow,
+    IdentityPart,
     PoolPart,
-    SamePart,
     Step,
     Weights,
-    refuse,
+    node_error,
 )
 from maxwell.proofs.model import (
     BIAS_MAX,
@@ -48,9 +48,9 @@ from maxwell.proofs.quantise import (
     GRID_MAX,
     GRID_MIN,
     MULTIPLIER_BITS,
-    Snap,
+    FakeQuantise,
+    leading_scale,
     multipliers,
-    own_step,
     table_values,
 )
 from maxwell.proofs.rounding import fit
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
     from maxwell.proofs.calibrate import Options
     from maxwell.proofs.model import Pair
-    from maxwell.proofs.quantise import Fn
+    from maxwell.proofs.quantise import ElementwiseFn
 
 UNSET: Final = Requant((1,), 8, 0)
 
@@ -87,7 +87,7 @@ class Lowered:
 
 
 @dataclass(slots=True)
-class _Tables:
+class _TableBuilder:
     """Builds lookup tables. Clamps to the same range share a table that grows as needed."""
 
     q: list[Pair] = field(default_factory=list["Pair"])
@@ -95,14 +95,14 @@ class _Tables:
     clamps: dict[Pair, int] = field(default_factory=dict["Pair", int])
     spans: list[Pair] = field(default_factory=list["Pair"])
 
-    def take(self, fns: Sequence[Fn], step: float, reach: Pair, where: str) -> int:
+    def get_or_add(self, fns: Sequence[ElementwiseFn], step: float, reach: Pair, where: str) -> int:
         """Returns the index of a table that evaluates `fns` for every q in `reach`."""
         last = fns[-1]
-        assert isinstance(last, Snap)
+        assert isinstance(last, FakeQuantise)
         lo, hi = last.grid.range
         reach = min(reach[0], 0), max(reach[1], 0)
         if reach[1] - reach[0] >= TABLE_LEN_MAX:
-            raise refuse(
+            raise node_error(
                 where,
                 f"q can reach {reach[0]:,} to {reach[1]:,}, more than {TABLE_LEN_MAX:,} values",
                 "use int8 activations, or a larger output scale",
@@ -134,10 +134,10 @@ class _Tables:
         have = self.q[number]
         self.q[number] = min(have[0], reach[0]), max(have[1], reach[1])
         if self.q[number][1] - self.q[number][0] >= TABLE_LEN_MAX:
-            raise refuse(where, f"q can reach {reach[0]:,} to {reach[1]:,}", code="MX1704")
+            raise node_error(where, f"q can reach {reach[0]:,} to {reach[1]:,}", code="MX1704")
         return number
 
-    def finished(self) -> tuple[Table, ...]:
+    def build(self) -> tuple[Table, ...]:
         """Returns the final tables for the proof model."""
         tables: list[Table] = []
         for index, (lo, hi) in enumerate(self.q):
@@ -161,14 +161,16 @@ def lower(
             fits or a table would be too long. The message names the node.
     """
     assert flow.input_grid is not None
-    tables = _Tables()
+    tables = _TableBuilder()
     ranges = [flow.input_grid.range]
     ops: list[Op] = []
     weights: list[NDArray[np.int16] | None] = []
     inexact: list[int | None] = []
     for step in flow.steps:
         try:
-            op, block, broken = _lower_step(flow, step, ranges, tables, options, multiplier_bits)
+            op, block, mismatches = _lower_step(
+                flow, step, ranges, tables, options, multiplier_bits
+            )
         except ProofError as error:
             if step.where in error.message:
                 raise
@@ -177,10 +179,10 @@ def lower(
             ) from error
         ops.append(op)
         weights.append(block)
-        inexact.append(broken)
+        inexact.append(mismatches)
         ranges.append(tables.spans[op.requant.table])
     model = ProofModel(
-        flow.input_shape, flow.input_grid.range, tables.finished(), tuple(ops), tuple(weights)
+        flow.input_shape, flow.input_grid.range, tables.build(), tuple(ops), tuple(weights)
     )
     return Lowered(model, tuple(step.where for step in flow.steps), tuple(inexact))
 
@@ -189,24 +191,24 @@ def _lower_step(
     flow: Flow,
     step: Step,
     ranges: Sequence[Pair],
-    tables: _Tables,
+    tables: _TableBuilder,
     options: Options,
     bits: int | None,
 ) -> tuple[Op, NDArray[np.int16] | None, int | None]:
     """Returns a step's operation, weights and `Lowered.inexact_steps` entry."""
     grid = flow.grid_of(step.reads[0])
-    if isinstance(step.part, SamePart):
+    if isinstance(step.part, IdentityPart):
         op: Op = Lookup(step.reads[0], Requant((256,), 8, 0))
-        reach = _reach(op, ranges, None)
-        return _with_table(op, tables.take(step.fns, grid.scale, reach, step.where)), None, 0
+        reach = _q_range(op, ranges, None)
+        return _with_table(op, tables.get_or_add(step.fns, grid.scale, reach, step.where)), None, 0
     exact = _exact_pool(step, grid.scale, ranges) or _exact_sum(flow, step, ranges)
     if exact is not None:
         op, unit = exact
-        reach = _reach(op, ranges, None)
-        return _with_table(op, tables.take(step.fns, unit, reach, step.where)), None, 0
-    unit = own_step(step.fns) or step.fine_step
+        reach = _q_range(op, ranges, None)
+        return _with_table(op, tables.get_or_add(step.fns, unit, reach, step.where)), None, 0
+    unit = leading_scale(step.fns) or step.fine_step
     assert unit is not None, "BUG: a step without a unit after calibration"
-    free = own_step(step.fns) is None
+    free = leading_scale(step.fns) is None
     if isinstance(step.part, AddPart):
         return (
             _lower_add(flow, step, ranges, tables, unit, bits or FINE_BITS, free=free),
@@ -218,23 +220,23 @@ def _lower_step(
     unit = _widened(unit, [r * b for r, b in zip(ratios, bounds, strict=True)], free=free)
     with np.errstate(all="ignore"):  # `multipliers` rejects non-finite ratios.
         scaled = [float(np.float32(ratio) / np.float32(unit)) for ratio in ratios]
-    chosen, shift, broken = _requantisation(step.fns, scaled, bounds, bits)
+    chosen, shift, mismatches = _requantisation(step.fns, scaled, bounds, bits)
     if len(set(chosen)) == 1:
         chosen = chosen[:1]
     op = replace(op, requant=Requant(chosen, shift, 0))
-    table = tables.take(step.fns, unit, _reach(op, ranges, block), step.where)
-    return _with_table(op, table), block, broken
+    table = tables.get_or_add(step.fns, unit, _q_range(op, ranges, block), step.where)
+    return _with_table(op, table), block, mismatches
 
 
 def _requantisation(
-    fns: Sequence[Fn], ratios: Sequence[float], bounds: Sequence[int], bits: int | None
+    fns: Sequence[ElementwiseFn], ratios: Sequence[float], bounds: Sequence[int], bits: int | None
 ) -> tuple[tuple[int, ...], int, int | None]:
     """Chooses multipliers and a shift with `bits` of precision, or to match ONNX rounding."""
-    first = next((fn.grid for fn in fns if isinstance(fn, Snap)), None)
-    if bits is not None or first is None or own_step(fns) is None:
+    first = next((fn.grid for fn in fns if isinstance(fn, FakeQuantise)), None)
+    if bits is not None or first is None or leading_scale(fns) is None:
         return *multipliers(ratios, bounds, bits=bits or FINE_BITS), None
     found = fit(ratios, bounds, first.range)
-    return found.multipliers, found.shift, found.broken
+    return found.multipliers, found.shift, found.mismatches
 
 
 def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPool, float] | None:
@@ -248,7 +250,7 @@ def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPo
     if not isinstance(part, PoolPart):
         return None
     op = AvgPool(step.reads[0], part.kernel, part.strides, part.pads, Requant((256,), 8, 0))
-    low, high = _reach(op, ranges, None)
+    low, high = _q_range(op, ranges, None)
     if high - low >= POOL_TABLE_MAX:
         return None
     return op, scale / prod(part.kernel)
@@ -260,7 +262,7 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
     Returns the operation and the scale of its sum. This applies when one input scale is a small
     multiple of the other, which makes ties common.
     """
-    if not isinstance(step.part, AddPart) or own_step(step.fns) is None:
+    if not isinstance(step.part, AddPart) or leading_scale(step.fns) is None:
         return None
     a, b = (Fraction(flow.grid_of(tensor).scale) for tensor in step.reads)
     ratio = a / b
@@ -268,7 +270,7 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
         return None
     parts = ratio.numerator, ratio.denominator
     op = Add(step.reads[0], step.reads[1], parts, Requant((256,), 8, 0))
-    low, high = _reach(op, ranges, None)
+    low, high = _q_range(op, ranges, None)
     return None if high - low >= POOL_TABLE_MAX else (op, float(b) / ratio.denominator)
 
 
@@ -308,10 +310,12 @@ def _weights(
     """Returns integer weights and their scales, quantising floating-point weights."""
     if weights.scale is not None:
         if weights.scale.size > 1 and weights.axis != axis:
-            raise refuse(where, "scales of weights along an axis that is summed over")
+            raise node_error(where, "scales of weights along an axis that is summed over")
         values = weights.values.astype(np.int64)
         if values.size and (int(values.min()) < VALUE_MIN or int(values.max()) > VALUE_MAX):
-            raise refuse(where, "a weight without its zero point is beyond int16", code="MX1704")
+            raise node_error(
+                where, "a weight without its zero point is beyond int16", code="MX1704"
+            )
         return values.astype(np.int16), weights.scale
     top = 2 ** (options.weight_bits - 1) - 1
     others = tuple(index for index in range(weights.values.ndim) if index != axis)
@@ -319,7 +323,7 @@ def _weights(
     peaks: NDArray[np.float64] = np.abs(real).max(axis=others if options.per_channel else None)
     peaks = np.where(peaks > 0, peaks, np.float64(top)).reshape(-1)
     if float(peaks.max()) / top > GRID_MAX:
-        raise refuse(where, f"weights reach ±{float(peaks.max()):.3g}", code="MX1704")
+        raise node_error(where, f"weights reach ±{float(peaks.max()):.3g}", code="MX1704")
     scales = np.maximum(peaks / top, GRID_MIN).astype(np.float32).astype(np.float64)
     shape = [1] * real.ndim
     shape[axis] = scales.size
@@ -341,7 +345,7 @@ def _bias(
         with np.errstate(all="ignore"):
             ints = np.where(real == 0, 0.0, np.rint(real / np.asarray(sums)))
     if not float(np.abs(ints).max()) <= BIAS_MAX:
-        raise refuse(step.where, "a bias is beyond 2^53 units of its sum", code="MX1704")
+        raise node_error(step.where, "a bias is beyond 2^53 units of its sum", code="MX1704")
     return tuple(int(value) for value in ints)
 
 
@@ -349,7 +353,7 @@ def _lower_add(
     flow: Flow,
     step: Step,
     ranges: Sequence[Pair],
-    tables: _Tables,
+    tables: _TableBuilder,
     unit: float,
     bits: int,
     *,
@@ -370,15 +374,15 @@ def _lower_add(
         if min(m_a, m_b) >= 1 << bits:
             break
     if best is None:
-        raise refuse(
+        raise node_error(
             step.where, f"adds tensors of scales {scales[0]:.3g} and {scales[1]:.3g}",
             "scales that far apart have no common multiplier", code="MX1704",
         )  # fmt: skip
-    table = tables.take(step.fns, unit, _reach(best, ranges, None), step.where)
+    table = tables.get_or_add(step.fns, unit, _q_range(best, ranges, None), step.where)
     return replace(best, requant=replace(best.requant, table=table))
 
 
-def _reach(op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None) -> Pair:
+def _q_range(op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None) -> Pair:
     bound = requant_bound(accumulator_bounds(op, ranges, weights), op.requant)
     return bound.q_lo, bound.q_hi
 

@@ -34,7 +34,7 @@ TABLES_MAX: Final = 64
 TABLE_LEN_MAX: Final = 65_536
 TABLE_VALUES_MAX: Final = 1 << 18
 WEIGHTS_MAX: Final = 1 << 26
-CELLS_MAX: Final = 1 << 24
+ELEMENTS_MAX: Final = 1 << 24
 """Maximum elements in one padded tensor, including the batch axis."""
 BATCH_MAX: Final = 4_096
 KERNEL_MAX: Final = 64
@@ -165,7 +165,7 @@ class ProofModel:
         """
         shapes = [self.input_shape]
         for index, (op, weights) in enumerate(zip(self.ops, self.weights, strict=True)):
-            for read in reads(op):
+            for read in input_tensors(op):
                 if not 0 <= read <= index:
                     raise ProofError(f"operation {index}: no tensor {read} yet", code="MX1703")
             try:
@@ -244,7 +244,7 @@ class ProofModel:
         return b"".join(parts)
 
 
-def reads(op: Op) -> tuple[int, ...]:
+def input_tensors(op: Op) -> tuple[int, ...]:
     """Returns the tensors that an operation reads."""
     return (op.input, op.other) if isinstance(op, Add) else (op.input,)
 
@@ -408,31 +408,41 @@ def _op_from_json(entry: object) -> tuple[Op, int]:
     kind = cast("dict[str, object]", entry)["op"] if _has_op(entry) else None
     if not isinstance(kind, str) or kind not in _KEYS:
         raise ValueError(f"no operation {kind!r}")
-    one = _fields(entry, _KEYS[kind])
-    requant = Requant(_ints(one["multipliers"]), _int(one["shift"]), _int(one["table"]))
-    source = _int(one["input"])
-    offset = _int(one["weight_offset"]) if "weight_offset" in one else 0
+    op_fields = _fields(entry, _KEYS[kind])
+    requant = Requant(
+        _ints(op_fields["multipliers"]), _int(op_fields["shift"]), _int(op_fields["table"])
+    )
+    source = _int(op_fields["input"])
+    offset = _int(op_fields["weight_offset"]) if "weight_offset" in op_fields else 0
     make: dict[str, Callable[[], Op]] = {
         "dense": lambda: Dense(
-            source, _int(one["row_axes"]), _int(one["n"]), _ints(one["bias"]), requant
+            source,
+            _int(op_fields["row_axes"]),
+            _int(op_fields["n"]),
+            _ints(op_fields["bias"]),
+            requant,
         ),
         "conv2d": lambda: Conv2d(
-            source, _int(one["o"]), *_window(one), bias=_ints(one["bias"]), requant=requant
+            source,
+            _int(op_fields["o"]),
+            *_window(op_fields),
+            bias=_ints(op_fields["bias"]),
+            requant=requant,
         ),
         "add": lambda: Add(
-            source, _int(one["other"]), cast("Pair", _ints(one["scales"], 2)), requant
+            source, _int(op_fields["other"]), cast("Pair", _ints(op_fields["scales"], 2)), requant
         ),
-        "avg_pool": lambda: AvgPool(source, *_window(one), requant=requant),
+        "avg_pool": lambda: AvgPool(source, *_window(op_fields), requant=requant),
         "table": lambda: Lookup(source, requant),
     }
     return make[kind](), offset
 
 
-def _window(one: Mapping[str, object]) -> tuple[Pair, Pair, Quad]:
+def _window(op_fields: Mapping[str, object]) -> tuple[Pair, Pair, Quad]:
     return (
-        cast("Pair", _ints(one["kernel"], 2)),
-        cast("Pair", _ints(one["strides"], 2)),
-        cast("Quad", _ints(one["pads"], 4)),
+        cast("Pair", _ints(op_fields["kernel"], 2)),
+        cast("Pair", _ints(op_fields["strides"], 2)),
+        cast("Quad", _ints(op_fields["pads"], 4)),
     )
 
 

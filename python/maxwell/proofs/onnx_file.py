@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.extras import optional
+from maxwell.proofs.extras import import_optional
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -28,7 +28,7 @@ FILE_BYTES_MAX: Final = 256 * 1024 * 1024
 
 NODES_MAX: Final = 4_096
 DIMS_MAX: Final = 8
-CELLS_MAX: Final = 1 << 26
+ELEMENTS_MAX: Final = 1 << 26
 """Maximum elements per tensor: 64 Mi, or 512 MiB in the importer's widest dtype."""
 
 OPSET_MIN: Final = 7
@@ -66,7 +66,7 @@ class Node:
     attributes: Mapping[str, object] = field(default_factory=dict[str, object])
 
     @property
-    def where(self) -> str:
+    def label(self) -> str:
         """The node's label in error messages, such as `node 'conv1' (Conv)`."""
         return f"node {self.name!r} ({self.op})"
 
@@ -130,7 +130,7 @@ def read_bytes(path: Path) -> bytes:
 
 def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
     """Like `read_onnx`, but takes the file's contents."""
-    model: ModelProto = optional("onnx").ModelProto()
+    model: ModelProto = import_optional("onnx").ModelProto()
     try:
         model.ParseFromString(data)
     # Exception types vary between protobuf implementations; report all as invalid input.
@@ -142,7 +142,7 @@ def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
         ) from error
     if not model.HasField("graph") or not model.graph.node:
         raise ProofError(f"{name}: no graph in the file", code="MX1701", hint="is it ONNX?")
-    _refuse_extras(model, name)
+    _reject_unsupported(model, name)
     return _graph(model.graph, _opset(model, name), name)
 
 
@@ -158,7 +158,7 @@ def _opset(model: ModelProto, name: str) -> int:
     return versions[0]
 
 
-def _refuse_extras(model: ModelProto, name: str) -> None:
+def _reject_unsupported(model: ModelProto, name: str) -> None:
     """Rejects local functions, sparse initializers and graphs with too many nodes."""
     if model.functions:
         raise ProofError(
@@ -199,22 +199,22 @@ def _check_order(
     nodes: Iterable[Node], constants: Mapping[str, object], source: str, sink: str, name: str
 ) -> None:
     """Checks that every tensor is defined once and before use, which rules out cycles."""
-    made = {source, *constants}
+    defined = {source, *constants}
     if source in constants:
         raise ProofError(f"{name}: the input {source!r} is a constant too", code="MX1703")
     for node in nodes:
         for used in node.inputs:
-            if used and used not in made:
+            if used and used not in defined:
                 raise ProofError(
-                    f"{node.where}: its input {used!r} is not made by any earlier node",
+                    f"{node.label}: its input {used!r} is not made by any earlier node",
                     code="MX1703",
                     hint="the graph has a cycle or is not in topological order",
                 )
         for output in filter(None, node.outputs):
-            if output in made:
-                raise ProofError(f"{node.where}: {output!r} is made twice", code="MX1703")
-            made.add(output)
-    if sink not in made:
+            if output in defined:
+                raise ProofError(f"{node.label}: {output!r} is made twice", code="MX1703")
+            defined.add(output)
+    if sink not in defined:
         raise ProofError(f"{name}: no node makes the output {sink!r}", code="MX1703")
 
 
@@ -224,15 +224,15 @@ def _node(proto: NodeProto, index: int) -> Node:
     node = Node(proto.op_type, name, tuple(proto.input), outputs)
     if proto.domain not in ("", "ai.onnx"):
         raise ProofError(
-            f"{node.where}: operator of the domain {proto.domain!r} is not supported",
+            f"{node.label}: operator of the domain {proto.domain!r} is not supported",
             code="MX1702",
             hint="only ONNX's own operators can be proved",
         )
     if not outputs or not outputs[0]:
-        raise ProofError(f"{node.where}: makes no output", code="MX1703")
+        raise ProofError(f"{node.label}: makes no output", code="MX1703")
     attributes = {entry.name: _attribute(entry, node) for entry in proto.attribute}
     if len(attributes) != len(proto.attribute):
-        raise ProofError(f"{node.where}: an attribute is given twice", code="MX1703")
+        raise ProofError(f"{node.label}: an attribute is given twice", code="MX1703")
     return Node(node.op, name, node.inputs, outputs, attributes)
 
 
@@ -246,13 +246,13 @@ def _attribute(proto: AttributeProto, node: Node) -> object:
     if kind == proto.STRING:
         return proto.s.decode("utf-8", "replace")
     if kind == proto.TENSOR:
-        return _tensor(proto.t, node.where)
+        return _tensor(proto.t, node.label)
     if kind == proto.FLOATS:
         return tuple(float(value) for value in proto.floats)
     if kind == proto.INTS:
         return tuple(int(value) for value in proto.ints)
     raise ProofError(
-        f"{node.where}: the attribute {proto.name!r} is of a kind that is not supported",
+        f"{node.label}: the attribute {proto.name!r} is of a kind that is not supported",
         code="MX1702",
         hint="control flow (If, Loop, Scan) cannot be proved",
     )
@@ -267,7 +267,7 @@ def _constant(node: Node) -> NDArray[np.generic]:
             return np.asarray(value, np.float32)
         if key in ("value_int", "value_ints"):
             return np.asarray(value, np.int64)
-    raise ProofError(f"{node.where}: a constant without numbers", code="MX1702")
+    raise ProofError(f"{node.label}: a constant without numbers", code="MX1702")
 
 
 def _port(info: ValueInfoProto) -> Port:
@@ -287,16 +287,17 @@ def _port(info: ValueInfoProto) -> Port:
 
 def _check_shape(shape: tuple[int, ...], what: str) -> int:
     """Returns a shape's element count, rejecting invalid or oversized shapes."""
-    cells = prod(shape)
-    if len(shape) > DIMS_MAX or any(size < 0 for size in shape) or cells > CELLS_MAX:
+    elements = prod(shape)
+    if len(shape) > DIMS_MAX or any(size < 0 for size in shape) or elements > ELEMENTS_MAX:
         raise ProofError(
-            f"{what}: shape {_shown(shape)} is beyond {DIMS_MAX} axes or {CELLS_MAX:,} cells",
+            f"{what}: shape {_format_shape(shape)} is beyond {DIMS_MAX} axes or "
+            f"{ELEMENTS_MAX:,} cells",
             code="MX1703",
         )
-    return cells
+    return elements
 
 
-def _shown(shape: tuple[int, ...]) -> str:
+def _format_shape(shape: tuple[int, ...]) -> str:
     return "×".join(str(size) for size in shape[:12]) + ("×…" if len(shape) > 12 else "")
 
 
@@ -318,19 +319,19 @@ def _tensor(proto: TensorProto, what: str) -> NDArray[np.generic]:
             hint="float32, double, int8, uint8, int16, uint16, int32 and int64 are",
         )
     shape = tuple(int(size) for size in proto.dims)
-    cells = _check_shape(shape, label)
+    elements = _check_shape(shape, label)
     if proto.raw_data:
         have = len(proto.raw_data)
-        if have != cells * dtype.itemsize:
+        if have != elements * dtype.itemsize:
             raise _wrong_size(label, shape, f"{have:,} bytes")
         flat: NDArray[np.generic] = np.frombuffer(proto.raw_data, dtype)
     else:
         values = _typed_values(proto)
-        if len(values) != cells:
+        if len(values) != elements:
             raise _wrong_size(label, shape, f"{len(values):,} cells")
         # Avoid an intermediate Python list, which would take 32 bytes per element.
-        flat = np.fromiter(values, np.float64 if dtype.kind == "f" else np.int64, cells)
-        if dtype.kind != "f" and cells:
+        flat = np.fromiter(values, np.float64 if dtype.kind == "f" else np.int64, elements)
+        if dtype.kind != "f" and elements:
             limits = np.iinfo(dtype.name)
             if int(flat.min()) < limits.min or int(flat.max()) > limits.max:
                 raise ProofError(f"{label}: a cell is beyond its type {dtype}", code="MX1703")
@@ -348,7 +349,7 @@ def _typed_values(proto: TensorProto) -> Sequence[int] | Sequence[float]:
 
 def _wrong_size(label: str, shape: tuple[int, ...], have: str) -> ProofError:
     return ProofError(
-        f"{label}: names {_shown(shape) or 'one'} cells, and the file holds {have}",
+        f"{label}: names {_format_shape(shape) or 'one'} cells, and the file holds {have}",
         code="MX1703",
         hint="the file is damaged or made to mislead",
     )

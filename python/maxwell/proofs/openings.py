@@ -56,7 +56,7 @@ class Openings(Protocol):
         ...
 
 
-def kept_for_refreshes(total: int) -> int:
+def refresh_reserve(total: int) -> int:
     """Returns the number of openings reserved for refreshing the commitment.
 
     A refresh spends an opening before saving anything. A second one is reserved so that a full disk
@@ -67,7 +67,7 @@ def kept_for_refreshes(total: int) -> int:
 
 def proofs_left(openings: Openings) -> int:
     """Returns the number of proofs remaining, excluding openings reserved for refreshes."""
-    return max(0, openings.total - openings.used() - kept_for_refreshes(openings.total))
+    return max(0, openings.total - openings.used() - refresh_reserve(openings.total))
 
 
 def opened_before(openings: Openings) -> int:

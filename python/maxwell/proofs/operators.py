@@ -11,20 +11,27 @@ from math import inf, prod
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.proofs import quantised
-from maxwell.proofs.attributes import float_of, int_of, ints_of, text_of, window_count, window_of
-from maxwell.proofs.builder import Builder, per_channel
+from maxwell.proofs.attributes import (
+    float_attribute,
+    int_attribute,
+    ints_attribute,
+    strides_and_pads,
+    string_attribute,
+    window_count,
+)
+from maxwell.proofs.builder import Builder, per_channel_bias
 from maxwell.proofs.flow import (
     AddPart,
     ConvPart,
     DensePart,
     Flow,
     PoolPart,
-    Ref,
     Step,
+    TensorRef,
     Weights,
-    refuse,
+    node_error,
 )
-from maxwell.proofs.quantise import Clamp, Curve, Snap
+from maxwell.proofs.quantise import Clamp, FakeQuantise, SmoothActivation
 
 if TYPE_CHECKING:
     from maxwell.proofs.builder import Handler
@@ -46,48 +53,50 @@ def build(graph: OnnxGraph) -> Flow:
 
 
 def _gemm(b: Builder, node: Node) -> None:
-    if int_of(node, "transA", 0):
-        raise refuse(node.where, "transA = 1", "only the second factor may be transposed")
+    if int_attribute(node, "transA", 0):
+        raise node_error(node.label, "transA = 1", "only the second factor may be transposed")
     ref, weights = b.ref(node, 0), b.constant(node, 1)
     if weights is None or len(ref.shape) != 1:
-        raise refuse(node.where, f"input of shape {ref.shape}, expected [N, K]", code="MX1703")
-    if int_of(node, "transB", 0) and weights.values.ndim == 2:
+        raise node_error(node.label, f"input of shape {ref.shape}, expected [N, K]", code="MX1703")
+    if int_attribute(node, "transB", 0) and weights.values.ndim == 2:
         weights = weights.transposed()
     bias = b.constant(node, 2)
-    made = b.dense(
+    output = b.dense(
         node,
         ref,
-        weights.times(float_of(node, "alpha", 1.0)),
-        None if bias is None else per_channel(node, bias, weights.values.shape[-1:]),
+        weights.times(float_attribute(node, "alpha", 1.0)),
+        None if bias is None else per_channel_bias(node, bias, weights.values.shape[-1:]),
     )
     step = b.flow.steps[-1]
     if step.bias is not None:
-        step.bias = step.bias.times(float_of(node, "beta", 1.0))
-    b.bind(node, made)
+        step.bias = step.bias.times(float_attribute(node, "beta", 1.0))
+    b.bind(node, output)
 
 
 def _matmul(b: Builder, node: Node) -> None:
     if len(node.inputs) == 2 and node.inputs[0] in b.refs and node.inputs[1] in b.refs:
-        raise refuse(node.where, "a product of two activations", "one factor must be a constant")
+        raise node_error(
+            node.label, "a product of two activations", "one factor must be a constant"
+        )
     weights = b.constant(node, 1)
     assert weights is not None or len(node.inputs) < 2
     if weights is None:
-        raise refuse(node.where, "has no second factor", code="MX1703")
+        raise node_error(node.label, "has no second factor", code="MX1703")
     b.bind(node, b.dense(node, b.ref(node, 0), weights, None))
 
 
 def _conv(b: Builder, node: Node) -> None:
     weights, bias = b.constant(node, 1), b.constant(node, 2)
     if weights is None:
-        raise refuse(node.where, "has no weights", code="MX1703")
+        raise node_error(node.label, "has no weights", code="MX1703")
     if bias is not None:
-        bias = per_channel(node, bias, weights.values.shape[:1])
+        bias = per_channel_bias(node, bias, weights.values.shape[:1])
     b.bind(node, b.conv(node, b.ref(node, 0), weights, bias))
 
 
 def _add(b: Builder, node: Node) -> None:
     if len(node.inputs) != 2:
-        raise refuse(node.where, f"{len(node.inputs)} inputs", code="MX1703")
+        raise node_error(node.label, f"{len(node.inputs)} inputs", code="MX1703")
     constant = [name for name in node.inputs if name in b.constants]
     if constant:
         index = 1 - node.inputs.index(constant[0])
@@ -96,25 +105,25 @@ def _add(b: Builder, node: Node) -> None:
     refs = b.ref(node, 0), b.ref(node, 1)
     shapes = [b.flow.shape_of(ref.tensor) for ref in refs]
     if refs[0].shape != refs[1].shape or shapes[0] != shapes[1]:
-        raise refuse(
-            node.where, f"adds {refs[1].shape} to {refs[0].shape}",
+        raise node_error(
+            node.label, f"adds {refs[1].shape} to {refs[0].shape}",
             "tensors of one shape are added; broadcasting is not proved",
         )  # fmt: skip
     reads = refs[0].tensor, refs[1].tensor
-    made = b.flow.add(Step(AddPart(), node.where, reads, shapes[0]))
-    b.bind(node, Ref(made.tensor, refs[0].shape))
+    output = b.flow.add(Step(AddPart(), node.label, reads, shapes[0]))
+    b.bind(node, TensorRef(output.tensor, refs[0].shape))
 
 
-def _add_constant(b: Builder, node: Node, ref: Ref, constant: Weights) -> None:
+def _add_constant(b: Builder, node: Node, ref: TensorRef, constant: Weights) -> None:
     """Folds an added constant into the bias of the preceding dense or convolution step."""
     step = b.flow.steps[ref.tensor - 1] if ref.tensor else None
     if step is None or not ref.sole or step.fns or not isinstance(step.part, DensePart | ConvPart):
-        raise refuse(
-            node.where, "adds a constant to something else than a fresh product",
+        raise node_error(
+            node.label, "adds a constant to something else than a fresh product",
             "make it the bias of the Gemm or Conv before it",
         )  # fmt: skip
     axis = 0 if isinstance(step.part, ConvPart) else -1
-    bias = per_channel(node, constant, ref.shape, step.shape, axis)
+    bias = per_channel_bias(node, constant, ref.shape, step.shape, axis)
     if step.bias is None:
         step.bias = bias
     else:
@@ -128,14 +137,14 @@ def _relu(b: Builder, node: Node) -> None:
 
 def _clip(b: Builder, node: Node) -> None:
     if b.graph.opset >= 11:
-        lo, hi = b.number(node, 1), b.number(node, 2)
+        lo, hi = b.scalar(node, 1), b.scalar(node, 2)
     else:
-        lo, hi = float_of(node, "min", -inf), float_of(node, "max", inf)
+        lo, hi = float_attribute(node, "min", -inf), float_attribute(node, "max", inf)
     lo, hi = -inf if lo is None else lo, inf if hi is None else hi
     # ONNX applies the maximum last, so every value becomes `hi` if `lo > hi`.
     lo = min(lo, hi)
     if lo > FLOAT_MAX or hi < -FLOAT_MAX:
-        raise refuse(node.where, f"clips to {lo} … {hi}: nothing finite is left", code="MX1703")
+        raise node_error(node.label, f"clips to {lo} … {hi}: nothing finite is left", code="MX1703")
     _clamp(b, node, lo, hi)
 
 
@@ -143,44 +152,46 @@ def _clamp(b: Builder, node: Node, lo: float, hi: float) -> None:
     """Clamps a tensor. If it is quantised, the bounds are in quantised units."""
     ref = b.ref(node, 0, stored=None)
     if not ref.stored:
-        b.then(node, ref, Clamp(lo, hi))
+        b.append_elementwise(node, ref, Clamp(lo, hi))
         return
     grid = b.flow.known_grid(ref.tensor)
     if grid is None:
-        raise refuse(
-            node.where, "reads stored integers whose scale is not known yet",
+        raise node_error(
+            node.label, "reads stored integers whose scale is not known yet",
             "put a DequantizeLinear before it",
         )  # fmt: skip
     real = Clamp((lo - grid.zero) * grid.scale, (hi - grid.zero) * grid.scale)
-    b.then(node, ref, real, Snap(grid))
+    b.append_elementwise(node, ref, real, FakeQuantise(grid))
 
 
 def _curve(b: Builder, node: Node) -> None:
     name = node.op
     if name == "Gelu":
-        mode = text_of(node, "approximate", "none")
+        mode = string_attribute(node, "approximate", "none")
         if mode not in ("none", "tanh"):
-            raise refuse(node.where, f"approximate = {mode!r}", code="MX1703")
+            raise node_error(node.label, f"approximate = {mode!r}", code="MX1703")
         name = "Gelu" if mode == "none" else "Gelu(tanh)"
-    b.then(node, b.ref(node, 0), Curve(name))
+    b.append_elementwise(node, b.ref(node, 0), SmoothActivation(name))
 
 
 def _flatten(b: Builder, node: Node) -> None:
     ref = b.ref(node, 0, stored=None)
-    axis = int_of(node, "axis", 1)
+    axis = int_attribute(node, "axis", 1)
     axis += len(ref.shape) + 1 if axis < 0 else 0
     if axis == 0 and b.flow.file_batch == 1:
         axis = 1
     if not 1 <= axis <= len(ref.shape) + 1 or prod(ref.shape[: axis - 1]) != 1:
-        raise refuse(node.where, f"axis = {axis} mixes the batch with other axes", "use axis = 1")
+        raise node_error(
+            node.label, f"axis = {axis} mixes the batch with other axes", "use axis = 1"
+        )
     b.bind(node, replace(ref, shape=(prod(ref.shape),)))
 
 
 def _reshape(b: Builder, node: Node) -> None:
     ref, target = b.ref(node, 0, stored=None), b.raw(node, 1)
     if target is None or target.ndim != 1 or target.dtype.kind != "i" or not target.size:
-        raise refuse(node.where, "its shape must be a constant list", code="MX1703")
-    copy_zero = not int_of(node, "allowzero", 0)
+        raise node_error(node.label, "its shape must be a constant list", code="MX1703")
+    copy_zero = not int_attribute(node, "allowzero", 0)
     sizes = [int(size) for size in target.tolist()]
     for index, size in enumerate(sizes):
         if size == 0 and copy_zero and 0 < index <= len(ref.shape):
@@ -193,14 +204,14 @@ def _reshape(b: Builder, node: Node) -> None:
         rest = [cells // max(1, known) if size == -1 else size for size in rest]
     keeps_batch = first == -1 or (first == 0 and copy_zero) or first == batch
     if not keeps_batch or any(size < 1 for size in rest) or prod(rest) != cells or not rest:
-        raise refuse(
-            node.where, f"reshapes [N, {_shown(ref.shape)}] to {[int(s) for s in target]}",
+        raise node_error(
+            node.label, f"reshapes [N, {_format_shape(ref.shape)}] to {[int(s) for s in target]}",
             "the first axis, the batch, must stay as it is",
         )  # fmt: skip
     b.bind(node, replace(ref, shape=tuple(rest)))
 
 
-def _shown(shape: Shape) -> str:
+def _format_shape(shape: Shape) -> str:
     return ", ".join(map(str, shape))
 
 
@@ -210,23 +221,25 @@ def _pool(b: Builder, node: Node) -> None:
     if node.op == "GlobalAveragePool":
         kernel, strides, pads = (image[1], image[2]), (1, 1), (0, 0, 0, 0)
     else:
-        kernel = cast("Pair", ints_of(node, "kernel_shape", (0, 0)))
-        strides, pads = window_of(node, image, kernel)
-        if int_of(node, "ceil_mode", 0) and any(
+        kernel = cast("Pair", ints_attribute(node, "kernel_shape", (0, 0)))
+        strides, pads = strides_and_pads(node, image, kernel)
+        if int_attribute(node, "ceil_mode", 0) and any(
             (size + before + after - k) % stride
             for size, before, after, k, stride in zip(
                 image[1:], pads[:2], pads[2:], kernel, strides, strict=True
             )
         ):
-            raise refuse(node.where, "ceil_mode = 1", "windows that reach outside are not proved")
-        if any(pads) and not int_of(node, "count_include_pad", 0):
-            raise refuse(
-                node.where, f"pads {pads} with count_include_pad = 0",
+            raise node_error(
+                node.label, "ceil_mode = 1", "windows that reach outside are not proved"
+            )
+        if any(pads) and not int_attribute(node, "count_include_pad", 0):
+            raise node_error(
+                node.label, f"pads {pads} with count_include_pad = 0",
                 "set count_include_pad = 1: every window then has one divisor",
             )  # fmt: skip
     shape = (image[0], *window_count(node, image, kernel, strides, pads))
     part = PoolPart(kernel, strides, pads)
-    b.bind(node, b.flow.add(Step(part, node.where, (ref.tensor,), shape)))
+    b.bind(node, b.flow.add(Step(part, node.label, (ref.tensor,), shape)))
 
 
 HANDLERS: Final[dict[str, Handler]] = {

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from maxwell.errors import ProofError
 
-PROFILE_AT: Final = 4
+PROFILE_OFFSET: Final = 4
 """Offset of the profile byte in a header, after the `MQH1` magic."""
 
-SECURITIES: Final = (100, 128)
+SECURITY_LEVELS: Final = (100, 128)
 """Supported security levels. A false statement is accepted with probability at most 2^-bits."""
 
 SECURITY_DEFAULT: Final = 100
@@ -45,7 +45,7 @@ def profile_of(header: bytes) -> Profile:
     Raises:
         ProofError: MX1706 if the profile is missing or unknown.
     """
-    profile = _PROFILES.get(next(iter(header[PROFILE_AT : PROFILE_AT + 1]), 0))
+    profile = _PROFILES.get(next(iter(header[PROFILE_OFFSET : PROFILE_OFFSET + 1]), 0))
     if profile is None:
         raise ProofError("the header names no security profile that is known here", code="MX1706")
     return profile
@@ -53,14 +53,14 @@ def profile_of(header: bytes) -> Profile:
 
 def hides(header: bytes) -> bool:
     """Returns whether a header's profile hides the weights. Unknown profiles count as hiding."""
-    profile = _PROFILES.get(next(iter(header[PROFILE_AT : PROFILE_AT + 1]), 0))
+    profile = _PROFILES.get(next(iter(header[PROFILE_OFFSET : PROFILE_OFFSET + 1]), 0))
     return profile is None or profile.hiding
 
 
 def check_security(security: int) -> None:
     """Raises `ProofError` (MX1703) if the security level is unsupported."""
-    if security not in SECURITIES:
-        offered = " or ".join(map(str, SECURITIES))
+    if security not in SECURITY_LEVELS:
+        offered = " or ".join(map(str, SECURITY_LEVELS))
         raise ProofError(
             f"{security!r} bits of security are not offered",
             code="MX1703",

@@ -21,21 +21,21 @@ from maxwell.files import write_file
 from maxwell.proofs import backend, proof_file, semantics
 from maxwell.proofs.claims import commit_tensor
 from maxwell.proofs.hidden import (
-    Hidden,
+    HidingCommitment,
+    can_extend_lineage,
     check_lineage,
     decode_lineage,
     encode_lineage,
     first_header,
-    has_room,
 )
 from maxwell.proofs.importer import Network, load_onnx
 from maxwell.proofs.input_opening import InputOpening
 from maxwell.proofs.model import BATCH_MAX, VALUE_MAX, VALUE_MIN
 from maxwell.proofs.openings import (
     TOTAL_DEFAULT,
-    kept_for_refreshes,
     opened_before,
     proofs_left,
+    refresh_reserve,
 )
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security, hides, profile_of
 from maxwell.proofs.store import ModelStore
@@ -73,9 +73,9 @@ class Model:
         security: int = SECURITY_DEFAULT,
     ) -> None:
         check_security(security)
-        self._become(network, Hidden.new(openings) if hiding else None, security)
+        self._initialize(network, HidingCommitment.new(openings) if hiding else None, security)
 
-    def _become(self, network: Network, hidden: Hidden | None, security: int) -> None:
+    def _initialize(self, network: Network, hidden: HidingCommitment | None, security: int) -> None:
         self.network = network
         self.security = security
         self._hidden = hidden
@@ -117,12 +117,14 @@ class Model:
         Raises:
             ProofError: MX1707 if the model is not found; MX1715 if it does not match its digest.
         """
-        where = ModelStore() if store is None else store
+        model_store = ModelStore() if store is None else store
         model = cls.__new__(cls)
-        hides = where.about(digest).hiding
-        hidden, header = Hidden.load(where.folder / digest) if hides else (None, b"")
-        model._become(where.load(digest), hidden, where.security(digest))
-        model._store = where
+        hides = model_store.about(digest).hiding
+        hidden, header = (
+            HidingCommitment.load(model_store.folder / digest) if hides else (None, b"")
+        )
+        model._initialize(model_store.load(digest), hidden, model_store.security(digest))
+        model._store = model_store
         if model.digest != digest or (hides and model.header != header):
             raise ProofError(
                 f"model {digest[:16]}… of the store has other weights than its digest says",
@@ -171,12 +173,12 @@ class Model:
                 another store or was refreshed before being saved. Its openings must be counted in
                 one place, starting from the first commitment.
         """
-        where = ModelStore() if store is None else store
+        model_store = ModelStore() if store is None else store
         with self._lock:
             if self._hidden is not None:
                 if (
                     self._store is not None
-                    and self._store.folder.resolve() != where.folder.resolve()
+                    and self._store.folder.resolve() != model_store.folder.resolve()
                 ):
                     raise ProofError(
                         f"the model is in {self._store.folder}, and a second count of its openings "
@@ -190,12 +192,12 @@ class Model:
                         code="MX1715",
                         hint="save a hiding model first",
                     )
-            folder = where.add(
+            folder = model_store.add(
                 self.network, self.header, self.digest, hiding=self.hiding, hidden=self._hidden
             )
             if self._hidden is not None and self._store is None:
-                self._hidden, _ = Hidden.load(folder)
-                self._store = where
+                self._hidden, _ = HidingCommitment.load(folder)
+                self._store = model_store
             return folder
 
     def refresh(self, *, keep_last: bool = False) -> None:
@@ -220,7 +222,7 @@ class Model:
         old = self._hidden
         if old is None:
             raise ProofError("a model that hides nothing needs no refresh")
-        if not has_room(old.lineage, self.header):
+        if not can_extend_lineage(old.lineage, self.header):
             raise ProofError(
                 f"the weights were committed to {len(old.lineage) + 1:,} times, with "
                 f"{len(encode_lineage(old.lineage)):,} bytes of proof of it, and no verifier "
@@ -229,11 +231,11 @@ class Model:
                 hint="register the model again with --zk; --openings N makes refreshes rarer",
             )
         total = old.openings.total
-        new = Hidden.new(total)
+        new = HidingCommitment.new(total)
         registered = backend.register(
             self.network.proof_model, seed=new.seed, openings=total, security=self.security
         )
-        old.openings.spend(reserve=kept_for_refreshes(total) - 1 if keep_last else 0)
+        old.openings.spend(reserve=refresh_reserve(total) - 1 if keep_last else 0)
         new.openings.spend(reserve=0)
         link = backend.link(self._registered, registered)
         new = replace(new, lineage=(*old.lineage, (self.header, link)))
@@ -290,21 +292,23 @@ class Model:
             if self._hidden is not None:
                 # Record the opening before revealing anything, even though proving may still fail.
                 openings = self._hidden.openings
-                openings.spend(reserve=kept_for_refreshes(openings.total))
+                openings.spend(reserve=refresh_reserve(openings.total))
                 lineage = self._hidden.lineage
             registered = self._registered
         if hide_input:
-            made = backend.prove_hidden_input(registered, ints, context)
+            result = backend.prove_hidden_input(registered, ints, context)
             return Proof(
                 header=registered.header,
                 input=b"",
-                output=made.output,
+                output=result.output,
                 batch=len(ints),
                 context=context,
-                proof=made.proof,
+                proof=result.proof,
                 lineage=encode_lineage(lineage),
-                input_commitment=made.commitment,
-                opening=InputOpening(commitment=made.commitment, batch=len(ints), seed=made.seed),
+                input_commitment=result.commitment,
+                opening=InputOpening(
+                    commitment=result.commitment, batch=len(ints), seed=result.seed
+                ),
                 network=self.network,
             )
         y, data = backend.prove(registered, ints, model.output_shape, context)
@@ -609,9 +613,9 @@ class Proof:
         if proof.hides_input and not proof.hiding:
             why = "a hidden input of a model that hides nothing"
             raise proof_file.malformed(Path(path), why)
-        where = ModelStore() if store is None else store
-        if proof.digest in where.digests():
-            return replace(proof, network=where.load(proof.digest))
+        model_store = ModelStore() if store is None else store
+        if proof.digest in model_store.digests():
+            return replace(proof, network=model_store.load(proof.digest))
         return proof
 
     def _repr_html_(self) -> str:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
 from maxwell.files import read_file
-from maxwell.proofs.extras import optional
+from maxwell.proofs.extras import import_optional
 from maxwell.proofs.input_opening import COMMITMENT_BYTES
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ _COMMON: Final = {
     "proof": bytes,
     "lineage": bytes,
 }
-_KINDS: Final[Mapping[str, Mapping[str, type]]] = {
+_FIELD_TYPES: Final[Mapping[str, Mapping[str, type]]] = {
     FORMAT: _COMMON | {"input": bytes},
     HIDDEN_INPUT_FORMAT: _COMMON | {"input_commitment": bytes},
 }
@@ -42,10 +42,10 @@ _KINDS: Final[Mapping[str, Mapping[str, type]]] = {
 def encode(values: Mapping[str, object]) -> bytes:
     """Encodes the serialisable fields of a `Proof`, omitting empty optional fields."""
     file_format = HIDDEN_INPUT_FORMAT if values["input_commitment"] else FORMAT
-    kept = {name: values[name] for name in _KINDS[file_format]}
-    if not kept["lineage"]:
-        del kept["lineage"]
-    return _dumps(kept, file_format)
+    fields = {name: values[name] for name in _FIELD_TYPES[file_format]}
+    if not fields["lineage"]:
+        del fields["lineage"]
+    return _dumps(fields, file_format)
 
 
 def read(path: Path) -> dict[str, object]:
@@ -56,7 +56,7 @@ def read(path: Path) -> dict[str, object]:
     """
     data = _read_bytes(path)
     try:
-        decoded: object = optional("cbor2").loads(data)
+        decoded: object = import_optional("cbor2").loads(data)
     except ProofError:
         raise
     # The decoder raises many exception types; report all as invalid input, not internal errors.
@@ -66,7 +66,7 @@ def read(path: Path) -> dict[str, object]:
         raise malformed(path, "not a map")
     values = cast("dict[str, object]", decoded)
     file_format = values.pop("format", None)
-    known = _KINDS.get(file_format) if isinstance(file_format, str) else None
+    known = _FIELD_TYPES.get(file_format) if isinstance(file_format, str) else None
     if not isinstance(file_format, str) or known is None:
         raise malformed(path, f"not of format {FORMAT} or {HIDDEN_INPUT_FORMAT}")
     kinds = {n: kind for n, kind in known.items() if n != "lineage" or "lineage" in values}
@@ -105,13 +105,13 @@ def _read_bytes(path: Path) -> bytes:
 
 
 def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
-    data = optional("cbor2").dumps({**values, "format": file_format}, canonical=True)
+    data = import_optional("cbor2").dumps({**values, "format": file_format}, canonical=True)
     assert isinstance(data, bytes)
     return data
 
 
-def malformed(path: Path, why: str) -> ProofError:
+def malformed(path: Path, reason: str) -> ProofError:
     """Builds the error for a malformed proof file."""
     return ProofError(
-        f"{path} is no proof: {why}", code="MX1706", hint="it may be damaged or made to mislead"
+        f"{path} is no proof: {reason}", code="MX1706", hint="it may be damaged or made to mislead"
     )

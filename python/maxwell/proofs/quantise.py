@@ -119,7 +119,7 @@ def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, 
 
 
 @dataclass(frozen=True, slots=True)
-class Snap:
+class FakeQuantise:
     """Rounds to a grid and saturates: QuantizeLinear, then DequantizeLinear."""
 
     grid: Grid
@@ -134,13 +134,13 @@ class Clamp:
 
 
 @dataclass(frozen=True, slots=True)
-class Curve:
+class SmoothActivation:
     """A smooth activation function, identified by its name in `CURVES`."""
 
     name: str
 
 
-Fn: TypeAlias = Snap | Clamp | Curve
+ElementwiseFn: TypeAlias = FakeQuantise | Clamp | SmoothActivation
 
 _erf = np.frompyfunc(math.erf, 1, 1)
 
@@ -164,43 +164,45 @@ def gelu_tanh(x: Floats) -> Floats:
 CURVES: Final = {"Sigmoid": sigmoid, "Tanh": np.tanh, "Gelu": gelu, "Gelu(tanh)": gelu_tanh}
 
 
-def apply(fn: Fn, real: Floats) -> Floats:
+def apply(fn: ElementwiseFn, real: Floats) -> Floats:
     """Applies one function to real values."""
-    if isinstance(fn, Snap):
+    if isinstance(fn, FakeQuantise):
         return fn.grid.to_ints(real).astype(np.float64) * fn.grid.scale
     if isinstance(fn, Clamp):
         return np.clip(real, fn.lo, fn.hi)
     return CURVES[fn.name](real)
 
 
-def apply_all(fns: Sequence[Fn], real: Floats) -> Floats:
+def apply_all(fns: Sequence[ElementwiseFn], real: Floats) -> Floats:
     """Applies functions one after the other."""
     for fn in fns:
         real = apply(fn, real)
     return real
 
 
-def table_values(fns: Sequence[Fn], step: float, q: NDArray[np.int64]) -> NDArray[np.int16]:
-    """Evaluates a function chain at `q · step`. The last function must be a `Snap`.
+def table_values(
+    fns: Sequence[ElementwiseFn], step: float, q: NDArray[np.int64]
+) -> NDArray[np.int16]:
+    """Evaluates a function chain at `q · step`. The last function must be a `FakeQuantise`.
 
-    If the chain starts with a `Snap` whose scale equals `step`, optionally after clamps, its inputs
-    already lie on the grid and that rounding has no effect.
+    If the chain starts with a `FakeQuantise` whose scale equals `step`, optionally after clamps,
+    its inputs already lie on the grid and that rounding has no effect.
     """
     last = fns[-1]
-    assert isinstance(last, Snap), "BUG: a chain without a grid at its end"
+    assert isinstance(last, FakeQuantise), "BUG: a chain without a grid at its end"
     real = apply_all(fns[:-1], q.astype(np.float64) * step)
     return last.grid.to_ints(real)
 
 
-def own_step(fns: Sequence[Fn]) -> float | None:
-    """Returns the scale of the chain's first `Snap`, or None if a `Curve` precedes it.
+def leading_scale(fns: Sequence[ElementwiseFn]) -> float | None:
+    """Returns the scale of the chain's first `FakeQuantise`; None after a `SmoothActivation`.
 
     Clamping commutes with rounding to a grid, so leading clamps are ignored.
     """
     for fn in fns:
-        if isinstance(fn, Snap):
+        if isinstance(fn, FakeQuantise):
             return fn.grid.scale
-        if isinstance(fn, Curve):
+        if isinstance(fn, SmoothActivation):
             return None
     return None
 

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 EXACT_BITS: Final = 16
 """Minimum multiplier precision for models that supply their own scales."""
 
-STEPS_MAX: Final = 1 << 12
+THRESHOLDS_MAX: Final = 1 << 12
 """Maximum thresholds to match individually. Wider (int16) outputs use the nearest multiplier."""
 
-_NEAR: Final = 8
+_SEARCH_RADIUS: Final = 8
 """Maximum threshold shift from float32 rounding, on top of a relative error of 2^-22."""
 
 
@@ -44,16 +44,16 @@ class Fit:
 
     multipliers: tuple[int, ...]
     shift: int
-    broken: int
+    mismatches: int
     """Number of rounding thresholds, over all channels, that differ from ONNX; 0 is bit-exact."""
 
 
-def onnx_rounds(acc: NDArray[np.int64], ratio: np.float32) -> NDArray[np.float32]:
+def onnx_round(acc: NDArray[np.int64], ratio: np.float32) -> NDArray[np.float32]:
     """Scales and rounds accumulators like ONNX, before the zero point and saturation."""
     return np.rint(acc.astype(np.float32) * ratio)
 
 
-def steps(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.int64]:
+def thresholds(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.int64]:
     """Returns T_k, the smallest acc that rounds to k, for k from `span[0] + 1` to `span[1]`.
 
     Thresholds outside the reachable range ±`bound` are approximate.
@@ -61,12 +61,12 @@ def steps(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.in
     k = np.arange(span[0] + 1, span[1] + 1, dtype=np.float64)
     with np.errstate(all="ignore"):
         guess = np.clip((k - 0.5) / np.float64(ratio), -2.0 * bound - 2, 2.0 * bound + 2)
-    near = _NEAR + (bound >> 22)
+    near = _SEARCH_RADIUS + (bound >> 22)
     low = np.floor(guess).astype(np.int64) - near
     high = low + 2 * near
     while bool((low + 1 < high).any()):
         middle = (low + high) >> 1
-        reached = onnx_rounds(middle, ratio) >= k
+        reached = onnx_round(middle, ratio) >= k
         low, high = np.where(reached, low, middle), np.where(reached, middle, high)
     return high
 
@@ -75,40 +75,40 @@ def _intervals(
     ratio: np.float32, span: tuple[int, int], bound: int, shift: int
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Returns the minimum and maximum multiplier that reproduces each threshold."""
-    at = steps(ratio, span, bound)
+    at = thresholds(ratio, span, bound)
     k = np.arange(span[0] + 1, span[1] + 1, dtype=np.int64)
     # (2k − 1) · 2^(s-1): below 2^53 for k within 2^12 and s up to 40.
     target = (2 * k - 1) << (shift - 1)
-    least = np.ones_like(k)
-    most = np.full_like(k, MULTIPLIER_MAX)
+    lower = np.ones_like(k)
+    upper = np.full_like(k, MULTIPLIER_MAX)
     above = (k > 0) & (at > 0) & (at <= bound)
-    least[above] = -(-target[above] // at[above])
+    lower[above] = -(-target[above] // at[above])
     before = np.minimum(at - 1, bound)
     below = (k > 0) & (before > 0)
-    most[below] = -(-target[below] // before[below]) - 1
+    upper[below] = -(-target[below] // before[below]) - 1
     under = np.minimum(1 - at, bound)  # |acc| just below the threshold, for k ≤ 0
     above = (k <= 0) & (under > 0) & (1 - at <= bound)
-    least[above] = np.maximum(1, -target[above] // under[above] + 1)
+    lower[above] = np.maximum(1, -target[above] // under[above] + 1)
     below = (k <= 0) & (at < 0) & (-at <= bound)
-    most[below] = -target[below] // -at[below]
-    return least, most
+    upper[below] = -target[below] // -at[below]
+    return lower, upper
 
 
 def _best(ratio: np.float32, span: tuple[int, int], bound: int, shift: int) -> tuple[int, int]:
     """Returns a channel's best multiplier and its number of mismatched thresholds."""
-    least, most = _intervals(ratio, span, bound, shift)
+    lower, upper = _intervals(ratio, span, bound, shift)
     nearest = max(1, round(float(ratio) * 2.0**shift))
-    low, high = int(least.max(initial=1)), int(most.min(initial=MULTIPLIER_MAX))
+    low, high = int(lower.max(initial=1)), int(upper.min(initial=MULTIPLIER_MAX))
     if low <= high:
         return min(max(nearest, low), high), 0
     # Maximum overlap occurs at an interval endpoint. Break ties by distance to the real ratio.
-    ends = np.unique(np.concatenate([least, most, [nearest]]))
+    ends = np.unique(np.concatenate([lower, upper, [nearest]]))
     ends = ends[(ends >= 1) & (ends <= MULTIPLIER_MAX)]
-    inside = np.searchsorted(np.sort(least), ends, side="right")
-    inside -= np.searchsorted(np.sort(most), ends, side="left")
+    inside = np.searchsorted(np.sort(lower), ends, side="right")
+    inside -= np.searchsorted(np.sort(upper), ends, side="left")
     most_inside = int(inside.max())
     ends = ends[inside == most_inside]
-    return int(ends[np.argmin(np.abs(ends - nearest))]), len(least) - most_inside
+    return int(ends[np.argmin(np.abs(ends - nearest))]), len(lower) - most_inside
 
 
 def fit(ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int]) -> Fit:
@@ -126,15 +126,15 @@ def fit(ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int]) -
         ProofError: MX1704, as for `quantise.multipliers`.
     """
     nearest, shift = multipliers(ratios, bounds, bits=EXACT_BITS)
-    if span[1] - span[0] > STEPS_MAX:
+    if span[1] - span[0] > THRESHOLDS_MAX:
         nearest, shift = multipliers(ratios, bounds, bits=24)
         return Fit(nearest, shift, span[1] - span[0])
     best: Fit | None = None
     for shift in (s for s in SHIFTS if s >= shift):
         chosen = _with_shift(ratios, bounds, span, shift)
-        if chosen is not None and (best is None or chosen.broken < best.broken):
+        if chosen is not None and (best is None or chosen.mismatches < best.mismatches):
             best = chosen
-        if chosen is None or chosen.broken == 0:
+        if chosen is None or chosen.mismatches == 0:
             break
     if best is None:
         raise ProofError("no multiplier and shift fit", code="MX1704")
@@ -146,7 +146,7 @@ def _with_shift(
 ) -> Fit | None:
     """Returns the best multipliers for a shift, or None if any is out of range."""
     chosen: list[int] = []
-    broken = 0
+    mismatches = 0
     for ratio, bound in zip(ratios, bounds, strict=True):
         if bound == 0:
             chosen.append(1)
@@ -157,5 +157,5 @@ def _with_shift(
         if bound * value + (1 << (shift - 1)) >= 1 << 62:
             return None
         chosen.append(value)
-        broken += wrong
-    return Fit(tuple(chosen), shift, broken)
+        mismatches += wrong
+    return Fit(tuple(chosen), shift, mismatches)

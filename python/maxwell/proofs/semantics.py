@@ -67,7 +67,8 @@ def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
         raise ProofError(f"input of {x.dtype}: integers are proved", code="MX1705")
     if x.ndim != 1 + len(model.input_shape) or x.shape[1:] != model.input_shape:
         raise ProofError(
-            f"input of shape {x.shape}: the model takes (batch, {_shown(model.input_shape)})",
+            f"input of shape {x.shape}: the model takes (batch, "
+            f"{_format_shape(model.input_shape)})",
             code="MX1705",
         )
     if not 1 <= len(x) <= BATCH_MAX:
@@ -81,7 +82,7 @@ def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
     return x.astype(np.int16)
 
 
-def _shown(shape: Sequence[int]) -> str:
+def _format_shape(shape: Sequence[int]) -> str:
     return ", ".join(map(str, shape))
 
 

@@ -28,7 +28,7 @@ from maxwell.proofs.quantise import Grid
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.proofs.hidden import Hidden
+    from maxwell.proofs.hidden import HidingCommitment
 
 DATA_VARIABLE: Final = "MAXWELL_DATA_DIR"
 PREFIX_MIN: Final = 8
@@ -38,7 +38,7 @@ _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 FORMAT: Final = "maxwell-stored-model/1"
 
 
-class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ModelMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Metadata of a stored model."""
 
     format: str
@@ -76,7 +76,7 @@ class ModelStore:
         digest: str,
         *,
         hiding: bool,
-        hidden: Hidden | None = None,
+        hidden: HidingCommitment | None = None,
     ) -> Path:
         """Saves a model, unless its digest is already in the store.
 
@@ -95,7 +95,7 @@ class ModelStore:
         if target.is_dir():
             return target
         model = network.proof_model
-        about = About(
+        about = ModelMetadata(
             format=FORMAT,
             name=network.name,
             operations=network.operations,
@@ -115,14 +115,14 @@ class ModelStore:
         }
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
-            with tempfile.TemporaryDirectory(dir=self.folder, prefix=".new-") as made:
-                whole = Path(made) / "model"
-                whole.mkdir(mode=0o700 if hiding else 0o777)
+            with tempfile.TemporaryDirectory(dir=self.folder, prefix=".new-") as temp_dir:
+                staging = Path(temp_dir) / "model"
+                staging.mkdir(mode=0o700 if hiding else 0o777)
                 for name, data in files.items():
-                    (whole / name).write_bytes(data)
+                    (staging / name).write_bytes(data)
                 if hidden is not None:
-                    hidden.save(whole, header)
-                whole.rename(target)
+                    hidden.save(staging, header)
+                staging.rename(target)
         except OSError as error:
             if target.is_dir():  # Another process saved it first.
                 return target
@@ -146,17 +146,19 @@ class ModelStore:
             ProofError: MX1707 unless exactly one model matches.
         """
         known = self.digests()
-        word = _composed(word.strip())
+        word = _normalize_name(word.strip())
         lowered = word.lower()
         if lowered in known:
             return lowered
-        fits = [d for d in known if len(lowered) >= PREFIX_MIN and d.startswith(lowered)]
-        if not fits:
+        matches = [d for d in known if len(lowered) >= PREFIX_MIN and d.startswith(lowered)]
+        if not matches:
             names = {d: self.about(d).name for d in known}
             # A full digest pins a model, so never match it against untrusted model names.
             if not _DIGEST.fullmatch(lowered):
-                fits = [digest for digest, name in names.items() if _composed(name) == word]
-            if not fits:
+                matches = [
+                    digest for digest, name in names.items() if _normalize_name(name) == word
+                ]
+            if not matches:
                 raise ProofError(
                     f"no model {word!r} in {self.folder}",
                     code="MX1707",
@@ -164,13 +166,13 @@ class ModelStore:
                     if names
                     else "`maxwell model register m.onnx` adds one",
                 )
-        if len(fits) > 1:
+        if len(matches) > 1:
             raise ProofError(
-                f"{len(fits)} models fit {word!r}",
+                f"{len(matches)} models fit {word!r}",
                 code="MX1707",
-                hint="give more of the digest: " + ", ".join(digest[:16] for digest in fits[:8]),
+                hint="give more of the digest: " + ", ".join(digest[:16] for digest in matches[:8]),
             )
-        return fits[0]
+        return matches[0]
 
     def find_source(
         self, source_sha256: str, *, hiding: bool = False, security: int = 0
@@ -182,10 +184,10 @@ class ModelStore:
             hiding: Match only models that hide their weights.
             security: Minimum security level in bits.
         """
-        abouts = {digest: self.about(digest) for digest in self.digests()}
+        metadata = {digest: self.about(digest) for digest in self.digests()}
         found = [
             ((self.folder / digest).stat().st_mtime_ns, digest)
-            for digest, about in abouts.items()
+            for digest, about in metadata.items()
             if about.source_sha256 == source_sha256
             and (about.hiding or not hiding)
             and (not security or self.security(digest) >= security)
@@ -201,20 +203,20 @@ class ModelStore:
         try:
             return profile_of(self.header(digest)).security
         except ProofError as error:
-            raise self._damaged(digest, error.message) from error
+            raise self._corruption_error(digest, error.message) from error
 
-    def about(self, digest: str) -> About:
+    def about(self, digest: str) -> ModelMetadata:
         """Returns a model's metadata.
 
         Raises:
             ProofError: MX1707 if the model is not found; MX1715 if the file is corrupt.
         """
         try:
-            about = msgspec.json.decode(self._read(digest, "about.json"), type=About)
+            about = msgspec.json.decode(self._read(digest, "about.json"), type=ModelMetadata)
         except msgspec.MsgspecError as error:
-            raise self._damaged(digest, str(error)) from error
+            raise self._corruption_error(digest, str(error)) from error
         if about.format != FORMAT:
-            raise self._damaged(digest, f"format {about.format!r}")
+            raise self._corruption_error(digest, f"format {about.format!r}")
         return about
 
     def header(self, digest: str) -> bytes:
@@ -223,11 +225,11 @@ class ModelStore:
 
     def openings(self, digest: str) -> FileOpenings | None:
         """Returns a hiding model's opening counter, or None if no secret is stored for it."""
-        from maxwell.proofs.hidden import FOLDER, Hidden
+        from maxwell.proofs.hidden import COMMITMENTS_DIR, HidingCommitment
 
-        if not (self.folder / digest / FOLDER).is_dir():
+        if not (self.folder / digest / COMMITMENTS_DIR).is_dir():
             return None
-        hidden, _ = Hidden.load(self.folder / digest)
+        hidden, _ = HidingCommitment.load(self.folder / digest)
         assert isinstance(hidden.openings, FileOpenings)
         return hidden.openings
 
@@ -242,9 +244,9 @@ class ModelStore:
             text = self._read(digest, "model.json").decode()
             model = ProofModel.from_json(text, self._read(digest, "weights.bin"))
         except (UnicodeDecodeError, ProofError) as error:
-            raise self._damaged(digest, str(error)) from error
+            raise self._corruption_error(digest, str(error)) from error
         if not self.header(digest).endswith(model.architecture()):
-            raise self._damaged(digest, "the model is not the one of its header")
+            raise self._corruption_error(digest, "the model is not the one of its header")
         return Network(
             about.name,
             model,
@@ -263,16 +265,16 @@ class ModelStore:
         except FileNotFoundError as error:
             raise ProofError(f"no {path}", code="MX1707") from error
         except OSError as error:
-            raise self._damaged(digest, error.strerror or str(error)) from error
+            raise self._corruption_error(digest, error.strerror or str(error)) from error
 
-    def _damaged(self, digest: str, why: str) -> ProofError:
+    def _corruption_error(self, digest: str, reason: str) -> ProofError:
         return ProofError(
-            f"model {digest[:16]}… in {self.folder} is damaged: {why}",
+            f"model {digest[:16]}… in {self.folder} is damaged: {reason}",
             code="MX1715",
             hint="remove its folder and register the model again",
         )
 
 
-def _composed(name: str) -> str:
+def _normalize_name(name: str) -> str:
     """Normalises a name to NFC, since some file systems store decomposed Unicode."""
     return unicodedata.normalize("NFC", name)

@@ -9,30 +9,30 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Dates:
+class MonotonicWallClock:
     """A clock that returns Unix time in nanoseconds and never goes backwards.
 
     If the system clock is set back, this clock keeps advancing from its last value.
 
     Args:
         wall: the system clock.
-        steady: a monotonic clock.
+        monotonic: a monotonic clock.
     """
 
     def __init__(
         self,
         wall: Callable[[], int] = time.time_ns,
-        steady: Callable[[], int] = time.monotonic_ns,
+        monotonic: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._wall = wall
-        self._steady = steady
-        self._ahead_ns = wall() - steady()
+        self._monotonic = monotonic
+        self._offset_ns = wall() - monotonic()
 
-    def follow(self, t_ns: int) -> None:
+    def advance_to(self, t_ns: int) -> None:
         """Advances the clock to at least `t_ns`."""
-        self._ahead_ns = max(self._ahead_ns, t_ns - self._steady())
+        self._offset_ns = max(self._offset_ns, t_ns - self._monotonic())
 
     def now_ns(self) -> int:
-        steady_ns = self._steady()
-        self._ahead_ns = max(self._ahead_ns, self._wall() - steady_ns)
-        return steady_ns + self._ahead_ns
+        monotonic_ns = self._monotonic()
+        self._offset_ns = max(self._offset_ns, self._wall() - monotonic_ns)
+        return monotonic_ns + self._offset_ns

@@ -60,7 +60,7 @@ EVENTS: Final = frozenset(
 )
 """The names of all event types that a run writes."""
 
-BULKY_EVENTS: Final = frozenset(
+HIGH_VOLUME_EVENTS: Final = frozenset(
     {
         "sample",
         "output",
@@ -119,7 +119,7 @@ class EventLog:
 
     Args:
         path: the log file, which is overwritten if it exists.
-        file_bytes_max: the size limit. `BULKY_EVENTS` are dropped beyond 7/8 of it.
+        file_bytes_max: the size limit. `HIGH_VOLUME_EVENTS` are dropped beyond 7/8 of it.
         sink: replaces the file in tests.
 
     Raises:
@@ -168,7 +168,7 @@ class EventLog:
             self._lost_events += 1
             return
         line = event_line(event, t_ns, fields)
-        limit = self._bulky_bytes_max if event in BULKY_EVENTS else self._bytes_max
+        limit = self._bulky_bytes_max if event in HIGH_VOLUME_EVENTS else self._bytes_max
         if self._file_bytes + len(self._buffer) + len(line) > limit:
             self._lost_events += 1
             self._failure = self._failure or f"the file reached {self._bytes_max:,} bytes"
@@ -207,7 +207,7 @@ class EventLog:
         try:
             sink.close()
         except OSError as error:
-            self._failure = self._failure or _why(error)
+            self._failure = self._failure or _error_text(error)
 
     def statistics(self) -> LogStatistics:
         return LogStatistics(
@@ -227,12 +227,12 @@ class EventLog:
         """Stops logging, keeping the complete lines among the first `done` buffered bytes."""
         sink, self._sink = self._sink, None
         assert sink is not None
-        whole = self._buffer.rfind(b"\n", 0, done) + 1
-        kept = self._buffer.count(b"\n", 0, whole)
-        self._file_bytes += whole
+        complete = self._buffer.rfind(b"\n", 0, done) + 1
+        kept = self._buffer.count(b"\n", 0, complete)
+        self._file_bytes += complete
         self._written_events += kept
         self._lost_events += self._buffered_events - kept
-        self._failure = _why(error)
+        self._failure = _error_text(error)
         self._buffer.clear()
         self._buffered_events = 0
         # Devices cannot be truncated; `read_events` tolerates a partial last line.
@@ -295,11 +295,11 @@ def read_events(path: Path) -> Iterator[Event]:
             number = 0
             while line := file.readline(LINE_BYTES_MAX):
                 number += 1
-                whole = line.endswith(b"\n")
+                complete = line.endswith(b"\n")
                 event = parse_event(line)
                 if event is not None:
                     yield event
-                elif whole or len(line) == LINE_BYTES_MAX:
+                elif complete or len(line) == LINE_BYTES_MAX:
                     raise ConfigError(
                         f"not an event: {path}, line {number}",
                         hint="the file was changed after the run; delete the line or run again",
@@ -346,6 +346,6 @@ def _create(path: Path) -> Sink:
         ) from error
 
 
-def _why(error: OSError) -> str:
+def _error_text(error: OSError) -> str:
     """Returns the operating system's message for an error."""
     return os.strerror(error.errno) if error.errno is not None else str(error)

@@ -31,7 +31,7 @@ PRICES_FILE: Final = "prices.svg"
 PROCESSES_FILE: Final = "processes.csv"
 RECEIPTS_FILE: Final = "receipts.cbor"
 SUMMARY_FILE: Final = "summary.cbor"
-OUTPUT_FOLDER: Final = "output"
+OUTPUT_DIR: Final = "output"
 
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
@@ -39,16 +39,16 @@ RUN_NUMBER_MAX: Final = 99_999
 _log = logging.getLogger(__name__)
 
 UNSAFE: Final = re.compile(r"[^A-Za-z0-9._+-]")
-SHEET_COLUMNS: Final = (
+CSV_COLUMNS: Final = (
     "name", "outcome", "exit_code", "reason", "lived_ms", "energy_uj", "paid_credits",
     "earned_credits", "returned_credits", "results",
 )  # fmt: skip
 """The leading columns of `processes.csv`. The rest follow in report order."""
-SHEET_BEGIN: Final = b"\xef\xbb\xbf" + ",".join(SHEET_COLUMNS).encode()
+CSV_PREFIX: Final = b"\xef\xbb\xbf" + ",".join(CSV_COLUMNS).encode()
 """The first bytes of `processes.csv`. The BOM makes spreadsheets read it as UTF-8."""
 
 
-class RunFolder:
+class RunDirectory:
     """The output directory of one run.
 
     Args:
@@ -58,7 +58,7 @@ class RunFolder:
 
     def __init__(self, path: Path, *, made: bool = False) -> None:
         self.path = path
-        self._made = made
+        self._created = made
         self._cleared = False
         self._lock: int | None = None
 
@@ -89,7 +89,7 @@ class RunFolder:
     @property
     def output(self) -> Path:
         """The directory for captured guest output."""
-        return self.path / OUTPUT_FOLDER
+        return self.path / OUTPUT_DIR
 
     def output_file(self, process: str, stream: str) -> Path:
         """Returns the path for a process's output stream. No name can escape the directory."""
@@ -129,10 +129,10 @@ class RunFolder:
                 (MX1018), or cannot be created or written.
         """
         try:
-            self._made = self._made or not self.path.exists()
+            self._created = self._created or not self.path.exists()
             self.path.mkdir(parents=True, exist_ok=True)
-            self._hold()
-            self._earlier_files()
+            self._acquire_lock()
+            self._previous_run_files()
         except OSError as error:
             self.release()
             raise _cannot_write(self.path, error) from error
@@ -148,7 +148,7 @@ class RunFolder:
             ConfigError: see `claim`; nothing was deleted.
         """
         try:
-            for file in self._earlier_files():
+            for file in self._previous_run_files():
                 file.unlink(missing_ok=True)
             self.output.mkdir(exist_ok=True)
             self.events.touch()
@@ -156,7 +156,7 @@ class RunFolder:
             raise _cannot_write(self.path, error) from error
         self._cleared = True
 
-    def _earlier_files(self) -> list[Path]:
+    def _previous_run_files(self) -> list[Path]:
         """Lists the directory's files, checking that all belong to one run and are deletable."""
         from maxwell.records.own import run_files
 
@@ -174,7 +174,7 @@ class RunFolder:
                 self.output.rmdir()
                 for file in (self.events, self.receipts, self.summary):
                     file.unlink(missing_ok=True)
-            if self._made:
+            if self._created:
                 self.path.rmdir()
 
     def release(self) -> None:
@@ -186,7 +186,7 @@ class RunFolder:
     def __del__(self) -> None:
         self.release()
 
-    def _hold(self) -> None:
+    def _acquire_lock(self) -> None:
         """Locks the directory with `flock`, which leaves no lock file and is released on exit.
 
         Continues without a lock if the file system lacks support, as some network file systems do.
@@ -246,7 +246,7 @@ def file_name(process: str) -> str:
     return safe
 
 
-def next_run_folder(parent: Path, name: str) -> RunFolder:
+def next_run_directory(parent: Path, name: str) -> RunDirectory:
     """Creates the first unused directory `parent/name-N`, replacing unsafe characters with `-`.
 
     Concurrent runs get distinct directories because `mkdir` is atomic.
@@ -266,13 +266,13 @@ def next_run_folder(parent: Path, name: str) -> RunFolder:
                 path.mkdir()
             except FileExistsError:
                 continue
-            return RunFolder(path, made=True)
+            return RunDirectory(path, made=True)
     except OSError as error:
         raise _cannot_write(parent, error) from error
     raise ConfigError(f"no unused run folder: {parent / stem}-1 to -{RUN_NUMBER_MAX} exist")
 
 
-def latest_run_folder(parent: Path) -> RunFolder:
+def latest_run_directory(parent: Path) -> RunDirectory:
     """Returns the directory of the most recent run under `parent`, finished or not.
 
     Raises:
@@ -288,4 +288,4 @@ def latest_run_folder(parent: Path) -> RunFolder:
             f"no run: {parent} holds no folder with a {REPORT_FILE}",
             hint="name the run's folder with `--run DIR`",
         )
-    return RunFolder(max(runs)[1])
+    return RunDirectory(max(runs)[1])

@@ -13,22 +13,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from concurrent.futures import Executor, Future
 
-    from maxwell.records.segments import Piece, SegmentFiles
+    from maxwell.records.segments import LogChunk, SegmentFiles
 
 SYNC_BYTES: Final = 4 << 20
 """Number of unsynced bytes that triggers an fsync."""
-SYNC_PIECES: Final = 30
+SYNC_CHUNKS: Final = 30
 """Number of unsynced chunks that triggers an fsync; about 30 s of records on a busy node."""
 
 
-class PieceTable(Protocol):
+class ChunkTable(Protocol):
     """The state database table that stores pending chunks."""
 
-    def load(self) -> dict[int, Piece]:
+    def load(self) -> dict[int, LogChunk]:
         """Returns all persisted chunks by key."""
         ...
 
-    def __setitem__(self, key: int, value: Piece, /) -> None: ...
+    def __setitem__(self, key: int, value: LogChunk, /) -> None: ...
 
     def __delitem__(self, key: int, /) -> None: ...
 
@@ -45,7 +45,7 @@ class Outbox:
 
     def __init__(
         self,
-        table: PieceTable,
+        table: ChunkTable,
         files: SegmentFiles,
         warn: Callable[[str], None],
         *,
@@ -55,8 +55,8 @@ class Outbox:
         self._files = files
         self._warn = warn
         self._executor = executor or ThreadPoolExecutor(1, "maxwell-records")
-        self._pieces = table.load()
-        self._next = max(self._pieces, default=0) + 1
+        self._chunks = table.load()
+        self._next = max(self._chunks, default=0) + 1
         self._committed = self._last_signed()
         """Key of the last signed chunk committed to the database."""
         self._written = 0
@@ -70,49 +70,49 @@ class Outbox:
         """Whether the segment was deleted externally, so pending chunks cannot be appended."""
 
     @property
-    def pieces(self) -> dict[int, Piece]:
+    def chunks(self) -> dict[int, LogChunk]:
         """The chunks not yet synced to the segment files, in order."""
-        return self._pieces
+        return self._chunks
 
     @property
     def backlog_bytes(self) -> int:
         """Size of the chunks not yet written to the segment files."""
-        return sum(piece.size for key, piece in self._pieces.items() if key > self._written)
+        return sum(chunk.size for key, chunk in self._chunks.items() if key > self._written)
 
-    def put(self, piece: Piece) -> int:
+    def put(self, piece: LogChunk) -> int:
         """Adds a chunk and returns its key. The chunk may be modified until it is signed."""
         key = self._next
         self._next += 1
-        self._pieces[key] = self._table[key] = piece
+        self._chunks[key] = self._table[key] = piece
         return key
 
-    def changed(self, key: int) -> None:
+    def mark_changed(self, key: int) -> None:
         """Saves a modified chunk to the database."""
-        self._table[key] = self._pieces[key]
+        self._table[key] = self._chunks[key]
 
     def drop(self, key: int) -> None:
-        del self._pieces[key], self._table[key]
+        del self._chunks[key], self._table[key]
 
     def unwritten(self) -> list[int]:
         """Returns the keys of signed chunks not yet written to the segment files."""
-        pieces = self._pieces.items()
-        return [key for key, piece in pieces if key > self._written and piece.is_signed]
+        chunks = self._chunks.items()
+        return [key for key, chunk in chunks if key > self._written and chunk.is_signed]
 
-    def committed(self) -> None:
+    def on_commit(self) -> None:
         """Writes newly committed chunks to the files. Call after every database commit."""
         self._committed = self._last_signed()
-        self.work()
+        self.flush()
 
-    def work(self) -> None:
+    def flush(self) -> None:
         """Writes committed chunks, deletes synced ones from the database and schedules fsync."""
-        self._take_sync()
-        for key, piece in list(self._pieces.items()):
+        self._poll_sync()
+        for key, chunk in list(self._chunks.items()):
             if key <= self._written:
                 continue
             if key > self._committed:
                 break
             try:
-                self._files.write(piece)
+                self._files.write(chunk)
             except OSError as error:
                 self.is_removed = isinstance(error, FileNotFoundError)
                 self._fail(error)
@@ -121,19 +121,19 @@ class Outbox:
         if self.failure is not None:
             self.failure = None
             self._warn("the node's records are written again; nothing of them is lost")
-        waiting = [key for key in self._pieces if self._syncing < key <= self._written]
-        size = sum(self._pieces[key].size for key in waiting)
-        if self._sync is None and (len(waiting) >= SYNC_PIECES or size >= SYNC_BYTES):
+        waiting = [key for key in self._chunks if self._syncing < key <= self._written]
+        size = sum(self._chunks[key].size for key in waiting)
+        if self._sync is None and (len(waiting) >= SYNC_CHUNKS or size >= SYNC_BYTES):
             self._begin_sync()
 
     def _last_signed(self) -> int:
-        return max((key for key, piece in self._pieces.items() if piece.is_signed), default=0)
+        return max((key for key, chunk in self._chunks.items() if chunk.is_signed), default=0)
 
     def _begin_sync(self) -> None:
         self._syncing = self._written
         self._sync = self._executor.submit(self._files.sync, self._files.take_open())
 
-    def _take_sync(self) -> None:
+    def _poll_sync(self) -> None:
         if self._sync is None or not self._sync.done():
             return
         error, self._sync = self._sync.exception(), None
@@ -144,14 +144,14 @@ class Outbox:
                 raise error
             self._fail(error)
             return
-        for key in [key for key in self._pieces if key <= self._syncing]:
+        for key in [key for key in self._chunks if key <= self._syncing]:
             self.drop(key)
 
     def _fail(self, error: OSError) -> None:
-        why = error.strerror or str(error)
-        if self.failure == why:
+        reason = error.strerror or str(error)
+        if self.failure == reason:
             return
-        self.failure = why
+        self.failure = reason
         if not self.is_removed:
-            what = f"the node's records cannot be written: {self._files.folder}: {why}"
+            what = f"the node's records cannot be written: {self._files.directory}: {reason}"
             self._warn(f"{what}; they wait in its database")

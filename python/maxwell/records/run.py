@@ -139,7 +139,7 @@ OPTIONAL_FIELDS: Final = (
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 
-DEATH_FIGURES: Final = (
+EXIT_EVENT_FIELDS: Final = (
     "outcome",
     "reason",
     "exit_code",
@@ -176,10 +176,10 @@ DEATH_FIGURES: Final = (
 """The `ProcessRecord` fields included in a `died` event, in order."""
 
 
-def death_fields(process: ProcessRecord) -> dict[str, object]:
+def exit_event_fields(process: ProcessRecord) -> dict[str, object]:
     """Returns the fields of a process's `died` event."""
-    figures: dict[str, object] = {name: getattr(process, name) for name in DEATH_FIGURES}
-    return {"process": process.name, **figures}
+    fields: dict[str, object] = {name: getattr(process, name) for name in EXIT_EVENT_FIELDS}
+    return {"process": process.name, **fields}
 
 
 class CellRecord(msgspec.Struct, frozen=True, kw_only=True):

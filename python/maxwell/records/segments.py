@@ -21,27 +21,27 @@ from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
 if TYPE_CHECKING:
     from pathlib import Path
 
-RECORDS_FOLDER: Final = "records"
+RECORDS_DIR: Final = "records"
 SEAL_FILE: Final = "seal.cbor"
 DIGITS: Final = 6
 """Minimum number of digits in a segment's directory name."""
-FILE_BYTES_LEAST: Final = 4 << 10
+FILE_BYTES_MIN: Final = 4 << 10
 """Minimum disk usage counted per file."""
-CALENDAR_NS: Final = 10**17
+UNIX_TIME_MIN_NS: Final = 10**17
 """Timestamps above this are Unix times from a daemon; lower ones are relative to a run's start."""
-_GONE: Final = ".gone"
+_DELETED_SUFFIX: Final = ".gone"
 _NS: Final = 1_000_000_000
 DAY_NS: Final = 86_400 * _NS
 
 
-class Keep(msgspec.Struct, frozen=True, kw_only=True):
+class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """A retention policy. Data is deleted when either the size or the age limit is exceeded."""
 
     total_bytes: int = 1 << 30
     age_ns: int = 90 * DAY_NS
 
 
-class Piece(msgspec.Struct, kw_only=True):
+class LogChunk(msgspec.Struct, kw_only=True):
     """A chunk appended to an audit log segment: events and the statement that signs them.
 
     It is committed to the state database first, and stays there until the files are synced.
@@ -75,62 +75,64 @@ class SegmentFiles:
     """Writes audit log chunks at their offsets in the segment files.
 
     Args:
-        folder: the records directory, created on the first write.
+        directory: the records directory, created on the first write.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.folder: Final = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory: Final = directory
         self._open: dict[Path, int] = {}
 
-    def write(self, piece: Piece) -> None:
+    def write(self, piece: LogChunk) -> None:
         """Writes a chunk. Idempotent.
 
         Raises:
             FileNotFoundError: the segment's earlier data was deleted.
             OSError: the write failed and may be partial.
         """
-        there = self.folder / segment_name(piece.segment)
-        if piece.receipts_at and not there.is_dir():
-            raise FileNotFoundError(errno.ENOENT, "they were removed", str(there))
-        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        there.mkdir(mode=0o700, exist_ok=True)
-        for folder in (there, self.folder):
+        segment_dir = self.directory / segment_name(piece.segment)
+        if piece.receipts_at and not segment_dir.is_dir():
+            raise FileNotFoundError(errno.ENOENT, "they were removed", str(segment_dir))
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        segment_dir.mkdir(mode=0o700, exist_ok=True)
+        for directory in (segment_dir, self.directory):
             # New directory entries are durable only after the directory is synced.
-            if folder not in self._open:
-                self._open[folder] = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+            if directory not in self._open:
+                self._open[directory] = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
         if piece.receipts_at == 0:
             # Discard data left by an earlier, incomplete attempt to start this segment.
-            self.cut(piece.segment, events_bytes=0, receipts_bytes=0)
+            self.truncate(piece.segment, events_bytes=0, receipts_bytes=0)
         if piece.lines:
-            self._put(there / EVENTS_FILE, "".join(piece.lines).encode(), piece.events_at)
+            self._write_at(
+                segment_dir / EVENTS_FILE, "".join(piece.lines).encode(), piece.events_at
+            )
         if piece.item:
-            self._put(there / RECEIPTS_FILE, piece.item, piece.receipts_at)
+            self._write_at(segment_dir / RECEIPTS_FILE, piece.item, piece.receipts_at)
         if piece.seal:
             # Rename atomically so that readers never see a partial seal.
-            draft = there / f"{SEAL_FILE}.new"
-            self._put(draft, piece.seal, 0)
-            draft.replace(there / SEAL_FILE)
+            temp_path = segment_dir / f"{SEAL_FILE}.new"
+            self._write_at(temp_path, piece.seal, 0)
+            temp_path.replace(segment_dir / SEAL_FILE)
 
-    def _put(self, path: Path, data: bytes, at: int) -> None:
+    def _write_at(self, path: Path, data: bytes, offset: int) -> None:
         descriptor = self._open.get(path)
         if descriptor is None:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             self._open[path] = descriptor
         done = 0
         while done < len(data):
-            done += os.pwrite(descriptor, data[done:], at + done)
+            done += os.pwrite(descriptor, data[done:], offset + done)
 
-    def cut(self, segment: int, *, events_bytes: int, receipts_bytes: int) -> None:
+    def truncate(self, segment: int, *, events_bytes: int, receipts_bytes: int) -> None:
         """Truncates a segment's files to the given sizes, to discard a partial write.
 
         Raises:
             OSError: truncation failed.
         """
-        there = self.folder / segment_name(segment)
+        segment_dir = self.directory / segment_name(segment)
         for name, size in ((EVENTS_FILE, events_bytes), (RECEIPTS_FILE, receipts_bytes)):
             with suppress(FileNotFoundError):
-                if (there / name).stat().st_size > size:
-                    os.truncate(there / name, size)
+                if (segment_dir / name).stat().st_size > size:
+                    os.truncate(segment_dir / name, size)
 
     def take_open(self) -> list[int]:
         """Returns the descriptors opened since the last call. The caller must `sync` them."""
@@ -160,10 +162,10 @@ def segment_name(number: int) -> str:
     return f"{number:0{DIGITS}}"
 
 
-def segments_in(folder: Path) -> list[int]:
+def list_segments(directory: Path) -> list[int]:
     """Returns the numbers of the segments of a node's records, in ascending order."""
     try:
-        names = os.listdir(folder)
+        names = os.listdir(directory)
     except OSError:
         return []
     return sorted(int(name) for name in names if name.isdecimal() and len(name) >= DIGITS)
@@ -173,38 +175,42 @@ def find_records(path: Path) -> Path | None:
     """Returns whichever of `path/records` and `path` contains segments, or None."""
     if (path / RECEIPTS_FILE).exists():
         return None
-    folders = (path / RECORDS_FOLDER, path)
-    return next((folder for folder in folders if segments_in(folder)), None)
+    folders = (path / RECORDS_DIR, path)
+    return next((directory for directory in folders if list_segments(directory)), None)
 
 
-def sweep(folder: Path, keep: Keep, *, current: int, now_ns: int | None = None) -> int:
+def prune_segments(
+    directory: Path, retention: RetentionPolicy, *, current: int, now_ns: int | None = None
+) -> int:
     """Deletes the oldest segments to enforce the retention policy; returns the number deleted.
 
     Args:
-        folder: the records directory.
-        keep: the retention policy.
+        directory: the records directory.
+        retention: the retention policy.
         current: the first segment still being written. It and later segments are never deleted.
         now_ns: the current Unix time.
     """
     now_ns = time.time_ns() if now_ns is None else now_ns
     with suppress(OSError):
-        for name in os.listdir(folder):
-            if name.endswith(_GONE):
-                shutil.rmtree(folder / name, ignore_errors=True)
-    found = [(number, *_measure(folder / segment_name(number))) for number in segments_in(folder)]
+        for name in os.listdir(directory):
+            if name.endswith(_DELETED_SUFFIX):
+                shutil.rmtree(directory / name, ignore_errors=True)
+    found = [
+        (number, *_measure(directory / segment_name(number))) for number in list_segments(directory)
+    ]
     total = sum(size for _, size, _ in found)
     removed = 0
     for number, size, written_ns in found:
-        is_old = now_ns - written_ns > keep.age_ns
-        if number >= current or not (is_old or total > keep.total_bytes):
+        is_old = now_ns - written_ns > retention.age_ns
+        if number >= current or not (is_old or total > retention.total_bytes):
             break
-        path = folder / segment_name(number)
+        path = directory / segment_name(number)
         try:
             # Rename first, because a partly deleted segment would fail verification.
-            path.rename(path.with_suffix(_GONE))
+            path.rename(path.with_suffix(_DELETED_SUFFIX))
         except OSError:
             break
-        shutil.rmtree(path.with_suffix(_GONE), ignore_errors=True)
+        shutil.rmtree(path.with_suffix(_DELETED_SUFFIX), ignore_errors=True)
         total -= size
         removed += 1
     return removed
@@ -216,6 +222,6 @@ def _measure(path: Path) -> tuple[int, int]:
     with suppress(OSError), os.scandir(path) as entries:
         for entry in entries:
             status = entry.stat(follow_symlinks=False)
-            size += max(FILE_BYTES_LEAST, status.st_size)
+            size += max(FILE_BYTES_MIN, status.st_size)
             written_ns = max(written_ns, status.st_mtime_ns)
     return size, written_ns

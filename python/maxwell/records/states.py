@@ -15,7 +15,7 @@ values correspond to slot states 1 to 5.
 Outcome = Literal["finished", "bankrupt", "trapped", "out_of_memory", "deadline", "killed", "lost"]
 """How a process ended."""
 
-OUTCOME_EXITS: Final[dict[Outcome, int]] = {
+OUTCOME_EXIT_CODES: Final[dict[Outcome, int]] = {
     "bankrupt": 120,
     "deadline": 124,
     "trapped": 134,
@@ -26,11 +26,11 @@ OUTCOME_EXITS: Final[dict[Outcome, int]] = {
 """Maxwell's exit code for each outcome except `finished`, which uses the process's own code."""
 
 
-def exit_code(outcome: Outcome, own: int | None) -> int:
-    """Returns the exit code that Maxwell reports for a process whose own code was `own`.
+def exit_code(outcome: Outcome, process_code: int | None) -> int:
+    """Returns the exit code that Maxwell reports for a process whose own code was `process_code`.
 
     >>> exit_code("finished", 256 + 3), exit_code("bankrupt", None)
     (3, 120)
     """
     # Exit codes are truncated to eight bits.
-    return (own or 0) & 0xFF if outcome == "finished" else OUTCOME_EXITS[outcome]
+    return (process_code or 0) & 0xFF if outcome == "finished" else OUTCOME_EXIT_CODES[outcome]

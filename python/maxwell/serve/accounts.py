@@ -17,36 +17,36 @@ if TYPE_CHECKING:
 
     from maxwell.config import AccountConfig, ProcessConfig
     from maxwell.node.engine import Engine
-    from maxwell.serve.books import Books
+    from maxwell.serve.books import PersistentState
 
-HOUR_S: Final = 3_600
+INCOME_CAP_S: Final = 3_600
 """An account may accumulate this many seconds of income; the excess expires."""
-UNUSED_S: Final = 86_400.0
+IDLE_TIMEOUT_S: Final = 86_400.0
 """Idle time after which an account created by a submission is closed."""
-CHECK_S: Final = 60.0
+CHECK_INTERVAL_S: Final = 60.0
 _PPM: Final = 1_000_000
 
 
-class AccountBook:
+class AccountManager:
     """Opens and closes accounts and tracks each account's share of the node's income."""
 
-    def __init__(self, engine: Engine, books: Books) -> None:
+    def __init__(self, engine: Engine, books: PersistentState) -> None:
         self._engine = engine
         self._rows = books.accounts
         economy = engine.economy
         economy.common_account = DEFAULT_ACCOUNT
         has_income = economy.shares_ppm[DEFAULT_ACCOUNT] > 0
         self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
-        self._used_s: dict[str, float] = {}
+        self._last_used_s: dict[str, float] = {}
         """Last-use time of each account that a submission created."""
         self._checked_s = time.monotonic()
-        self._numbers: list[int] = []
+        self._free_numbers: list[int] = []
         """Numbers of closed accounts, reused because cells retain state for every bidder."""
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
             self._shares[name] = row.share_ppm if has_income else 0
             if row.is_brought:
-                self._used_s[name] = self._checked_s
+                self._last_used_s[name] = self._checked_s
         if has_income:
             self._shares[DEFAULT_ACCOUNT] = _PPM - sum(self._shares.values())
             economy.set_shares(self._shares)
@@ -74,15 +74,15 @@ class AccountBook:
 
     def record(self, name: str) -> api.Account:
         """Returns the status of one account."""
-        living = self._engine.living.current.values()
+        active = self._engine.processes.current.values()
         return api.Account(
             name=name,
             balance_credits=self._engine.economy.ledger.balance(name),
             share_ppm=self._shares[name],
-            processes=sum(entry.config.account == name for entry in living),
+            processes=sum(entry.config.account == name for entry in active),
         )
 
-    def give(self, name: str, credits: int) -> None:
+    def fund(self, name: str, credits: int) -> None:
         """Transfers credits from the default account to the named account.
 
         Raises:
@@ -110,12 +110,12 @@ class AccountBook:
         for account in accounts:
             if account.name in self._shares:
                 raise NodeError(f"an account {account.name!r} exists", code="MX2005")
-        asked_ppm = sum(account.income_share_ppm for account in accounts)
-        left_ppm = self._shares[DEFAULT_ACCOUNT] - asked_ppm
+        requested_ppm = sum(account.income_share_ppm for account in accounts)
+        left_ppm = self._shares[DEFAULT_ACCOUNT] - requested_ppm
         if left_ppm < 0:
             raise ConfigError(
                 f"account {', '.join(repr(account.name) for account in accounts)}: "
-                f"a share of {asked_ppm / _PPM:.0%} of the income",
+                f"a share of {requested_ppm / _PPM:.0%} of the income",
                 code="MX1014",
                 hint=f"{self._shares[DEFAULT_ACCOUNT] / _PPM:.0%} are left",
             )
@@ -124,47 +124,55 @@ class AccountBook:
             DEFAULT_ACCOUNT, escrows_uj + sum(account.funds_uj for account in accounts)
         )
         for account in accounts:
-            number = self._numbers.pop() if self._numbers else secrets.randbits(63) | 1 << 62
+            number = (
+                self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
+            )
             economy.open_account(account.name, number)
             row = AccountRow(number, account.income_share_ppm, is_brought)
             self._rows[account.name] = row
             if is_brought:
-                self._used_s[account.name] = time.monotonic()
+                self._last_used_s[account.name] = time.monotonic()
             economy.ledger.move(DEFAULT_ACCOUNT, account.name, account.funds_uj)
             self._shares[account.name] = account.income_share_ppm
         self._shares[DEFAULT_ACCOUNT] = left_ppm
         economy.set_shares(self._shares)
 
-    def bring(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
+    def open_or_top_up(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
         """Opens a submission's new accounts and tops up its existing ones.
 
         See `open` for `escrows_uj` and the errors raised.
         """
         new: list[AccountConfig] = []
-        short: dict[str, int] = {}
+        shortfalls: dict[str, int] = {}
         for account in accounts:
             if account.name not in self._shares:
                 new.append(account)
             elif account.name != DEFAULT_ACCOUNT:
                 balance = self._engine.economy.ledger.balance(account.name)
-                short[account.name] = max(0, account.funds_uj - balance)
-        self.open(new, escrows_uj=escrows_uj + sum(short.values()), is_brought=True)
-        for name, credits in short.items():
-            self.give(name, credits)
+                shortfalls[account.name] = max(0, account.funds_uj - balance)
+        self.open(new, escrows_uj=escrows_uj + sum(shortfalls.values()), is_brought=True)
+        for name, credits in shortfalls.items():
+            self.fund(name, credits)
 
-    def close_unused(self, wanted: Iterable[ProcessConfig]) -> None:
+    def close_unused(self, processes: Iterable[ProcessConfig]) -> None:
         """Closes submission-created accounts that have been idle for a day.
 
-        Checks at most once a minute. `wanted` lists all running, pending and compiling processes.
+        Checks at most once a minute. `processes` lists all running, pending and compiling
+        processes.
         """
         now_s = time.monotonic()
-        if now_s - self._checked_s < CHECK_S:
+        if now_s - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = now_s
         payers = self._engine.economy.payers.values()  # A grant refunds its payer when it ends.
-        for name in {*payers, *(process.account for process in wanted)} & self._used_s.keys():
-            self._used_s[name] = now_s
-        for name in [n for n, used_s in self._used_s.items() if now_s - used_s > UNUSED_S]:
+        for name in {
+            *payers,
+            *(process.account for process in processes),
+        } & self._last_used_s.keys():
+            self._last_used_s[name] = now_s
+        for name in [
+            n for n, used_s in self._last_used_s.items() if now_s - used_s > IDLE_TIMEOUT_S
+        ]:
             self._close(name)
 
     def close(self, name: str, wanted: Iterable[ProcessConfig]) -> api.Account:
@@ -190,16 +198,16 @@ class AccountBook:
         return record
 
     def _close(self, name: str) -> None:
-        self._numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
+        self._free_numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
         self._shares[DEFAULT_ACCOUNT] += self._shares.pop(name)
-        self._used_s.pop(name, None)
+        self._last_used_s.pop(name, None)
         del self._rows[name]
         self._engine.economy.set_shares(self._shares)
 
-    def check_funds(self, process: ProcessConfig, coming: Iterable[AccountConfig]) -> None:
+    def check_funds(self, process: ProcessConfig, new_accounts: Iterable[AccountConfig]) -> None:
         """Rejects a process that its account can never fund.
 
-        `coming` lists the accounts funded by the same submission.
+        `new_accounts` lists the accounts funded by the same submission.
 
         Raises:
             InsufficientEnergy: MX1301 if neither the balance nor future income covers the funds.
@@ -215,29 +223,29 @@ class AccountBook:
                     hint="lower its --funds, or ask for a larger grant",
                 )
             return
-        if name != DEFAULT_ACCOUNT and any(account.name == name for account in coming):
+        if name != DEFAULT_ACCOUNT and any(account.name == name for account in new_accounts):
             return
         balance = self._engine.economy.ledger.balance(self.require(name))
-        if max(balance, self._income_most(name)) >= process.funds_uj:
+        if max(balance, self._income_cap(name)) >= process.funds_uj:
             return
-        has = f"never holds more than {format_energy(self._income_most(name))} of income"
+        detail = f"never holds more than {format_energy(self._income_cap(name))} of income"
         if self._shares[name] == 0:
-            has = f"holds {format_energy(balance)}"
+            detail = f"holds {format_energy(balance)}"
         raise InsufficientEnergy(
-            f"account {name!r} {has}, "
+            f"account {name!r} {detail}, "
             f"process {process.name!r} asks for {format_energy(process.funds_uj)}",
             hint="lower its --funds, or fund the account; --energy-max limits a job without "
             "reserving the energy in advance",
         )
 
-    def _income_most(self, name: str) -> int:
+    def _income_cap(self, name: str) -> int:
         """Returns the maximum income, in credits, that an account may accumulate."""
-        return self._engine.economy.net_mw * HOUR_S * 1_000 * self._shares[name] // _PPM
+        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // _PPM
 
     def expire_income(self) -> None:
         """Caps the balance of each account that receives income at one hour of that income."""
         economy = self._engine.economy
         for name, share_ppm in self._shares.items():
-            surplus = economy.ledger.balance(name) - self._income_most(name)
+            surplus = economy.ledger.balance(name) - self._income_cap(name)
             if share_ppm and surplus > 0:
                 economy.ledger.expire(name, surplus)

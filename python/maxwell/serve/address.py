@@ -19,7 +19,7 @@ from maxwell.serve.state import (
     SOCKET_PATH_BYTES_MAX,
     TOKEN_LENGTH_MAX,
     TOKEN_VARIABLE,
-    default_folder,
+    default_state_dir,
 )
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Address(NamedTuple):
     host: str = "localhost"
     port: int = 80
     token: str = ""
-    is_away: bool = False
+    is_remote: bool = False
     """Whether the node is remote and uses TLS."""
     fingerprint: str = ""
     """Hex SHA-256 of the pinned certificate; if empty, the system's CAs are used."""
@@ -50,10 +50,10 @@ class Address(NamedTuple):
     @property
     def url(self) -> str:
         """The base URL: scheme, host and port."""
-        return f"{'https' if self.is_away else 'http'}://{self.netloc}"
+        return f"{'https' if self.is_remote else 'http'}://{self.netloc}"
 
     @property
-    def whole(self) -> str:
+    def full_url(self) -> str:
         """The full URL with token and fingerprint, as accepted by `find_node`."""
         from urllib.parse import quote
 
@@ -69,17 +69,17 @@ class Address(NamedTuple):
     @property
     def headers(self) -> dict[str, str]:
         """The authentication headers for each request."""
-        shown = self.grant or self.token
-        return {"Authorization": f"Bearer {shown}"} if shown else {}
+        credential = self.grant or self.token
+        return {"Authorization": f"Bearer {credential}"} if credential else {}
 
     @property
-    def takes_files(self) -> bool:
+    def requires_upload(self) -> bool:
         """Whether files must be uploaded, because the client cannot use the node's paths."""
-        return self.is_away or bool(self.grant and not self.socket)
+        return self.is_remote or bool(self.grant and not self.socket)
 
 
 def find_node(
-    named: str | os.PathLike[str] | None = None,
+    location: str | os.PathLike[str] | None = None,
     environ: Mapping[str, str] | None = None,
     *,
     token: str | None = None,
@@ -88,7 +88,8 @@ def find_node(
     """Resolves a node's address without connecting.
 
     Args:
-        named: a state directory, socket or URL; defaults to `MAXWELL_NODE`, then the user's node.
+        location: a state directory, socket or URL; defaults to `MAXWELL_NODE`, then the user's
+            node.
         environ: defaults to `os.environ`.
         token: used if the URL has no token; defaults to `MAXWELL_TOKEN`.
         grant: a grant token to pay with; defaults to `MAXWELL_GRANT`.
@@ -97,7 +98,7 @@ def find_node(
         ConfigError: MX1000 if the address or the grant is malformed.
     """
     environ = os.environ if environ is None else environ
-    text = os.fspath(named) if named else environ.get(NODE_VARIABLE, "")
+    text = os.fspath(location) if location else environ.get(NODE_VARIABLE, "")
     grant = (environ.get(GRANT_VARIABLE, "") if grant is None else grant).strip()
     if grant and len(grant) <= TOKEN_LENGTH_MAX:
         # A truncated grant would be treated as an API token, and the owner's account would pay.
@@ -108,7 +109,7 @@ def find_node(
     if "://" in text:
         token = environ.get(TOKEN_VARIABLE, "") if token is None else token
         return _from_url(text, token)._replace(grant=grant)
-    path = Path(text).expanduser().absolute() if text else default_folder(environ)
+    path = Path(text).expanduser().absolute() if text else default_state_dir(environ)
     if path.name != SOCKET_FILE and not path.is_socket():
         path /= SOCKET_FILE
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
@@ -119,11 +120,11 @@ def find_node(
     return Address(socket=str(path), grant=grant)
 
 
-def nobody_there(address: Address, reason: str | None) -> NodeError:
+def unreachable_error(address: Address, reason: str | None) -> NodeError:
     """Returns the error for an unreachable node."""
     why = f": {reason}" if reason and not address.socket else ""
     hint = "`maxwell up` starts one; --node or MAXWELL_NODE names another"
-    if address.is_away:
+    if address.is_remote:
         hint = "`maxwell up --http 7654` on that machine lets others in; is the port right?"
     return NodeError(f"no node runs at {address}{why}", code="MX2001", hint=hint)
 
@@ -139,9 +140,9 @@ def _from_url(text: str, token: str) -> Address:
     except ValueError:
         url, port = urlsplit(""), 0
     if url.scheme not in _PORTS or not url.hostname or not port:
-        raise ConfigError(f"not the address of a node: {_shown(text)!r}", hint=_EXAMPLE)
-    is_away = url.scheme == "https"
-    if not is_away and not is_loopback(url.hostname):
+        raise ConfigError(f"not the address of a node: {_redact(text)!r}", hint=_EXAMPLE)
+    is_remote = url.scheme == "https"
+    if not is_remote and not is_loopback(url.hostname):
         raise ConfigError(
             f"{url.scheme}://{url.hostname}: the token would be readable on its way",
             hint="write https://: a node speaks plain HTTP on its own machine alone",
@@ -156,11 +157,11 @@ def _from_url(text: str, token: str) -> Address:
         host=url.hostname,
         port=port,
         token=parse_qs(url.query).get("token", [token])[0],
-        is_away=is_away,
+        is_remote=is_remote,
         fingerprint="" if fingerprint is None else fingerprint[1].replace(":", "").lower(),
     )
 
 
-def _shown(text: str) -> str:
+def _redact(text: str) -> str:
     """Strips the query string, which may contain a token, for use in error messages."""
     return text.partition("?")[0][:80]

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from maxwell.config.records import Metering
     from maxwell.node.admission import Admitted
 
-KNOWN_MAX: Final = 1_024
+CACHE_SIZE: Final = 1_024
 """Maximum number of modules cached by path. A cache hit does not read the file."""
 
 
-class Came(NamedTuple):
+class CompileResult(NamedTuple):
     """The result of compiling a submission's modules."""
 
     number: int
@@ -35,48 +35,50 @@ class Came(NamedTuple):
     error: MaxwellError | None
 
 
-def _failed(number: int, error: BaseException) -> Came:
+def _failed(number: int, error: BaseException) -> CompileResult:
     """Rejects one submission, so that no error stops the daemon or leaves a client waiting."""
     if not isinstance(error, MaxwellError):
         error = InternalError(f"admission: {type(error).__name__}: {error}")
     error.message = error.message.encode(errors="backslashreplace").decode()
-    return Came(number, {}, error)
+    return CompileResult(number, {}, error)
 
 
-class _Known(NamedTuple):
+class _CacheEntry(NamedTuple):
     size: int
     mtime_ns: int
     inode: int
     admitted: Admitted
 
 
-class Admitting:
-    """The daemon's compile queue. `fileno` becomes readable when `take` has results.
+class CompileQueue:
+    """The daemon's compile queue. `fileno` becomes readable when `take_results` has results.
 
     Args:
         folder: the node's private directory for compiled code.
         metering: the metering mode to compile for.
 
     Attributes:
-        has_litter: whether changed or evicted modules have left compiled code for `sweep` to
-            delete.
+        has_stale_artifacts: whether changed or evicted modules have left compiled code for `sweep`
+            to delete.
     """
 
     def __init__(self, folder: Path, metering: Metering = "counted") -> None:
         environ = child_environment()
         self._folder = folder
-        self.has_litter = False
+        self.has_stale_artifacts = False
         self._admissions = Admissions(folder, cache_dir(environ), environ, metering=metering)
         self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
-        self._done: deque[Came] = deque()
-        self._known: dict[Path, _Known] = {}
+        self._done: deque[CompileResult] = deque()
+        self._cache: dict[Path, _CacheEntry] = {}
         self._read, self._write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def fileno(self) -> int:
         """Returns the file descriptor to poll for results."""
         return self._read
 
-    def ask(self, number: int, processes: Sequence[ProcessConfig], folder: Path) -> Came | None:
+    def submit(
+        self, number: int, processes: Sequence[ProcessConfig], folder: Path
+    ) -> CompileResult | None:
         """Queues a submission's modules, or returns a cached result or an error immediately.
 
         `number` identifies the submission in the result. Relative paths resolve against `folder`.
@@ -86,66 +88,68 @@ class Admitting:
             commands = {p.name: admitted_command(p) for p in processes if p.command}
         except Exception as error:
             return _failed(number, error)
-        known = {name: self._recall(path) for name, path in paths.items()}
-        ready = {name: admitted for name, admitted in known.items() if admitted is not None}
-        if len(ready) == len(known):
-            return Came(number, ready | commands, None)
+        cached = {name: self._cache_get(path) for name, path in paths.items()}
+        ready = {name: admitted for name, admitted in cached.items() if admitted is not None}
+        if len(ready) == len(cached):
+            return CompileResult(number, ready | commands, None)
         self._pool.submit(self._admit, number, paths, commands)
         return None
 
-    def take(self) -> list[Came]:
+    def take_results(self) -> list[CompileResult]:
         """Returns the results completed since the last call."""
         with suppress(BlockingIOError):
             os.read(self._read, 4_096)
-        came: list[Came] = []
+        completed: list[CompileResult] = []
         while self._done:
-            came.append(self._done.popleft())
-        for one in came:
+            completed.append(self._done.popleft())
+        for one in completed:
             for admitted in one.admitted.values():
-                self._keep(admitted)
-        return came
+                self._cache_put(admitted)
+        return completed
 
     def _admit(self, number: int, paths: dict[str, Path], commands: dict[str, Admitted]) -> None:
         try:
             admitted = self._admissions.admit_all(paths.items())
             modules = {name: admitted[path] for name, path in paths.items()}
-            came = Came(number, modules | commands, None)
+            completed = CompileResult(number, modules | commands, None)
         except BaseException as error:  # A Rust panic is not an `Exception`.
-            came = _failed(number, error)
-        self._done.append(came)
+            completed = _failed(number, error)
+        self._done.append(completed)
         with suppress(OSError):  # The pipe is full, or the daemon is shutting down.
             os.write(self._write, b"!")
 
-    def _recall(self, path: Path) -> Admitted | None:
-        known = self._known.get(path)
-        if known is None:
+    def _cache_get(self, path: Path) -> Admitted | None:
+        cached = self._cache.get(path)
+        if cached is None:
             return None
         try:
             status = path.stat()
         except OSError:
             return None
-        mark = (status.st_size, status.st_mtime_ns, status.st_ino)
-        return known.admitted if mark == known[:3] else None
+        stamp = (status.st_size, status.st_mtime_ns, status.st_ino)
+        return cached.admitted if stamp == cached[:3] else None
 
-    def _keep(self, admitted: Admitted) -> None:
+    def _cache_put(self, admitted: Admitted) -> None:
         with suppress(OSError):
             status = admitted.path.stat()
-            while len(self._known) >= KNOWN_MAX:
-                del self._known[next(iter(self._known))]
-                self.has_litter = True
-            known = self._known.get(admitted.path)
-            self.has_litter |= known is not None and known.admitted.digest != admitted.digest
-            self._known[admitted.path] = _Known(
+            while len(self._cache) >= CACHE_SIZE:
+                del self._cache[next(iter(self._cache))]
+                self.has_stale_artifacts = True
+            cached = self._cache.get(admitted.path)
+            self.has_stale_artifacts |= (
+                cached is not None and cached.admitted.digest != admitted.digest
+            )
+            self._cache[admitted.path] = _CacheEntry(
                 status.st_size, status.st_mtime_ns, status.st_ino, admitted
             )
 
     def sweep(self, used: Iterable[Path]) -> None:
         """Deletes compiled code that is neither used nor cached. The queue must be idle."""
-        kept = {known.admitted.artifact for known in self._known.values()} | set(used)
+        kept = {cached.admitted.artifact for cached in self._cache.values()} | set(used)
         for file in self._folder.glob("*.cwasm"):
             if file not in kept:
                 file.unlink(missing_ok=True)
-        self.has_litter = False
+        self.has_stale_artifacts = False
 
     def __enter__(self) -> Self:
         return self

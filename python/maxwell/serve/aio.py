@@ -11,7 +11,7 @@ from yarl import URL
 
 from maxwell.errors import NodeError
 from maxwell.serve import calls
-from maxwell.serve.address import Address, find_node, nobody_there
+from maxwell.serve.address import Address, find_node, unreachable_error
 from maxwell.serve.api import (
     Account,
     Change,
@@ -26,8 +26,8 @@ from maxwell.serve.api import (
     Supply,
 )
 from maxwell.serve.handle import Handle
-from maxwell.serve.logs import Frames
-from maxwell.serve.printed import Collected, Printed
+from maxwell.serve.logs import FrameDecoder
+from maxwell.serve.printed import LineDecoder, OutputCollector
 from maxwell.serve.work import Terms, fleet_submission, submission
 
 if TYPE_CHECKING:
@@ -41,12 +41,12 @@ if TYPE_CHECKING:
     )
     from typing import Self, Unpack
 
-    from maxwell.serve.packing import Content
+    from maxwell.serve.packing import UploadFile
 
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
 """Timeout for requests that the daemon should answer immediately."""
-ENDLESS: Final = aiohttp.ClientTimeout(sock_connect=10)
+STREAM_TIMEOUT: Final = aiohttp.ClientTimeout(sock_connect=10)
 LINE_BYTES_MAX: Final = 64 << 20
 """Maximum size of an event line; a sample lists every process."""
 
@@ -72,7 +72,7 @@ class AsyncNode:
 
     async def info(self) -> Node:
         """Returns the node's status."""
-        return await self.ask(calls.about())
+        return await self.ask(calls.node_info())
 
     async def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
@@ -87,7 +87,7 @@ class AsyncNode:
             MaxwellError: the node rejected the job; the subclass matches the error code.
             NodeError: MX2001 if the node is unreachable.
         """
-        return (await self.send(submission(target, terms, is_away=self.address.is_away)))[0]
+        return (await self.send(submission(target, terms, is_away=self.address.is_remote)))[0]
 
     async def submit_fleet(self, path: str | os.PathLike[str]) -> list[AsyncProcess]:
         """Submits every process in a fleet file."""
@@ -95,12 +95,12 @@ class AsyncNode:
 
     async def send(self, work: Submission) -> list[AsyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
-        if self.address.takes_files or work.inputs:
+        if self.address.requires_upload or work.inputs:
             from maxwell.serve.packing import pack
 
-            work, files = await asyncio.to_thread(pack, work, is_away=self.address.takes_files)
+            work, files = await asyncio.to_thread(pack, work, is_away=self.address.requires_upload)
             for digest, content in files.items():
-                await self._hand_over(digest, content)
+                await self._upload(digest, content)
         names = (await self.ask(calls.submit(work))).processes
         return [AsyncProcess(self, name) for name in names]
 
@@ -147,21 +147,21 @@ class AsyncNode:
     async def events(self, *, samples: bool = False) -> AsyncIterator[Change | Sample]:
         """Streams process events indefinitely; `samples` adds metrics once a second."""
         async with self.opened("GET", calls.events_path(samples=samples)) as response:
-            with _broken(self.address):
+            with _translate_errors(self.address):
                 while line := await response.content.readuntil(b"\n"):
-                    yield calls.event(line)
+                    yield calls.decode_event(line)
 
-    async def ask(self, call: calls.Call[T]) -> T:
+    async def ask(self, call: calls.ApiRequest[T]) -> T:
         """Sends an API request, retrying an idempotent one once if the connection breaks."""
         try:
             reply = await self._exchange(call)
         except NodeError as error:
-            if not call.again or error.code != NodeError.default_code:
+            if not call.is_idempotent or error.code != NodeError.default_code:
                 raise
             reply = await self._exchange(call)
-        return calls.answer(call, self.address, reply)
+        return calls.decode_response(call, self.address, reply)
 
-    async def _hand_over(self, digest: str, content: Content) -> None:
+    async def _upload(self, digest: str, content: UploadFile) -> None:
         """Uploads a file unless the node already has it."""
         if (await self.ask(calls.upload(digest, content.size))).is_here:
             return
@@ -185,34 +185,34 @@ class AsyncNode:
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
         """Sends a request and yields the streaming response."""
         headers = None if length is None else {"Content-Length": str(length)}
-        with _broken(self.address):
-            response = await self._open().request(
-                method, self._url(path), data=body, headers=headers, timeout=ENDLESS
+        with _translate_errors(self.address):
+            response = await self._get_session().request(
+                method, self._url(path), data=body, headers=headers, timeout=STREAM_TIMEOUT
             )
         try:
-            if response.status >= calls.REFUSED:
-                raise calls.refusal(self.address, await _reply(response))
+            if response.status >= calls.ERROR_STATUS_MIN:
+                raise calls.decode_error(self.address, await _reply(response))
             yield response
         finally:
             response.close()
 
-    async def _exchange(self, call: calls.Call[T]) -> calls.Reply:
-        timeout = ENDLESS if call.waits else ANSWER
+    async def _exchange(self, call: calls.ApiRequest[T]) -> calls.RawResponse:
+        timeout = STREAM_TIMEOUT if call.is_long_poll else ANSWER
         headers = {"Content-Type": "application/json"} if call.body else None
         url = self._url(call.path)
-        with _broken(self.address):
-            async with self._open().request(
+        with _translate_errors(self.address):
+            async with self._get_session().request(
                 call.method, url, data=call.body or None, headers=headers, timeout=timeout
             ) as response:
                 return await _reply(response)
 
-    def _open(self) -> aiohttp.ClientSession:
+    def _get_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             address = self.address
             # Each stream occupies a connection until it ends, so the pool is unlimited.
             if address.socket:
                 connector = aiohttp.UnixConnector(address.socket, limit=0)
-            elif address.is_away:
+            elif address.is_remote:
                 from maxwell.serve.trust import context_for
 
                 connector = aiohttp.TCPConnector(limit=0, ssl=context_for(address))
@@ -262,17 +262,17 @@ class AsyncProcess(Handle):
 
     async def logs(self, *, follow: bool = True) -> AsyncIterator[str]:
         """Yields stdout and stderr lines; with `follow`, until the process exits."""
-        printed = Printed()
-        async for data in self._printed(follow=follow):
-            for line in printed.feed(data):
+        decoder = LineDecoder()
+        async for data in self._log_chunks(follow=follow):
+            for line in decoder.feed(data):
                 yield line
-        for line in printed.finish():
+        for line in decoder.finish():
             yield line
 
     async def output(self, *, follow: bool = True) -> AsyncIterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
-        frames = Frames()
-        async for data in self._printed(follow=follow):
+        frames = FrameDecoder()
+        async for data in self._log_chunks(follow=follow):
             for frame in frames.feed(data):
                 yield frame
 
@@ -284,9 +284,9 @@ class AsyncProcess(Handle):
     async def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
         """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
         writing = None if input is None else asyncio.create_task(self.write(input))
-        collected = Collected()
+        collected = OutputCollector()
         try:
-            async for data in self._printed(follow=True):
+            async for data in self._log_chunks(follow=True):
                 collected.feed(data)
             await self.wait()
         finally:
@@ -295,12 +295,12 @@ class AsyncProcess(Handle):
                 # The process may exit before reading all input.
                 with suppress(NodeError, asyncio.CancelledError):
                     await writing
-        return collected.both()
+        return collected.streams()
 
-    async def _printed(self, *, follow: bool) -> AsyncIterator[bytes]:
+    async def _log_chunks(self, *, follow: bool) -> AsyncIterator[bytes]:
         path = calls.logs_path(self.name, follow=follow)
         async with self._node.opened("GET", path) as response:
-            with _broken(self._node.address):
+            with _translate_errors(self._node.address):
                 async for data in response.content.iter_any():
                     yield data
 
@@ -321,23 +321,23 @@ def connect(
     return AsyncNode(find_node(node, token=token, grant=grant))
 
 
-async def _reply(response: aiohttp.ClientResponse) -> calls.Reply:
+async def _reply(response: aiohttp.ClientResponse) -> calls.RawResponse:
     content = await response.read()
-    return calls.Reply(response.status, content, response.headers.get("server", ""))
+    return calls.RawResponse(response.status, content, response.headers.get("server", ""))
 
 
 @contextmanager
-def _broken(address: Address) -> Generator[None]:
+def _translate_errors(address: Address) -> Generator[None]:
     """Converts connection errors to `NodeError`."""
     try:
         yield
     except aiohttp.ClientSSLError as error:
-        from maxwell.serve.trust import distrusted
+        from maxwell.serve.trust import tls_error
 
-        raise distrusted(address, error.__cause__ or error) from error
+        raise tls_error(address, error.__cause__ or error) from error
     except aiohttp.ConnectionTimeoutError as error:
-        raise nobody_there(address, "timed out") from error
+        raise unreachable_error(address, "timed out") from error
     except aiohttp.ClientConnectorError as error:
-        raise nobody_there(address, error.strerror) from error
+        raise unreachable_error(address, error.strerror) from error
     except (aiohttp.ClientError, asyncio.IncompleteReadError, OSError) as error:
-        raise calls.broken(address, str(error) or type(error).__name__) from error
+        raise calls.connection_error(address, str(error) or type(error).__name__) from error

@@ -9,11 +9,11 @@ from maxwell.errors import ConfigError
 from maxwell.token.key import (
     DATA_VARIABLE,
     KEY_FILE,
+    format_public_key,
     install_key,
     key_path,
     node_signer,
     read_private_key,
-    text_of,
 )
 
 if TYPE_CHECKING:
@@ -59,7 +59,8 @@ def check_key(required: bytes, key_file: Path | None, *, new_key: bool) -> Resto
             return RestoreKey(local)
         found = "is a different key" if local else "does not exist"
         raise ConfigError(
-            f"the backup needs the signing key {text_of(required)}, but {key_path()} {found}",
+            f"the backup needs the signing key {format_public_key(required)}, but {key_path()} "
+            f"{found}",
             code="MX2011",
             hint=f"pass the original machine's {KEY_FILE} with --key FILE; if it is lost, "
             "--new-key restores the node but invalidates its grants",
@@ -68,8 +69,8 @@ def check_key(required: bytes, key_file: Path | None, *, new_key: bool) -> Resto
     public = private.public_key().public_bytes_raw()
     if required not in (b"", public):
         raise ConfigError(
-            f"the backup needs the signing key {text_of(required)}, but {key_file} is "
-            f"{text_of(public)}",
+            f"the backup needs the signing key {format_public_key(required)}, but {key_file} is "
+            f"{format_public_key(public)}",
             code="MX2011",
             hint="`maxwell key --json` on the original machine shows the key's path",
         )

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from maxwell.serve.backups import Fence
-from maxwell.serve.books import Books
-from maxwell.serve.leftovers import end_leftovers
-from maxwell.serve.meters import Meters
-from maxwell.serve.patrons import endow
-from maxwell.serve.recorder import Recorder
-from maxwell.serve.recovery import REASON, recover
+from maxwell.serve.backups import RollbackFence
+from maxwell.serve.books import PersistentState
+from maxwell.serve.leftovers import kill_orphans
+from maxwell.serve.meters import MeterFiles
+from maxwell.serve.patrons import fund_configured_sponsors
+from maxwell.serve.recorder import AuditLog
+from maxwell.serve.recovery import CRASH_REASON, recover
 from maxwell.serve.store import Store
-from maxwell.serve.usage import Usage
+from maxwell.serve.usage import UsageTracker
 from maxwell.serve.verbs import DEFAULT_ACCOUNT
 
 if TYPE_CHECKING:
@@ -21,32 +21,32 @@ if TYPE_CHECKING:
 
     from maxwell.config import SponsorConfig
     from maxwell.market.ledger import Ledger
-    from maxwell.records.segments import Keep
-    from maxwell.serve.recovery import Recovered
-    from maxwell.serve.state import StateFolder
+    from maxwell.records.segments import RetentionPolicy
+    from maxwell.serve.recovery import RecoveryResult
+    from maxwell.serve.state import StateDirectory
 
 
-class Begun(NamedTuple):
+class StartupState(NamedTuple):
     """The persistent stores opened at startup, and the state recovered from them."""
 
     store: Store
-    books: Books
-    meters: Meters
-    usage: Usage
-    recorder: Recorder
-    recovered: Recovered
+    books: PersistentState
+    meters: MeterFiles
+    usage: UsageTracker
+    recorder: AuditLog
+    recovered: RecoveryResult
 
 
-def begin_life(
+def open_and_recover(
     stack: ExitStack,
-    state: StateFolder,
+    state: StateDirectory,
     *,
     opening_uj: int,
     budget_uj: int,
     sponsors: Sequence[SponsorConfig] = (),
     usage_days: int,
-    keep: Keep | None,
-) -> Begun:
+    keep: RetentionPolicy | None,
+) -> StartupState:
     """Opens the state directory's stores, recovers the previous boot and starts a new one.
 
     Args:
@@ -61,27 +61,30 @@ def begin_life(
     Raises:
         NodeError: the database is unusable, or orphaned processes do not exit.
     """
-    end_leftovers(state.path)
-    store = Store(state.books)
+    kill_orphans(state.path)
+    store = Store(state.database)
     stack.callback(store.close)
-    books, meters = Books(store, Fence(state.path, store)), Meters(state.path)
-    usage = Usage(store, kept_days=usage_days)
-    recorder = Recorder(store, state.records, keep=keep)
-    recovered = recover(books, meters)
-    usage.recover(lost.gone.record for lost in recovered.lost)
+    persistent, meters = (
+        PersistentState(store, RollbackFence(state.path, store)),
+        MeterFiles(state.path),
+    )
+    usage = UsageTracker(store, kept_days=usage_days)
+    recorder = AuditLog(store, state.records, keep=keep)
+    recovered = recover(persistent, meters)
+    usage.recover(lost.exited.record for lost in recovered.lost)
     for lost in recovered.lost:
-        name = lost.gone.process.name
-        recorder.lost(lost.pid, lost.statement, lost.slot, name=name, reason=REASON)
-    _open_money(recovered.ledger, recovered.life.boot, opening_uj, budget_uj)
-    recovered.warnings.extend(endow(books, recovered.ledger, sponsors))
-    books.begin(recovered.life, recovered.ledger)
-    store.after_commit(books.fence.follow)
-    books.fence.follow()
+        name = lost.exited.process.name
+        recorder.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
+    _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
+    recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))
+    persistent.commit_boot(recovered.boot_record, recovered.ledger)
+    store.after_commit(persistent.fence.sync)
+    persistent.fence.sync()
     meters.clear()
-    return Begun(store, books, meters, usage, recorder, recovered)
+    return StartupState(store, persistent, meters, usage, recorder, recovered)
 
 
-def _open_money(ledger: Ledger, boot: int, opening_uj: int, budget_uj: int) -> None:
+def _mint_initial_credits(ledger: Ledger, boot: int, opening_uj: int, budget_uj: int) -> None:
     if boot == 1:
         ledger.open_account(DEFAULT_ACCOUNT)
         if opening_uj:

@@ -16,29 +16,29 @@ import msgspec
 
 from maxwell.config.records import ProcessConfig, RewardConfig
 from maxwell.gateway.bill import ModelBill
-from maxwell.market.accounts import Lease, Sums
+from maxwell.market.accounts import Lease, LedgerCounters
 from maxwell.market.allowances import Allowance
 from maxwell.records.job_usage import NO_USAGE, JobUsage
-from maxwell.serve.records import Gone
+from maxwell.serve.records import ExitedProcess
 
 if TYPE_CHECKING:
-    from maxwell.market.book import Class, Key
+    from maxwell.market.book import BalanceClass, Key
     from maxwell.market.ledger import Ledger
-    from maxwell.node.economy import Remembering
-    from maxwell.node.entry import Entry
-    from maxwell.node.living import Living
-    from maxwell.serve.backups import Fence
+    from maxwell.node.economy import PayoutHistorySource
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.node.living import ProcessTable
+    from maxwell.serve.backups import RollbackFence
     from maxwell.serve.store import Store
 
-PERIOD_S: Final = 1.0
+COMMIT_INTERVAL_S: Final = 1.0
 """Interval between commits of running processes' spending."""
-BETWEEN: Final = "\x1f"
+KEY_SEPARATOR: Final = "\x1f"
 """Separator between reward name and result key; cannot occur in a name."""
-NODE: Final = "node"
+SINGLETON_KEY: Final = "node"
 """The key used in single-row tables."""
 
 
-class Life(msgspec.Struct, frozen=True):
+class BootRecord(msgspec.Struct, frozen=True):
     """The record of one daemon boot."""
 
     boot: int = 0
@@ -99,7 +99,7 @@ class GrantRow(msgspec.Struct, frozen=True):
     holder: str
 
 
-class Submitted(msgspec.Struct, frozen=True):
+class IdempotencyRecord(msgspec.Struct, frozen=True):
     """The stored result of a submission with an idempotency key."""
 
     number: int
@@ -107,14 +107,14 @@ class Submitted(msgspec.Struct, frozen=True):
     names: list[str]
 
 
-class OfferRow(msgspec.Struct, frozen=True):
+class RewardRow(msgspec.Struct, frozen=True):
     """A persisted reward. Options are a JSON string because they may hold large integers."""
 
     reward: RewardConfig
     options: str
 
 
-class Books:
+class PersistentState:
     """Writes ledger and process changes to the state database.
 
     Attributes:
@@ -125,40 +125,40 @@ class Books:
         processes: processes by number.
     """
 
-    def __init__(self, store: Store, fence: Fence) -> None:
+    def __init__(self, store: Store, fence: RollbackFence) -> None:
         self.store: Final = store
         self.fence: Final = fence
-        self.life: Final = store.table("life", Life)
+        self.boot_table: Final = store.table("life", BootRecord)
         self.balances: Final = store.table("balances", int)
         self.allowances: Final = store.table("allowances", Allowance)
-        self.sums: Final = store.table("sums", Sums)
+        self.sums: Final = store.table("sums", LedgerCounters)
         self.leases: Final = store.table("leases", LeaseRow)
         self.accounts: Final = store.table("accounts", AccountRow, is_binding=True)
         self.grants: Final = store.table("grants", GrantRow, is_binding=True)
         self.revoked: Final = store.table("revoked", int, is_binding=True)
-        self.sponsors: Final = store.table("sponsors", list[OfferRow], is_binding=True)
+        self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
         self.endowed: Final = store.table("endowed", int)
         self.processes: Final = store.table("processes", ProcessRow, is_binding=True)
         self.results: Final = store.table("results", str)
-        self.ended: Final = store.table("ended", Gone)
-        self.ids: Final = store.table("ids", Submitted, is_binding=True)
+        self.ended: Final = store.table("ended", ExitedProcess)
+        self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
         self._written_s = 0.0
-        self._is_behind = False
+        self._needs_retry = False
 
-    def begin(self, life: Life, ledger: Ledger) -> None:
+    def commit_boot(self, life: BootRecord, ledger: Ledger) -> None:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""
-        self._life, self._ledger = life, ledger
-        self.life[NODE] = life
-        self.fence.move(life)
-        self._note_money()
+        self._boot, self._ledger = life, ledger
+        self.boot_table[SINGLETON_KEY] = life
+        self.fence.advance(life)
+        self._stage_ledger()
         self.store.commit()
 
-    def open(self, living: Living, paid: Remembering) -> None:
+    def track(self, living: ProcessTable, paid: PayoutHistorySource) -> None:
         """Starts tracking changes to the process table and to paid results."""
-        self._living = living
+        self._process_table = living
         self._paid = paid
 
-    def take_in(self, entry: Entry, *, now_ns: int) -> None:
+    def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
         """Stages a new or modified process for the next commit."""
         wait_ns = entry.config.start_after_ns - now_ns
         self.processes[entry.number] = ProcessRow(
@@ -167,7 +167,7 @@ class Books:
             admission_credits=entry.admitted.admission_credits,
             folder=entry.folder,
             restarts=entry.restarts,
-            taken_in_s=entry.taken_in_s,
+            taken_in_s=entry.registered_s,
             due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,
             prior=entry.prior if entry.death is None else entry.usage,
@@ -175,48 +175,48 @@ class Books:
             replicates_usage=entry.replicates_usage,
         )
 
-    def forget(self, entry: Entry) -> None:
+    def delete_process(self, entry: ProcessEntry) -> None:
         """Deletes the row of an exited process."""
         del self.processes[entry.number]
 
-    def keep(self, *, at_once: bool = False) -> None:
+    def commit_if_due(self, *, at_once: bool = False) -> None:
         """Commits changes that are due. Call before the engine sends any message.
 
         Raises:
             NodeError: see `Store.commit`.
         """
         now_s = time.monotonic()
-        is_due = self._is_behind or now_s - self._written_s >= PERIOD_S
+        is_due = self._needs_retry or now_s - self._written_s >= COMMIT_INTERVAL_S
         if not (at_once or is_due or self._ledger.is_binding or self.store.is_binding):
             return
-        self._is_behind = True
-        self._note()
+        self._needs_retry = True
+        self._stage_changes()
         if self.store.is_changed:
-            self.fence.move(self._life)
+            self.fence.advance(self._boot)
         self.store.commit()
-        self._is_behind, self._written_s = False, now_s
+        self._needs_retry, self._written_s = False, now_s
 
-    def _note_money(self) -> None:
+    def _stage_ledger(self) -> None:
         """Stages ledger changes for the next commit."""
         changes = self._ledger.take_changes()
         if changes:
-            self.sums[NODE] = self._ledger.sums
+            self.sums[SINGLETON_KEY] = self._ledger.sums
         for key, balance in changes.items():
             kind, name = key
             if kind == "lease":
-                self._note_lease(int(name), balance)
+                self._stage_lease(int(name), balance)
             elif balance is None:
                 del self.balances[balance_name(key)]
             else:
                 self.balances[balance_name(key)] = balance
-        self._note_allowances()
+        self._stage_allowances()
 
-    def _note(self) -> None:
+    def _stage_changes(self) -> None:
         """Stages all pending changes for the next commit."""
-        self._note_money()
-        if self._living.last_pid != self._life.last_pid:
-            self._life = msgspec.structs.replace(self._life, last_pid=self._living.last_pid)
-            self.life[NODE] = self._life
+        self._stage_ledger()
+        if self._process_table.last_pid != self._boot.last_pid:
+            self._boot = msgspec.structs.replace(self._boot, last_pid=self._process_table.last_pid)
+            self.boot_table[SINGLETON_KEY] = self._boot
         for reward, memory in self._paid.memories():
             for key, value in memory.take_news().items():
                 if value is None:
@@ -224,7 +224,7 @@ class Books:
                 else:
                     self.results[result_name(reward, key)] = value
 
-    def _note_allowances(self) -> None:
+    def _stage_allowances(self) -> None:
         """Stages grant usage in the same transaction as the balances it was drawn from."""
         for name, allowance in self._ledger.grants.take_changes().items():
             if allowance is None:
@@ -232,13 +232,13 @@ class Books:
             else:
                 self.allowances[name] = allowance
 
-    def _note_lease(self, pid: int, balance: int | None) -> None:
+    def _stage_lease(self, pid: int, balance: int | None) -> None:
         lease = self._ledger.open_lease(pid)
-        entry = None if lease is None else self._living.known.get(pid)
+        entry = None if lease is None else self._process_table.known.get(pid)
         if balance is None or lease is None or entry is None:
             del self.leases[pid]
             return
-        self.leases[pid] = LeaseRow(entry.number, entry.place, balance, entry.results, lease)
+        self.leases[pid] = LeaseRow(entry.number, entry.slot_index, balance, entry.results, lease)
 
 
 def balance_name(key: Key) -> str:
@@ -249,9 +249,9 @@ def balance_name(key: Key) -> str:
 def balance_key(name: str) -> Key:
     """Converts a database key to a ledger key."""
     kind, _, rest = name.partition(":")
-    return cast("Class", kind), rest
+    return cast("BalanceClass", kind), rest
 
 
 def result_name(reward: str, key: str) -> str:
     """Returns the database key of a paid result."""
-    return f"{reward}{BETWEEN}{key}"
+    return f"{reward}{KEY_SEPARATOR}{key}"

@@ -38,27 +38,27 @@ if TYPE_CHECKING:
     from maxwell.serve.address import Address
 
 T = TypeVar("T")
-REFUSED: Final = 400
+ERROR_STATUS_MIN: Final = 400
 """The lowest HTTP error status."""
 _BUSY: Final = 503
-_UNKNOWN: Final = ("MX1001", "MX1004")
+_VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
 
 
-class Call(NamedTuple, Generic[T]):
+class ApiRequest(NamedTuple, Generic[T]):
     """An API request and its response type."""
 
     method: str
     path: str
-    answer: type[T]
+    response_type: type[T]
     body: bytes = b""
-    waits: bool = False
+    is_long_poll: bool = False
     """Whether to wait for the response without a timeout."""
-    again: bool = True
+    is_idempotent: bool = True
     """Whether the request is idempotent and may be retried."""
 
 
-class Reply(NamedTuple):
+class RawResponse(NamedTuple):
     """A raw HTTP response."""
 
     status: int
@@ -67,104 +67,110 @@ class Reply(NamedTuple):
     """The `Server` header: `maxwell/VERSION`."""
 
 
-def about() -> Call[Node]:
+def node_info() -> ApiRequest[Node]:
     """Requests the node's status."""
-    return Call("GET", f"{API}/node", Node)
+    return ApiRequest("GET", f"{API}/node", Node)
 
 
-def processes(*, ended: bool = False) -> Call[list[Process]]:
-    return Call("GET", f"{API}/processes{'?all=1' if ended else ''}", list[Process])
+def processes(*, ended: bool = False) -> ApiRequest[list[Process]]:
+    return ApiRequest("GET", f"{API}/processes{'?all=1' if ended else ''}", list[Process])
 
 
-def submit(submission: Submission) -> Call[Submitted]:
+def submit(submission: Submission) -> ApiRequest[Submitted]:
     """Builds an idempotent submit request with no timeout; compiling may take minutes."""
     if not submission.id:
         submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
-    return Call("POST", f"{API}/processes", Submitted, _json(submission), waits=True)
+    return ApiRequest("POST", f"{API}/processes", Submitted, _json(submission), is_long_poll=True)
 
 
-def process(name: str) -> Call[Process]:
-    return Call("GET", process_path(name), Process)
+def process(name: str) -> ApiRequest[Process]:
+    return ApiRequest("GET", process_path(name), Process)
 
 
-def why(name: str) -> Call[str]:
+def why(name: str) -> ApiRequest[str]:
     """Requests an explanation of a process's exit or current state."""
-    return Call("GET", process_path(name, "/why"), str)
+    return ApiRequest("GET", process_path(name, "/why"), str)
 
 
-def bill(name: str) -> Call[str]:
+def bill(name: str) -> ApiRequest[str]:
     """Requests the bill of an exited process."""
-    return Call("GET", process_path(name, "/why?bill=1"), str)
+    return ApiRequest("GET", process_path(name, "/why?bill=1"), str)
 
 
-def wait(name: str) -> Call[Process]:
+def wait(name: str) -> ApiRequest[Process]:
     """Requests a process's final status, which the daemon sends when the process exits."""
-    return Call("GET", process_path(name, "/wait"), Process, waits=True)
+    return ApiRequest("GET", process_path(name, "/wait"), Process, is_long_poll=True)
 
 
-def kill(name: str, reason: str | None = None) -> Call[Process]:
+def kill(name: str, reason: str | None = None) -> ApiRequest[Process]:
     body = Kill() if reason is None else Kill(reason=reason)
-    return Call("POST", process_path(name, "/kill"), Process, _json(body), again=False)
+    return ApiRequest(
+        "POST", process_path(name, "/kill"), Process, _json(body), is_idempotent=False
+    )
 
 
-def fund(name: str, energy: str) -> Call[Process]:
+def fund(name: str, energy: str) -> ApiRequest[Process]:
     """Requests a transfer from a process's account to its purse."""
     body = _json(Fund(energy=energy))
-    return Call("POST", process_path(name, "/fund"), Process, body, again=False)
+    return ApiRequest("POST", process_path(name, "/fund"), Process, body, is_idempotent=False)
 
 
-def bid(name: str, *, price: float | None = None, urgency: float | None = None) -> Call[Process]:
+def bid(
+    name: str, *, price: float | None = None, urgency: float | None = None
+) -> ApiRequest[Process]:
     body = _json(Bid(price=price, urgency=urgency))
-    return Call("POST", process_path(name, "/bid"), Process, body)
+    return ApiRequest("POST", process_path(name, "/bid"), Process, body)
 
 
-def accounts() -> Call[list[Account]]:
-    return Call("GET", f"{API}/accounts", list[Account])
+def accounts() -> ApiRequest[list[Account]]:
+    return ApiRequest("GET", f"{API}/accounts", list[Account])
 
 
-def open_account(account: NewAccount) -> Call[Account]:
-    return Call("POST", f"{API}/accounts", Account, _json(account), again=False)
+def open_account(account: NewAccount) -> ApiRequest[Account]:
+    return ApiRequest("POST", f"{API}/accounts", Account, _json(account), is_idempotent=False)
 
 
-def fund_account(name: str, energy: str) -> Call[Account]:
+def fund_account(name: str, energy: str) -> ApiRequest[Account]:
     """Requests a transfer from the `default` account to the named account."""
     path = f"{API}/accounts/{quote(name, safe='')}/fund"
-    return Call("POST", path, Account, _json(Fund(energy=energy)), again=False)
+    return ApiRequest("POST", path, Account, _json(Fund(energy=energy)), is_idempotent=False)
 
 
-def close_account(name: str) -> Call[Account]:
-    return Call("DELETE", f"{API}/accounts/{quote(name, safe='')}", Account, again=False)
+def close_account(name: str) -> ApiRequest[Account]:
+    return ApiRequest(
+        "DELETE", f"{API}/accounts/{quote(name, safe='')}", Account, is_idempotent=False
+    )
 
 
-def supply() -> Call[Supply]:
+def supply() -> ApiRequest[Supply]:
     """Requests the node's credit totals."""
-    return Call("GET", f"{API}/supply", Supply)
+    return ApiRequest("GET", f"{API}/supply", Supply)
 
 
-def make_grant(terms: NewGrant) -> Call[MadeGrant]:
-    return Call("POST", f"{API}/grants", MadeGrant, _json(terms), again=False)
+def make_grant(terms: NewGrant) -> ApiRequest[MadeGrant]:
+    return ApiRequest("POST", f"{API}/grants", MadeGrant, _json(terms), is_idempotent=False)
 
 
-def grants() -> Call[list[Grant]]:
-    return Call("GET", f"{API}/grants", list[Grant])
+def grants() -> ApiRequest[list[Grant]]:
+    return ApiRequest("GET", f"{API}/grants", list[Grant])
 
 
-def revoke_grant(grant: str) -> Call[Grant]:
-    return Call("POST", f"{API}/grants/revoke", Grant, _json(Revocation(grant=grant)))
+def revoke_grant(grant: str) -> ApiRequest[Grant]:
+    return ApiRequest("POST", f"{API}/grants/revoke", Grant, _json(Revocation(grant=grant)))
 
 
-def upload(digest: str, size: int) -> Call[Upload]:
+def upload(digest: str, size: int) -> ApiRequest[Upload]:
     """Asks whether the node already has a file or can accept it."""
-    return Call("GET", f"{upload_path(digest)}?bytes={size}", Upload)
+    return ApiRequest("GET", f"{upload_path(digest)}?bytes={size}", Upload)
 
 
 def upload_path(digest: str) -> str:
     return f"{API}/uploads/{digest}"
 
 
-def process_path(name: str, what: str = "") -> str:
+def process_path(name: str, detail: str = "") -> str:
     """Returns the URL path of a process or one of its subresources."""
-    return f"{API}/processes/{quote(name, safe='')}{what}"
+    return f"{API}/processes/{quote(name, safe='')}{detail}"
 
 
 def logs_path(name: str, *, follow: bool) -> str:
@@ -190,19 +196,19 @@ def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
         return _decoders[kind]
 
 
-def answer(call: Call[T], address: Address, reply: Reply) -> T:
+def decode_response(call: ApiRequest[T], address: Address, reply: RawResponse) -> T:
     """Decodes a response, or raises the `MaxwellError` that it contains."""
-    if reply.status >= REFUSED:
-        raise refusal(address, reply)
-    if call.answer is str:
+    if reply.status >= ERROR_STATUS_MIN:
+        raise decode_error(address, reply)
+    if call.response_type is str:
         return cast(T, reply.content.decode("utf-8", "replace"))
     try:
-        return decoder_of(call.answer).decode(reply.content)
+        return decoder_of(call.response_type).decode(reply.content)
     except msgspec.DecodeError as error:
-        raise _strange(address, str(error), reply) from error
+        raise _protocol_error(address, str(error), reply) from error
 
 
-def event(line: bytes) -> Change | Sample:
+def decode_event(line: bytes) -> Change | Sample:
     """Decodes one line of the event stream."""
     kind = Change if line.startswith(b'{"change"') else Sample
     return decoder_of(kind).decode(line)
@@ -220,28 +226,28 @@ def returncode(ended: Process) -> int | None:
     return exit_code(ended.outcome, ended.exit_code)
 
 
-def refusal(address: Address, reply: Reply) -> MaxwellError:
+def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
     """Converts an error response to an exception."""
     try:
         error = decoder_of(Error).decode(reply.content)
     except msgspec.DecodeError:
         if reply.status == _BUSY:
             return NodeError(f"{address} has too many clients", hint="try again in a while")
-        return _strange(address, f"status {reply.status}", reply)
-    raised = _raised(error)
-    versions = _versions(reply)
-    if versions and raised.code in _UNKNOWN:
+        return _protocol_error(address, f"status {reply.status}", reply)
+    raised = _to_exception(error)
+    versions = _version_hint(reply)
+    if versions and raised.code in _VERSION_MISMATCH_CODES:
         raised.hint = f"{raised.hint}; {versions}" if raised.hint else versions
     return raised
 
 
-def _strange(address: Address, what: str, reply: Reply) -> NodeError:
+def _protocol_error(address: Address, detail: str, reply: RawResponse) -> NodeError:
     """Returns the error for a response that does not match this version's API."""
-    hint = _versions(reply) or "is this the address of a node, and the port right?"
-    return NodeError(f"{address} does not answer as a node does: {what}", hint=hint)
+    hint = _version_hint(reply) or "is this the address of a node, and the port right?"
+    return NodeError(f"{address} does not answer as a node does: {detail}", hint=hint)
 
 
-def _versions(reply: Reply) -> str:
+def _version_hint(reply: RawResponse) -> str:
     """Returns a hint if the daemon's version differs from the client's."""
     name, _, version = reply.server.partition("/")
     if name != "maxwell" or version == __version__:
@@ -249,10 +255,10 @@ def _versions(reply: Reply) -> str:
     return f"the node runs Maxwell {version[:32]}, and this is {__version__}: use the same here"
 
 
-def broken(address: Address, what: str) -> NodeError:
+def connection_error(address: Address, detail: str) -> NodeError:
     """Returns the error for a connection that failed during a request."""
     return NodeError(
-        f"the node at {address} did not answer to the end: {what}",
+        f"the node at {address} did not answer to the end: {detail}",
         hint="the terminal or the log of `maxwell up` says more",
     )
 
@@ -261,6 +267,8 @@ def _json(record: object) -> bytes:
     return msgspec.json.encode(record)
 
 
-def _raised(error: Error) -> MaxwellError:
+def _to_exception(error: Error) -> MaxwellError:
     raised = error_of(error.code, error.message, hint=error.hint)
-    return raised.with_more([_raised(other) for other in error.more]) if error.more else raised
+    return (
+        raised.with_more([_to_exception(other) for other in error.more]) if error.more else raised
+    )

@@ -35,7 +35,7 @@ class Certificate(NamedTuple):
     """Hex SHA-256 of a self-signed certificate; otherwise empty."""
 
 
-def own_certificate(folder: Path, names: Sequence[str]) -> Certificate:
+def self_signed_certificate(folder: Path, names: Sequence[str]) -> Certificate:
     """Returns the state directory's self-signed certificate, generating it if missing.
 
     `names` become the subject alternative names, for clients that verify host names.
@@ -46,7 +46,7 @@ def own_certificate(folder: Path, names: Sequence[str]) -> Certificate:
     path, key = folder / CERTIFICATE_FILE, folder / KEY_FILE
     try:
         if not (path.exists() and key.exists()):
-            _make(path, key, names)
+            _generate(path, key, names)
         # A key copied into place may be world-readable.
         key.chmod(0o600)
         text = path.read_text("ascii")
@@ -57,13 +57,13 @@ def own_certificate(folder: Path, names: Sequence[str]) -> Certificate:
             hint="free some space there, or name another folder with --state",
         ) from error
     except ValueError as error:
-        raise _unusable(path, "it is damaged", _ANEW) from error
-    made = Certificate(str(path), str(key), digest)
-    _check(made, _ANEW)
-    return made
+        raise _unusable(path, "it is damaged", _REGENERATE_HINT) from error
+    certificate = Certificate(str(path), str(key), digest)
+    _check(certificate, _REGENERATE_HINT)
+    return certificate
 
 
-def given_certificate(path: Path, key: Path) -> Certificate:
+def load_certificate(path: Path, key: Path) -> Certificate:
     """Validates a user-supplied certificate; raises `ConfigError` (MX1000) if unusable."""
     given = Certificate(str(path.absolute()), str(key.absolute()))
     for file in (path, key):
@@ -79,7 +79,7 @@ def given_certificate(path: Path, key: Path) -> Certificate:
     return given
 
 
-class Shown:
+class ReloadingTlsContext:
     """A server TLS context that can reload its certificate when the files change.
 
     Raises:
@@ -88,15 +88,15 @@ class Shown:
 
     def __init__(self, certificate: Certificate) -> None:
         self._certificate = certificate
-        self._mark = self._look()
+        self._stamp = self._stat_files()
         self.context: Final = _context(certificate)
 
-    def renew(self) -> str | None:
+    def reload(self) -> str | None:
         """Reloads the certificate if it changed. Returns an error message on failure."""
-        mark = self._look()
-        if mark == self._mark:
+        stamp = self._stat_files()
+        if stamp == self._stamp:
             return None
-        self._mark = mark
+        self._stamp = stamp
         try:
             _context(self._certificate)
             self.context.load_cert_chain(
@@ -107,14 +107,14 @@ class Shown:
             return f"the new certificate cannot be used: {error}"
         return None
 
-    def _look(self) -> list[tuple[int, int]]:
+    def _stat_files(self) -> list[tuple[int, int]]:
         """Returns the inode and modification time of each file, for change detection."""
-        marks: list[tuple[int, int]] = []
+        stamps: list[tuple[int, int]] = []
         for path in (self._certificate.path, self._certificate.key):
             with suppress(OSError):
                 status = os.stat(path)
-                marks.append((status.st_ino, status.st_mtime_ns))
-        return marks
+                stamps.append((status.st_ino, status.st_mtime_ns))
+        return stamps
 
 
 def _context(certificate: Certificate) -> ssl.SSLContext:
@@ -142,7 +142,9 @@ def _check(certificate: Certificate, hint: str) -> None:
         raise _unusable(Path(certificate.path), why, hint) from error
 
 
-_ANEW: Final = f"remove {CERTIFICATE_FILE} and {KEY_FILE} for a new one; clients need its address"
+_REGENERATE_HINT: Final = (
+    f"remove {CERTIFICATE_FILE} and {KEY_FILE} for a new one; clients need its address"
+)
 _CAUSES: Final = {
     "KEY_VALUES_MISMATCH": "the key belongs to another certificate",
     "NO_START_LINE": "it is no certificate in PEM",
@@ -153,7 +155,7 @@ def _unusable(path: Path, why: str, hint: str) -> ConfigError:
     return ConfigError(f"the certificate cannot be used: {path}: {why}", hint=hint)
 
 
-def _make(path: Path, key: Path, names: Sequence[str]) -> None:
+def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
     from datetime import UTC, datetime, timedelta
     from ipaddress import ip_address
 
@@ -171,7 +173,7 @@ def _make(path: Path, key: Path, names: Sequence[str]) -> None:
     secret = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Maxwell node")])
     public = secret.public_key()
-    made = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -189,4 +191,4 @@ def _make(path: Path, key: Path, names: Sequence[str]) -> None:
     pem = serialization.Encoding.PEM
     form = serialization.PrivateFormat.PKCS8
     put_file(key, secret.private_bytes(pem, form, serialization.NoEncryption()), secret=True)
-    put_file(path, made.public_bytes(pem), mode=0o644)
+    put_file(path, certificate.public_bytes(pem), mode=0o644)

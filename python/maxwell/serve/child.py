@@ -14,32 +14,32 @@ from urllib.parse import quote
 import msgspec
 
 from maxwell.node.place import child_environment
-from maxwell.serve.doors import Doors
-from maxwell.serve.link import Link
+from maxwell.serve.doors import Listeners
+from maxwell.serve.link import RpcChannel
 from maxwell.serve.listen import BACKLOG
-from maxwell.serve.state import CLUSTER_VARIABLE, TOKEN_VARIABLE, Card
-from maxwell.serve.tokens import TOKEN_FILE, own_token
-from maxwell.serve.uploads import CLUSTER_KEY_FILE, FOLDER, Uploads
-from maxwell.serve.verbs import Question, Ready
+from maxwell.serve.state import CLUSTER_VARIABLE, TOKEN_VARIABLE, ConnectionInfo
+from maxwell.serve.tokens import TOKEN_FILE, load_or_create_token
+from maxwell.serve.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
+from maxwell.serve.verbs import Ready, RpcRequest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.config import ProcessConfig
-    from maxwell.serve.state import StateFolder
+    from maxwell.serve.state import StateDirectory
 
-SWEEP_S: Final = 600
-REVIVE_S: Final = 1.0
+SWEEP_INTERVAL_S: Final = 600
+RESTART_DELAY_S: Final = 1.0
 """Minimum interval between restarts of the API process."""
 
 
-class HttpChild:
-    """Supervises the API process, which serves clients and reaches the engine over `link`.
+class ApiProcess:
+    """Supervises the API process, which serves clients and reaches the engine over `channel`.
 
     Args:
         state: the state directory.
-        doors: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
-        cluster: cluster settings, in the format of `maxwell.cluster.member.Joined`.
+        listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        cluster: cluster settings, in the format of `maxwell.cluster.member.ClusterConfig`.
 
     Raises:
         ConfigError: MX1000 if a port is in use.
@@ -47,63 +47,69 @@ class HttpChild:
 
     def __init__(
         self,
-        state: StateFolder,
-        doors: Doors | int | None,
+        state: StateDirectory,
+        listeners: Listeners | int | None,
         cluster: Mapping[str, object] | None = None,
     ) -> None:
         self._state = state
         self._cluster = cluster
-        self._doors = doors if isinstance(doors, Doors) else Doors(doors)
-        self._token = own_token(state.path / TOKEN_FILE)
-        self._doors.open(state.path)
+        self._listeners = listeners if isinstance(listeners, Listeners) else Listeners(listeners)
+        self._token = load_or_create_token(state.path / TOKEN_FILE)
+        self._listeners.open(state.path)
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.bind(str(state.socket))
         # No race: clients cannot connect before `listen`.
         state.socket.chmod(0o600)
         self._socket.listen(BACKLOG)
-        self.uploads: Final = Uploads(state.path / FOLDER)
+        self.uploads: Final = UploadStore(state.path / UPLOADS_DIR)
         if (state.path / CLUSTER_KEY_FILE).exists():
             self.uploads.migrate_pins()
         self._sweep_at_s = 0.0
-        ours, theirs = socket.socketpair()
-        self.link: Final[Link[Question]] = Link(ours, Question, holds=True)
-        self._start(theirs)
+        parent_end, child_end = socket.socketpair()
+        self.channel: Final[RpcChannel[RpcRequest]] = RpcChannel(parent_end, RpcRequest, holds=True)
+        self._start(child_end)
 
-    def _start(self, theirs: socket.socket) -> None:
+    def _start(self, child_end: socket.socket) -> None:
         self._started_s = time.monotonic()
-        doors = self._doors
-        listening = [door for door in (self._socket, doors.page, doors.outside) if door is not None]
+        listeners = self._listeners
+        listening = [
+            listener
+            for listener in (self._socket, listeners.loopback, listeners.remote)
+            if listener is not None
+        ]
         config = {
-            "link": theirs.fileno(),
+            "link": child_end.fileno(),
             "socket": self._socket.fileno(),
-            "tcp": None if doors.page is None else doors.page.fileno(),
-            "outside": doors.setup,
+            "tcp": None if listeners.loopback is None else listeners.loopback.fileno(),
+            "outside": listeners.remote_config,
             "logs": str(self._state.logs),
             "token": str(self._state.path / TOKEN_FILE),
         }
-        joined: dict[str, str] = {}
+        cluster_env: dict[str, str] = {}
         if self._cluster is not None:
-            joined[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
+            cluster_env[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
         self._process = subprocess.Popen(  # noqa: S603 - runs our own module
             [sys.executable, "-P", "-m", "maxwell.serve.web", msgspec.json.encode(config).decode()],
-            pass_fds=[theirs.fileno(), *(door.fileno() for door in listening)],
+            pass_fds=[child_end.fileno(), *(listener.fileno() for listener in listening)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             # Pass secrets in the environment, because command lines are world-readable.
-            env={**child_environment(), TOKEN_VARIABLE: self._token, **joined},
+            env={**child_environment(), TOKEN_VARIABLE: self._token, **cluster_env},
             process_group=0,
         )
-        theirs.close()
+        child_end.close()
 
-    def begin(self) -> str | None:
+    def announce_ready(self) -> str | None:
         """Publishes the connection file and returns the web UI's URL, including the token."""
-        url = self._doors.url
-        self.link.put(Ready(), at_once=True)
-        self._state.write_card(Card(pid=os.getpid(), url=url, token=self._token))
+        url = self._listeners.url
+        self.channel.put(Ready(), at_once=True)
+        self._state.write_connection_info(
+            ConnectionInfo(pid=os.getpid(), url=url, token=self._token)
+        )
         return f"{url}?token={quote(self._token, safe='')}" if url else None
 
-    def keep(self, processes: Iterable[ProcessConfig]) -> None:
-        """Deletes unused uploads, at most once every `SWEEP_S` seconds.
+    def sweep_uploads(self, processes: Iterable[ProcessConfig]) -> None:
+        """Deletes unused uploads, at most once every `SWEEP_INTERVAL_S` seconds.
 
         `processes` lists all running, pending and restarting processes, and is read only when a
         sweep is due.
@@ -111,37 +117,37 @@ class HttpChild:
         now_s = time.monotonic()
         if now_s < self._sweep_at_s:
             return
-        self._sweep_at_s = now_s + SWEEP_S
+        self._sweep_at_s = now_s + SWEEP_INTERVAL_S
         digests = self.uploads.digests_of(processes)
         # Deleting large files would block the engine loop.
-        threading.Thread(target=self.uploads.keep, args=(digests,)).start()
+        threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
 
     def flush(self) -> None:
         """Sends queued messages to the API process."""
-        if self.link.wants_write:
-            self.link.flush()
+        if self.channel.wants_write:
+            self.channel.flush()
 
     @property
-    def is_lost(self) -> bool:
+    def needs_restart(self) -> bool:
         """Whether the API process has died and its restart delay has passed."""
-        return not self.link.is_open and time.monotonic() - self._started_s >= REVIVE_S
+        return not self.channel.is_open and time.monotonic() - self._started_s >= RESTART_DELAY_S
 
-    def revive(self) -> None:
+    def restart(self) -> None:
         """Restarts the API process. Clients must reconnect."""
         self._process.kill()
         self._process.wait()
-        self.link.close()
-        ours, theirs = socket.socketpair()
-        self.link.renew(ours)
-        self._start(theirs)
-        self.link.put(Ready(), at_once=True)
+        self.channel.close()
+        parent_end, child_end = socket.socketpair()
+        self.channel.reconnect(parent_end)
+        self._start(child_end)
+        self.channel.put(Ready(), at_once=True)
 
     def close(self) -> None:
         """Stops the API process, which notifies clients. Uncommitted messages are dropped."""
-        self.link.flush()
-        self.link.close()
+        self.channel.flush()
+        self.channel.close()
         self._socket.close()
-        self._doors.close()
+        self._listeners.close()
         try:
             self._process.wait(timeout=5)
         except subprocess.TimeoutExpired:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from maxwell.errors import NodeError
 from maxwell.serve import calls
-from maxwell.serve.address import Address, find_node, nobody_there
+from maxwell.serve.address import Address, find_node, unreachable_error
 from maxwell.serve.api import (
     Account,
     Change,
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from ssl import SSLContext
     from typing import Self, Unpack
 
-    from maxwell.serve.packing import Content
+    from maxwell.serve.packing import UploadFile
     from maxwell.serve.work import Terms
 
 T = TypeVar("T")
-ANSWER_S: Final = 30.0
+RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for requests that the daemon should answer immediately."""
 CONNECT_S: Final = 10.0
 """Timeout for connecting to a remote node; a host that is down never responds."""
@@ -56,8 +56,8 @@ class SyncNode:
     def __init__(self, address: Address) -> None:
         self.address: Final = address
         self._idle: list[HTTPConnection] = []
-        self._trust: SSLContext | None = None
-        self.on_send: Callable[[Content], None] = lambda content: None
+        self._tls_context: SSLContext | None = None
+        self.on_send: Callable[[UploadFile], None] = lambda content: None
 
     def __enter__(self) -> Self:
         return self
@@ -72,7 +72,7 @@ class SyncNode:
 
     def info(self) -> Node:
         """Returns the node's status."""
-        return self.ask(calls.about())
+        return self.ask(calls.node_info())
 
     def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
@@ -89,7 +89,7 @@ class SyncNode:
         """
         from maxwell.serve.work import submission
 
-        return self.send(submission(target, terms, is_away=self.address.is_away))[0]
+        return self.send(submission(target, terms, is_away=self.address.is_remote))[0]
 
     def submit_fleet(self, path: str | os.PathLike[str]) -> list[SyncProcess]:
         """Submits every process in a fleet file."""
@@ -99,12 +99,12 @@ class SyncNode:
 
     def send(self, work: Submission) -> list[SyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
-        if self.address.takes_files or work.inputs:
+        if self.address.requires_upload or work.inputs:
             from maxwell.serve.packing import pack
 
-            work, files = pack(work, is_away=self.address.takes_files)
+            work, files = pack(work, is_away=self.address.requires_upload)
             for digest, content in files.items():
-                self._hand_over(digest, content)
+                self._upload(digest, content)
         return [SyncProcess(self, name) for name in self.ask(calls.submit(work)).processes]
 
     def process(self, name: str) -> SyncProcess:
@@ -150,20 +150,20 @@ class SyncNode:
     def events(self, *, samples: bool = False) -> Iterator[Change | Sample]:
         """Streams process events indefinitely; `samples` adds metrics once a second."""
         with self.opened("GET", calls.events_path(samples=samples)) as response:
-            for line in _pieces(self.address, response.readline):
-                yield calls.event(line)
+            for line in _read_chunks(self.address, response.readline):
+                yield calls.decode_event(line)
 
-    def ask(self, call: calls.Call[T]) -> T:
+    def ask(self, call: calls.ApiRequest[T]) -> T:
         """Sends an API request, retrying an idempotent one once if the connection breaks."""
         try:
             reply = self._exchange(call)
         except NodeError as error:
-            if not call.again or error.code != NodeError.default_code:
+            if not call.is_idempotent or error.code != NodeError.default_code:
                 raise
             reply = self._exchange(call)
-        return calls.answer(call, self.address, reply)
+        return calls.decode_response(call, self.address, reply)
 
-    def _hand_over(self, digest: str, content: Content) -> None:
+    def _upload(self, digest: str, content: UploadFile) -> None:
         """Uploads a file unless the node already has it."""
         if not self.ask(calls.upload(digest, content.size)).is_here:
             self.on_send(content)
@@ -183,28 +183,28 @@ class SyncNode:
         """Sends a request on a dedicated connection and yields the streaming response."""
         connection = self._connect(None)
         headers = {} if length is None else {"Content-Length": str(length)}
-        with _broken(self.address):
+        with _translate_errors(self.address):
             connection.request(method, path, body, headers | self.address.headers)
             response = connection.getresponse()
         try:
-            if response.status >= calls.REFUSED:
-                raise calls.refusal(self.address, _reply(response))
+            if response.status >= calls.ERROR_STATUS_MIN:
+                raise calls.decode_error(self.address, _reply(response))
             yield response
         finally:
             response.close()
             connection.close()
 
-    def _exchange(self, call: calls.Call[T]) -> calls.Reply:
-        connection = self._idle.pop() if self._idle else self._connect(ANSWER_S)
+    def _exchange(self, call: calls.ApiRequest[T]) -> calls.RawResponse:
+        connection = self._idle.pop() if self._idle else self._connect(RESPONSE_TIMEOUT_S)
         if connection.sock is None or _was_closed(connection.sock):
             connection.close()
-            connection = self._connect(ANSWER_S)
+            connection = self._connect(RESPONSE_TIMEOUT_S)
         assert connection.sock is not None
-        connection.sock.settimeout(None if call.waits else ANSWER_S)
+        connection.sock.settimeout(None if call.is_long_poll else RESPONSE_TIMEOUT_S)
         headers = {"Content-Type": "application/json"} if call.body else {}
         headers |= self.address.headers
         try:
-            with _broken(self.address):
+            with _translate_errors(self.address):
                 connection.request(call.method, call.path, call.body or None, headers)
                 reply = _reply(connection.getresponse())
         except BaseException:
@@ -217,8 +217,8 @@ class SyncNode:
     def _connect(self, timeout_s: float | None) -> HTTPConnection:
         """Opens a connection, or raises `NodeError` if the node is unreachable."""
         address = self.address
-        if address.is_away:
-            return self._connect_away(timeout_s)
+        if address.is_remote:
+            return self._connect_tls(timeout_s)
         connection = HTTPConnection(address.host, address.port, timeout=timeout_s)
         try:
             if address.socket:
@@ -229,29 +229,29 @@ class SyncNode:
                 connection.connect()
         except OSError as error:
             connection.close()
-            raise nobody_there(address, error.strerror or str(error)) from error
+            raise unreachable_error(address, error.strerror or str(error)) from error
         return connection
 
-    def _connect_away(self, timeout_s: float | None) -> HTTPConnection:
+    def _connect_tls(self, timeout_s: float | None) -> HTTPConnection:
         from http.client import HTTPSConnection
         from ssl import SSLError
 
-        from maxwell.serve.trust import context_for, distrusted
+        from maxwell.serve.trust import context_for, tls_error
 
         address = self.address
-        if self._trust is None:
-            self._trust = context_for(address)
+        if self._tls_context is None:
+            self._tls_context = context_for(address)
         connection = HTTPSConnection(
-            address.host, address.port, timeout=CONNECT_S, context=self._trust
+            address.host, address.port, timeout=CONNECT_S, context=self._tls_context
         )
         try:
             connection.connect()
         except SSLError as error:
             connection.close()
-            raise distrusted(address, error) from error
+            raise tls_error(address, error) from error
         except OSError as error:
             connection.close()
-            raise nobody_there(address, error.strerror or str(error)) from error
+            raise unreachable_error(address, error.strerror or str(error)) from error
         assert connection.sock is not None
         connection.sock.settimeout(timeout_s)
         return connection
@@ -292,47 +292,47 @@ class SyncProcess(Handle):
 
     def logs(self, *, follow: bool = True) -> Iterator[str]:
         """Yields stdout and stderr lines; with `follow`, until the process exits."""
-        from maxwell.serve.printed import Printed
+        from maxwell.serve.printed import LineDecoder
 
-        printed = Printed()
-        for data in self._printed(follow=follow):
-            yield from printed.feed(data)
-        yield from printed.finish()
+        decoder = LineDecoder()
+        for data in self._log_chunks(follow=follow):
+            yield from decoder.feed(data)
+        yield from decoder.finish()
 
     def output(self, *, follow: bool = True) -> Iterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
-        from maxwell.serve.logs import Frames
+        from maxwell.serve.logs import FrameDecoder
 
-        frames = Frames()
-        for data in self._printed(follow=follow):
+        frames = FrameDecoder()
+        for data in self._log_chunks(follow=follow):
             yield from frames.feed(data)
 
     def write(self, data: bytes | Iterable[bytes]) -> None:
         """Writes `data` to the process's stdin and closes it. Requires `stdin=PIPE`."""
-        pieces = [data] if isinstance(data, bytes) else data
-        with self._node.opened("POST", calls.process_path(self.name, "/stdin"), pieces):
+        chunks = [data] if isinstance(data, bytes) else data
+        with self._node.opened("POST", calls.process_path(self.name, "/stdin"), chunks):
             pass
 
     def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
         """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
         from concurrent.futures import ThreadPoolExecutor
 
-        from maxwell.serve.printed import Collected
+        from maxwell.serve.printed import OutputCollector
 
-        with ThreadPoolExecutor(1) as beside:
-            writing = None if input is None else beside.submit(self.write, input)
-            collected = Collected()
-            for data in self._printed(follow=True):
+        with ThreadPoolExecutor(1) as executor:
+            writing = None if input is None else executor.submit(self.write, input)
+            collected = OutputCollector()
+            for data in self._log_chunks(follow=True):
                 collected.feed(data)
             self.wait()
             with suppress(NodeError):  # The process may exit before reading all input.
                 if writing is not None:
                     writing.result()
-        return collected.both()
+        return collected.streams()
 
-    def _printed(self, *, follow: bool) -> Iterator[bytes]:
+    def _log_chunks(self, *, follow: bool) -> Iterator[bytes]:
         with self._node.opened("GET", calls.logs_path(self.name, follow=follow)) as response:
-            yield from _pieces(self._node.address, lambda: response.read1(_READ_BYTES))
+            yield from _read_chunks(self._node.address, lambda: response.read1(_READ_BYTES))
 
 
 def connect_sync(
@@ -351,18 +351,18 @@ def connect_sync(
     return SyncNode(find_node(node, token=token, grant=grant))
 
 
-def _pieces(address: Address, read: Callable[[], bytes]) -> Iterator[bytes]:
+def _read_chunks(address: Address, read: Callable[[], bytes]) -> Iterator[bytes]:
     """Yields chunks from `read` until EOF."""
     while True:
-        with _broken(address):
+        with _translate_errors(address):
             data = read()
         if not data:
             return
         yield data
 
 
-def _reply(response: HTTPResponse) -> calls.Reply:
-    return calls.Reply(response.status, response.read(), response.headers.get("server", ""))
+def _reply(response: HTTPResponse) -> calls.RawResponse:
+    return calls.RawResponse(response.status, response.read(), response.headers.get("server", ""))
 
 
 def _was_closed(connection: socket.socket) -> bool:
@@ -373,11 +373,11 @@ def _was_closed(connection: socket.socket) -> bool:
 
 
 @contextmanager
-def _broken(address: Address) -> Generator[None]:
+def _translate_errors(address: Address) -> Generator[None]:
     """Converts connection errors to `NodeError`."""
     try:
         yield
     except TimeoutError as error:
-        raise calls.broken(address, f"silent for {ANSWER_S:.0f} s") from error
+        raise calls.connection_error(address, f"silent for {RESPONSE_TIMEOUT_S:.0f} s") from error
     except (OSError, HTTPException) as error:
-        raise calls.broken(address, str(error) or type(error).__name__) from error
+        raise calls.connection_error(address, str(error) or type(error).__name__) from error

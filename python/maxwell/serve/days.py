@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 TABLE: Final = "usage"
-_AFTER_ALL: Final = "\U0010ffff"
+_MAX_CHAR: Final = "\U0010ffff"
 """Sorts after every character that an account name can contain."""
 
 
@@ -40,16 +40,16 @@ class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     def add(self, figures: Iterable[int]) -> None:
         """Adds one value to each counter, in field order."""
-        for name, figure in zip(FIGURES, figures, strict=True):
-            setattr(self, name, getattr(self, name) + figure)
+        for name, value in zip(COUNTER_NAMES, figures, strict=True):
+            setattr(self, name, getattr(self, name) + value)
 
     @property
-    def figures(self) -> tuple[int, ...]:
+    def counters(self) -> tuple[int, ...]:
         """The counter values in field order."""
-        return tuple(getattr(self, name) for name in FIGURES)
+        return tuple(getattr(self, name) for name in COUNTER_NAMES)
 
 
-FIGURES: Final = Used.__struct_fields__
+COUNTER_NAMES: Final = Used.__struct_fields__
 
 
 class AccountDay(Used, kw_only=True, omit_defaults=False):
@@ -64,18 +64,18 @@ _used: Final = msgspec.json.Decoder(Used)
 """Created at import time for thread safety; see `maxwell.serve.calls.decoder_of`."""
 
 
-def key_of(day: str, account: str) -> str:
+def usage_key(day: str, account: str) -> str:
     """Returns a row key that sorts by date."""
     return f"{day} {account}"
 
 
-def day_of(key: str) -> tuple[str, str]:
+def split_usage_key(key: str) -> tuple[str, str]:
     """Splits a row key into its date and account."""
     day, _, account = key.partition(" ")
     return day, account
 
 
-def read_days(
+def read_daily_usage(
     database: Path, since: date | None = None, until: date | None = None
 ) -> list[AccountDay]:
     """Reads usage rows, sorted by date and account. The daemon may be running.
@@ -90,15 +90,15 @@ def read_days(
     if not database.exists():
         return []
     first = "" if since is None else since.isoformat()
-    last = _AFTER_ALL if until is None else f"{until.isoformat()} {_AFTER_ALL}"
+    last = _MAX_CHAR if until is None else f"{until.isoformat()} {_MAX_CHAR}"
     query = f"SELECT key, value FROM {TABLE} WHERE key BETWEEN ? AND ? ORDER BY key"  # noqa: S608 - constant table name
     try:
         connection = sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True)
         try:
-            known = connection.execute(
+            has_table = connection.execute(
                 "SELECT 1 FROM sqlite_schema WHERE name = ?", (TABLE,)
             ).fetchone()
-            rows = connection.execute(query, (first, last)).fetchall() if known else []
+            rows = connection.execute(query, (first, last)).fetchall() if has_table else []
         finally:
             connection.close()
         return [_row(key, _used.decode(value)) for key, value in rows]
@@ -111,7 +111,7 @@ def read_days(
 
 
 def _row(key: str, used: Used) -> AccountDay:
-    day, account = day_of(key)
+    day, account = split_usage_key(key)
     row = AccountDay(day=day, account=account)
-    row.add(used.figures)
+    row.add(used.counters)
     return row

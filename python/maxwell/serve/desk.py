@@ -16,14 +16,14 @@ from msgspec.structs import replace
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
 from maxwell.node.job_limits import headroom
 from maxwell.serve import api, verbs
-from maxwell.serve.accounts import AccountBook
+from maxwell.serve.accounts import AccountManager
 from maxwell.serve.checkpoints import Checkpoints
-from maxwell.serve.grants import Grants
-from maxwell.serve.records import bill_of, explanation_of, gone_of, process_of
-from maxwell.serve.restarts import LATER, Restarts
-from maxwell.serve.sponsors import Sponsors
-from maxwell.serve.submissions import Payers, Submissions
-from maxwell.serve.supply import supply_of, tell_allowed
+from maxwell.serve.grants import GrantManager
+from maxwell.serve.records import exited_process, explain_process, format_bill, process_status
+from maxwell.serve.restarts import RESUMABLE_POLICIES, RestartTracker
+from maxwell.serve.sponsors import SponsorManager
+from maxwell.serve.submissions import Payers, SubmissionManager
+from maxwell.serve.supply import credit_supply, log_mint_limits
 from maxwell.units import format_energy
 from maxwell.version import __version__
 
@@ -33,28 +33,42 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.node.engine import Engine
-    from maxwell.node.entry import Entry
-    from maxwell.serve.admitting import Admitting
-    from maxwell.serve.books import Books, ProcessRow
-    from maxwell.serve.gauges import Gauges
-    from maxwell.serve.link import Link
-    from maxwell.serve.named import Named
-    from maxwell.serve.records import Gone
-    from maxwell.serve.told import Told
+    from maxwell.node.entry import ProcessEntry
+    from maxwell.serve.admitting import CompileQueue
+    from maxwell.serve.books import PersistentState, ProcessRow
+    from maxwell.serve.gauges import MetricsCollector
+    from maxwell.serve.link import RpcChannel
+    from maxwell.serve.named import ResourceCatalog
+    from maxwell.serve.records import ExitedProcess
+    from maxwell.serve.told import DaemonJournal
 
-KEPT_MAX: Final = 1_000
+EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes to retain."""
-SAMPLE_S: Final = 1.0
+SAMPLE_INTERVAL_S: Final = 1.0
 
 
-_READS: Final = (
-    *(verbs.Look, verbs.Find, verbs.Explain, verbs.Accounts, verbs.About, verbs.Measure),
-    *(verbs.Follow, verbs.Grants, verbs.Count, verbs.Lease, verbs.Renew, verbs.Replicated),
+_READ_ONLY_REQUESTS: Final = (
+    *(
+        verbs.ListProcesses,
+        verbs.GetProcess,
+        verbs.Explain,
+        verbs.ListAccounts,
+        verbs.GetNode,
+        verbs.GetMetrics,
+    ),
+    *(
+        verbs.SetSampling,
+        verbs.ListGrants,
+        verbs.GetSupply,
+        verbs.Lease,
+        verbs.Renew,
+        verbs.Replicated,
+    ),
 )
 """Request types that do not modify the state database."""
 
 
-class Desk:
+class RequestDispatcher:
     """Handles requests from the API process inside the engine process.
 
     Attributes:
@@ -64,56 +78,58 @@ class Desk:
     def __init__(
         self,
         engine: Engine,
-        told: Told,
-        admitting: Admitting,
-        link: Link[verbs.Question],
+        journal: DaemonJournal,
+        compile_queue: CompileQueue,
+        channel: RpcChannel[verbs.RpcRequest],
         *,
         state: Path,
-        books: Books,
-        gauges: Gauges,
-        named: Named,
+        books: PersistentState,
+        gauges: MetricsCollector,
+        named: ResourceCatalog,
     ) -> None:
         self._engine = engine
-        self._told = told
-        self._link = link
-        self.trouble: MaxwellError | None = None
+        self._journal = journal
+        self._channel = channel
+        self.storage_error: MaxwellError | None = None
         self._state = state
-        self._books = books
-        self._gauges = gauges
+        self._persistent = books
+        self._metrics = gauges
         self._started_at = _now_text()
-        self._gone: OrderedDict[int, Gone] = OrderedDict(books.ended.load())
-        self._gone_names = {gone.process.name: number for number, gone in self._gone.items()}
-        self._restarts = Restarts()
-        engine.usage_store = self._checkpoints = Checkpoints(engine, books, link.put)
-        self._ended = 0
-        self._accounts = AccountBook(engine, books)
-        self._sponsors = Sponsors(engine.economy, books)
-        self._grants = Grants(
+        self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(books.ended.load())
+        self._exited_by_name = {
+            exited.process.name: number for number, exited in self._exited.items()
+        }
+        self._restarts = RestartTracker()
+        engine.usage_store = self._checkpoints = Checkpoints(engine, books, channel.put)
+        self._exit_count = 0
+        self._accounts = AccountManager(engine, books)
+        self._sponsors = SponsorManager(engine.economy, books)
+        self._grants = GrantManager(
             engine,
             books,
             self._accounts,
             state=state,
             processes=lambda: self.processes,
-            end=self._end_for_good,
+            end=self._kill_without_restart,
         )
-        self._submissions = Submissions(
+        self._submissions = SubmissionManager(
             engine,
-            admitting,
+            compile_queue,
             books,
             Payers(self._accounts, self._sponsors, self._grants),
             named=named,
-            attach=told.logs.attach,
-            remembered=self._gone_names,
-            tell=self._tell_of,
-            answer=self._put,
+            attach=journal.logs.attach,
+            remembered=self._exited_by_name,
+            tell=self._publish_event,
+            answer=self._respond,
         )
-        self._unsaid: list[int] = []
+        self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
-        self._is_leaving = False
-        self._refusal: NodeError | None = None
-        self._is_followed = False
+        self._is_shutting_down = False
+        self._shutdown_error: NodeError | None = None
+        self._has_subscribers = False
         self._sampled_s = 0.0
-        told.listen(engine.living)
+        journal.set_process_table(engine.processes)
 
     def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
         """Resubmits the processes recovered from the previous boot.
@@ -122,171 +138,177 @@ class Desk:
             waiting: the processes, by their previous number.
             successors: the previous purse IDs of those that were running.
         """
-        tell_allowed(self._engine)
+        log_mint_limits(self._engine)
         self._sponsors.restore(waiting, successors)
         self._submissions.resume(waiting, successors)
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
         """Yields the configuration of every running, pending or compiling process."""
-        yield from (entry.config for entry in self._engine.living.current.values())
+        yield from (entry.config for entry in self._engine.processes.current.values())
         yield from self._submissions.processes
 
     @property
     def is_idle(self) -> bool:
         """Whether there are no processes, no sample subscribers and no thermal control."""
         engine = self._engine
-        return not engine.living.current and not self._is_followed and engine.climate is None
+        return not engine.processes.current and not self._has_subscribers and engine.thermal is None
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
-        for question in self._link.read():
-            self._tell()  # Reap or restart exited processes before a request sees them.
-            answer = self._obey(question)
-            if answer is not None:
-                self._put(question.number, answer)
-        self._grants.turn()
-        self._submissions.turn()
+        for request in self._channel.read():
+            self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
+            response = self._dispatch(request)
+            if response is not None:
+                self._respond(request.number, response)
+        self._grants.poll()
+        self._submissions.poll()
         if self._engine.inputs is not None:
             for number in self._engine.inputs.take_answerable():
-                self._put(number, verbs.Done())
-        self._tell()
+                self._respond(number, verbs.Done())
+        self._publish_and_reap()
 
-    def _put(self, number: int, answer: verbs.Result) -> None:
+    def _respond(self, number: int, response: verbs.Result) -> None:
         """Queues a response until the next commit, or immediately if writes are blocked."""
-        if self.trouble is not None and isinstance(answer, verbs.Names):
-            answer = _late(self.trouble)  # Compilation finished while writes were blocked.
-        self._link.put(verbs.Answer(number, answer), at_once=self.trouble is not None)
-        self._unsaid.append(number)
+        if self.storage_error is not None and isinstance(response, verbs.SubmitResult):
+            response = _uncommitted_error(
+                self.storage_error
+            )  # Compilation finished while writes were blocked.
+        self._channel.put(
+            verbs.RpcResponse(number, response), at_once=self.storage_error is not None
+        )
+        self._awaiting_commit.append(number)
 
-    def suffer(self, trouble: MaxwellError) -> None:
+    def on_commit_failed(self, error: MaxwellError) -> None:
         """Blocks writes after a storage error, and fails requests that await a commit."""
-        self.trouble = trouble
-        for number in self._unsaid:
-            self._link.put(verbs.Answer(number, _late(trouble)), at_once=True)
-        self._unsaid.clear()
+        self.storage_error = error
+        for number in self._awaiting_commit:
+            self._channel.put(verbs.RpcResponse(number, _uncommitted_error(error)), at_once=True)
+        self._awaiting_commit.clear()
 
-    def recover(self) -> None:
+    def on_committed(self) -> None:
         """Clears the storage error and the pending request IDs after a successful commit."""
-        self.trouble = None
-        self._unsaid.clear()
+        self.storage_error = None
+        self._awaiting_commit.clear()
 
     def epoch(self) -> None:
         """Publishes process events, expires income and sends samples at the end of an epoch."""
-        self._tell()
+        self._publish_and_reap()
         self._checkpoints.epoch()
         self._accounts.expire_income()
         self._accounts.close_unused(self.processes)
-        self._gauges.look()
-        if self._is_followed and time.monotonic() - self._sampled_s >= SAMPLE_S:
+        self._metrics.sample()
+        if self._has_subscribers and time.monotonic() - self._sampled_s >= SAMPLE_INTERVAL_S:
             self._sampled_s = time.monotonic()
-            processes = [process_of(entry) for entry in self._engine.living.current.values()]
-            self._link.put(verbs.Sampled(api.Sample(node=self._node(), processes=processes)))
+            processes = [process_status(entry) for entry in self._engine.processes.current.values()]
+            self._channel.put(verbs.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
         """Rejects new work and asks running commands to shut down gracefully."""
-        self._is_leaving = True
-        self._refusal = NodeError(
+        self._is_shutting_down = True
+        self._shutdown_error = NodeError(
             "the node is being stopped", hint="submit again when it is back: `maxwell up`"
         )
-        for entry in self._engine.living.current.values():
+        for entry in self._engine.processes.current.values():
             if entry.config.command and entry.placed:
-                self._engine.placing.kill(entry.name, verbs.STOPPED)
-        self._engine.placing.end_killed()
+                self._engine.placement.kill(entry.name, verbs.SHUTDOWN_REASON)
+        self._engine.placement.apply_kills()
 
-    def hang_up(self) -> None:
+    def on_api_restart(self) -> None:
         """Stops sampling after the API process has died and its subscribers are gone."""
-        self._is_followed = False
+        self._has_subscribers = False
 
     def close(self) -> None:
         """Publishes the exits of processes that stopped with the daemon."""
-        self._is_leaving = True
-        self._tell()
+        self._is_shutting_down = True
+        self._publish_and_reap()
 
     # Request handling.
 
-    def _obey(self, question: verbs.Question) -> verbs.Result | None:
+    def _dispatch(self, request: verbs.RpcRequest) -> verbs.Result | None:
         """Handles a request. Returns None if the response is deferred."""
         try:
-            refusal = self.trouble or self._refusal
-            if refusal is not None and not isinstance(question.verb, _READS):
+            refusal = self.storage_error or self._shutdown_error
+            if refusal is not None and not isinstance(request.verb, _READ_ONLY_REQUESTS):
                 raise refusal
-            if question.grant:
-                return self._grants.serve(question, self._find, self._answer)
-            return self._answer(question.number, question.verb)
+            if request.grant:
+                return self._grants.handle_holder_request(request, self._find, self._execute)
+            return self._execute(request.number, request.verb)
         except MaxwellError as error:
-            return verbs.Refused(error.code, error.message, error.hint)
+            return verbs.ErrorResult(error.code, error.message, error.hint)
 
-    def _answer(self, number: int, verb: verbs.Verb) -> verbs.Result | None:
-        match verb:
+    def _execute(self, number: int, operation: verbs.Operation) -> verbs.Result | None:
+        match operation:
             case verbs.Submit():
-                return self._submissions.submit(number, verb)
-            case verbs.Look(all=also_gone):
-                gone = [gone.process for gone in self._gone.values()] if also_gone else []
-                living = [process_of(entry) for entry in self._engine.living.current.values()]
-                return verbs.Processes(gone + living)
-            case verbs.Find(name=name):
-                return verbs.Processes([self._find(name)])
+                return self._submissions.submit(number, operation)
+            case verbs.ListProcesses(all=also_gone):
+                exited = [exited.process for exited in self._exited.values()] if also_gone else []
+                active = [
+                    process_status(entry) for entry in self._engine.processes.current.values()
+                ]
+                return verbs.ProcessList(exited + active)
+            case verbs.GetProcess(name=name):
+                return verbs.ProcessList([self._find(name)])
             case verbs.Explain(name=name, bill=bill):
                 return verbs.Text(self._explain(name, bill=bill))
-            case verbs.End(name=name, reason=reason):
-                self._end_for_good(self._living(name), reason)
-                return verbs.Processes([self._find(name)])
+            case verbs.Kill(name=name, reason=reason):
+                self._kill_without_restart(self._require_active(name), reason)
+                return verbs.ProcessList([self._find(name)])
             case verbs.Give(name=name, credits=credits, is_account=True):
-                self._accounts.give(name, credits)
+                self._accounts.fund(name, credits)
                 return verbs.AccountList([self._accounts.record(name)])
             case verbs.Give(name=name, credits=credits):
-                self._give(name, credits)
-                return verbs.Processes([self._find(name)])
+                self._fund(name, credits)
+                return verbs.ProcessList([self._find(name)])
             case verbs.Rebid():
-                return self._rebid(verb)
+                return self._rebid(operation)
             case verbs.Lease(epoch=epoch, until_ms=until_ms):
-                self._engine.living.lease(epoch, until_ms)
+                self._engine.processes.lease(epoch, until_ms)
                 return verbs.Done()
             case verbs.Renew(name=name, epoch=epoch):
-                self._engine.living.keep(self._living(name), epoch)
+                self._engine.processes.set_lease_epoch(self._require_active(name), epoch)
                 return verbs.Done()
             case verbs.Replicated(pid=pid, version=version):
                 self._checkpoints.confirm(pid, version)
-                self._engine.turn()  # releases the calls that waited for it
+                self._engine.poll()  # releases the calls that waited for it
                 return verbs.Done()
-            case verbs.Accounts():
+            case verbs.ListAccounts():
                 return verbs.AccountList(self._accounts.records())
             case verbs.OpenAccount(account=account):
                 self._accounts.open([account])
                 return verbs.AccountList([self._accounts.record(account.name)])
             case verbs.CloseAccount(name=name):
                 return verbs.AccountList([self._accounts.close(name, self.processes)])
-            case verbs.Count():
-                return verbs.Counted(supply_of(self._engine))
+            case verbs.GetSupply():
+                return verbs.SupplyResult(credit_supply(self._engine))
             case verbs.MakeGrant():
-                return verbs.GrantMade(self._grants.make(verb))
-            case verbs.Grants():
+                return verbs.GrantMade(self._grants.issue(operation))
+            case verbs.ListGrants():
                 return verbs.GrantList(self._grants.records())
             case verbs.Revoke(grant=asked):
                 return verbs.GrantList([self._grants.revoke(asked)])
             case verbs.Settle(grant=asked, credits=credits):
                 return verbs.GrantList(self._grants.settle(asked, credits))
-            case verbs.About():
+            case verbs.GetNode():
                 return verbs.NodeInfo(self._node())
-            case verbs.Measure():
-                return self._gauges.read(self._node())
-            case verbs.Follow(on=on):
-                self._is_followed = on
+            case verbs.GetMetrics():
+                return self._metrics.snapshot(self._node())
+            case verbs.SetSampling(on=on):
+                self._has_subscribers = on
                 return verbs.Done()
-            case verbs.Input():
-                return self._pass_input(number, verb)
+            case verbs.WriteStdin():
+                return self._forward_stdin(number, operation)
 
-    def _end_for_good(self, entry: Entry, reason: str) -> None:
-        self._restarts.refrain(entry)
-        self._engine.placing.kill(entry.name, reason)
-        self._engine.placing.end_killed()
+    def _kill_without_restart(self, entry: ProcessEntry, reason: str) -> None:
+        self._restarts.suppress(entry)
+        self._engine.placement.kill(entry.name, reason)
+        self._engine.placement.apply_kills()
 
-    def _living(self, name: str) -> Entry:
-        entry = self._engine.living.by_name.get(name)
+    def _require_active(self, name: str) -> ProcessEntry:
+        entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.death is not None:
-            names = [entry.name for entry in self._engine.living.current.values()]
-            known = name in self._gone_names
+            names = [entry.name for entry in self._engine.processes.current.values()]
+            known = name in self._exited_by_name
             raise NodeError(
                 f"{name!r} has ended" if known else f"no process {name!r}",
                 code="MX2002",
@@ -295,27 +317,27 @@ class Desk:
         return entry
 
     def _find(self, name: str) -> api.Process:
-        entry = self._engine.living.by_name.get(name)
+        entry = self._engine.processes.by_name.get(name)
         if entry is not None:
-            return process_of(entry)
-        number = self._gone_names.get(name)
+            return process_status(entry)
+        number = self._exited_by_name.get(name)
         if number is None:
-            self._living(name)
+            self._require_active(name)
         assert number is not None
-        return self._gone[number].process
+        return self._exited[number].process
 
     def _explain(self, name: str, *, bill: bool) -> str:
-        entry = self._engine.living.by_name.get(name)
-        gone = self._gone.get(self._gone_names.get(name, 0))
-        if bill and gone is not None:
-            return bill_of(gone, self._engine.reading)
-        if entry is None and gone is not None:
-            return explanation_of(gone)
-        entry = self._living(name)
-        return explanation_of(entry, before=gone if entry.restarts else None)
+        entry = self._engine.processes.by_name.get(name)
+        exited = self._exited.get(self._exited_by_name.get(name, 0))
+        if bill and exited is not None:
+            return format_bill(exited, self._engine.reading)
+        if entry is None and exited is not None:
+            return explain_process(exited)
+        entry = self._require_active(name)
+        return explain_process(entry, before=exited if entry.restarts else None)
 
-    def _give(self, name: str, credits: int) -> None:
-        entry = self._living(name)
+    def _fund(self, name: str, credits: int) -> None:
+        entry = self._require_active(name)
         account = entry.config.account
         if not entry.placed:
             raise ConfigError(f"{name!r} has no purse yet", hint="it is not placed; try again")
@@ -333,12 +355,12 @@ class Desk:
             budget_uj = entry.config.default_budget_uj + credits
             entry.config = replace(entry.config, default_budget_uj=budget_uj)
 
-    def _rebid(self, verb: verbs.Rebid) -> verbs.Result:
-        entry = self._living(verb.name)
-        entry.rebid(bid_ppm=verb.bid_ppm, urgency_millis=verb.urgency_millis)
-        self._books.take_in(entry, now_ns=self._engine.clock.elapsed_ns)
+    def _rebid(self, operation: verbs.Rebid) -> verbs.Result:
+        entry = self._require_active(operation.name)
+        entry.rebid(bid_ppm=operation.bid_ppm, urgency_millis=operation.urgency_millis)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         config = entry.config
-        self._engine.tell(
+        self._engine.send(
             entry,
             {
                 "op": "bid",
@@ -347,106 +369,112 @@ class Desk:
                 "urgency_millis": config.urgency_millis,
             },
         )
-        return verbs.Processes([process_of(entry)])
+        return verbs.ProcessList([process_status(entry)])
 
-    def _pass_input(self, number: int, verb: verbs.Input) -> verbs.Result | None:
+    def _forward_stdin(self, number: int, operation: verbs.WriteStdin) -> verbs.Result | None:
         inputs = self._engine.inputs
         assert inputs is not None, "a node that stays up passes input on"
-        entry = self._living(verb.name)
-        may_go_on = inputs.write(entry, verb.data, is_last=verb.is_last, question=number)
-        if may_go_on is None:
-            raise ConfigError(f"{verb.name!r} was not submitted with its input open")
-        return verbs.Done() if may_go_on else None
+        entry = self._require_active(operation.name)
+        can_continue = inputs.write(
+            entry, operation.data, is_last=operation.is_last, question=number
+        )
+        if can_continue is None:
+            raise ConfigError(f"{operation.name!r} was not submitted with its input open")
+        return verbs.Done() if can_continue else None
 
     # Process exits.
 
-    def _tell(self) -> None:
+    def _publish_and_reap(self) -> None:
         """Publishes start and exit events, then archives and reaps exited processes."""
-        living = self._engine.living
-        for entry in living.take_began():
-            self._tell_of("started", entry)
+        active = self._engine.processes
+        for entry in active.drain_started():
+            self._publish_event("started", entry)
             self._checkpoints.start(entry)
-        for entry in living.take_departed():
-            gone = gone_of(entry)
-            self._ended += 1
+        for entry in active.drain_exited():
+            exited = exited_process(entry)
+            self._exit_count += 1
             self._checkpoints.forget(entry)
-            self._gauges.end(entry.number, gone.record)
-            self._gone[entry.number] = self._books.ended[entry.number] = gone
-            self._gone_names[entry.name] = entry.number
-            self._link.put(verbs.Changed(api.Change(change="ended", process=gone.process)))
-            if self._is_leaving:
-                self._leave(entry)
-            elif not self._start_again(entry):
-                self._books.forget(entry)
-                self._sponsors.let_go(entry.config.rewards)
+            self._metrics.record_exit(entry.number, exited.record)
+            self._exited[entry.number] = self._persistent.ended[entry.number] = exited
+            self._exited_by_name[entry.name] = entry.number
+            self._channel.put(
+                verbs.ProcessChanged(api.Change(change="ended", process=exited.process))
+            )
+            if self._is_shutting_down:
+                self._persist_for_next_boot(entry)
+            elif not self._schedule_restart(entry):
+                self._persistent.delete_process(entry)
+                self._sponsors.release(entry.config.rewards)
             self._engine.forget(entry)
-        while len(self._gone) > KEPT_MAX:
-            number, gone = self._gone.popitem(last=False)
-            del self._books.ended[number]
-            if self._gone_names.get(gone.process.name) == number:
-                del self._gone_names[gone.process.name]
-            self._told.logs.forget(number)
+        while len(self._exited) > EXITED_HISTORY_MAX:
+            number, exited = self._exited.popitem(last=False)
+            del self._persistent.ended[number]
+            if self._exited_by_name.get(exited.process.name) == number:
+                del self._exited_by_name[exited.process.name]
+            self._journal.logs.forget(number)
 
-    def _tell_of(self, change: api.What, entry: Entry) -> None:
-        self._link.put(verbs.Changed(api.Change(change=change, process=process_of(entry))))
+    def _publish_event(self, change: api.What, entry: ProcessEntry) -> None:
+        self._channel.put(
+            verbs.ProcessChanged(api.Change(change=change, process=process_status(entry)))
+        )
 
-    def _start_again(self, entry: Entry) -> bool:
+    def _schedule_restart(self, entry: ProcessEntry) -> bool:
         """Schedules a restart if the restart policy requires one; returns whether it did."""
-        pause_ns = self._restarts.pause_ns(entry)
-        if pause_ns is None:
+        delay_ns = self._restarts.backoff_ns(entry)
+        if delay_ns is None:
             return False
-        due_ns = self._engine.clock.elapsed_ns + pause_ns
-        again = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
-        again.restarts = entry.restarts + 1
-        again.folder, again.prior = entry.folder, entry.usage
-        self._restarts.began(again, pause_ns)
-        self._engine.economy.rewards.hand_over(entry.pid, again.pid, entry.config.rewards)
-        self._books.forget(entry)
-        self._books.take_in(again, now_ns=self._engine.clock.elapsed_ns)
-        self._tell_of("restarted", again)
+        due_ns = self._engine.clock.elapsed_ns + delay_ns
+        restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
+        restarted.restarts = entry.restarts + 1
+        restarted.folder, restarted.prior = entry.folder, entry.usage
+        self._restarts.record_attempt(restarted, delay_ns)
+        self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
+        self._persistent.delete_process(entry)
+        self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
+        self._publish_event("restarted", restarted)
         return True
 
-    def _leave(self, entry: Entry) -> None:
+    def _persist_for_next_boot(self, entry: ProcessEntry) -> None:
         """Persists a process that exited during shutdown, if the next boot should run it."""
         assert entry.death is not None
         # A process that exited for another reason follows its normal restart policy.
-        may_return = self._restarts.pause_ns(entry) is not None
-        if entry.death.reason == verbs.STOPPED:
-            may_return = entry.config.restart in LATER or not entry.placed
-        if entry.is_attached or entry.limit_reached or not may_return:
-            self._books.forget(entry)
+        should_resume = self._restarts.backoff_ns(entry) is not None
+        if entry.death.reason == verbs.SHUTDOWN_REASON:
+            should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
+        if entry.is_attached or entry.limit_reached or not should_resume:
+            self._persistent.delete_process(entry)
             return
         entry.restarts += entry.placed
-        self._books.take_in(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     # Node status.
 
     def _node(self) -> api.Node:
         engine = self._engine
         credits = engine.economy.totals({})
-        view = self._told.last_view
+        view = self._journal.last_view
         return api.Node(
             version=__version__,
             started_at=self._started_at,
             uptime_ms=engine.clock.elapsed_ns // 1_000_000,
-            cells=len(engine.crew.open),
+            cells=len(engine.cell_pool.open),
             power_cap_mw=engine.config.power_mw,
-            power_mw=engine.figures.power_mw,
-            price_ppm=engine.figures.price_ppm,
+            power_mw=engine.stats.power_mw,
+            price_ppm=engine.stats.price_ppm,
             energy_uj=0 if view is None else view.energy.metered,
             provenance=engine.reading.provenance,
             minted_credits=credits.minted,
             burned_credits=credits.burned,
-            processes=len(engine.living.current),
-            ended=self._ended,
+            processes=len(engine.processes.current),
+            ended=self._exit_count,
             state=str(self._state),
         )
 
 
-def _late(trouble: MaxwellError) -> verbs.Refused:
+def _uncommitted_error(error: MaxwellError) -> verbs.ErrorResult:
     """Returns the error for a request that was applied in memory but not committed."""
-    text = f"{trouble.message}; what was asked is done when there is room again"
-    return verbs.Refused(trouble.code, text, trouble.hint)
+    text = f"{error.message}; what was asked is done when there is room again"
+    return verbs.ErrorResult(error.code, text, error.hint)
 
 
 def _now_text() -> str:

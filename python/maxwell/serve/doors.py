@@ -7,45 +7,48 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
 from maxwell.serve.address import Address
-from maxwell.serve.certificate import given_certificate, own_certificate
-from maxwell.serve.listen import BACKLOG, listen, own_name
+from maxwell.serve.certificate import load_certificate, self_signed_certificate
+from maxwell.serve.listen import BACKLOG, hostname, listen
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.serve.certificate import Certificate
-    from maxwell.serve.listen import Place
+    from maxwell.serve.listen import BindAddress
 
 
-class Doors:
+class Listeners:
     """Owns the TCP listening sockets for the lifetime of the daemon.
 
     Args:
         port: loopback port for the web UI; 0 picks a free port, and None disables it.
-        place: bind address for remote clients; None disables remote access.
+        bind_address: bind address for remote clients; None disables remote access.
         files: certificate and key paths; None uses a self-signed certificate.
 
     Attributes:
-        page: the plain HTTP listener on loopback.
-        outside: the listener for remote clients.
-        is_plain: whether the remote listener shares the web UI's port and therefore accepts plain
-            HTTP from loopback.
+        loopback: the plain HTTP listener on loopback.
+        remote: the listener for remote clients.
+        allows_plain_http: whether the remote listener shares the web UI's port and therefore
+            accepts plain HTTP from loopback.
     """
 
     def __init__(
         self,
         port: int | None,
-        place: Place | None = None,
+        bind_address: BindAddress | None = None,
         files: tuple[Path, Path] | None = None,
     ) -> None:
-        self._place = place
+        self._bind_address = bind_address
         self._files = files
         self.certificate: Certificate | None = None
-        self.outside: socket.socket | None = None
-        self.page: socket.socket | None = None
+        self.remote: socket.socket | None = None
+        self.loopback: socket.socket | None = None
         self._port = port
-        self.is_plain: Final = (
-            place is not None and port == place.port and port != 0 and place.holds_loopback
+        self.allows_plain_http: Final = (
+            bind_address is not None
+            and port == bind_address.port
+            and port != 0
+            and bind_address.includes_loopback
         )
 
     def open(self, folder: Path) -> None:
@@ -54,52 +57,52 @@ class Doors:
         Raises:
             ConfigError: MX1000 if a port is in use or the certificate is unusable.
         """
-        if self._place is not None:
+        if self._bind_address is not None:
             if self._files is None:
-                names = {own_name(), "localhost", "127.0.0.1", "::1"}
-                if not self._place.is_everywhere:
-                    names.add(self._place.host)
-                self.certificate = own_certificate(folder, sorted(names))
+                names = {hostname(), "localhost", "127.0.0.1", "::1"}
+                if not self._bind_address.is_wildcard:
+                    names.add(self._bind_address.host)
+                self.certificate = self_signed_certificate(folder, sorted(names))
             else:
-                self.certificate = given_certificate(*self._files)
-            self.outside = listen(self._place)
-            self._place = self._place._replace(port=self.outside.getsockname()[1])
-        if self._port is not None and not self.is_plain:
-            self.page = _loopback(self._port)
+                self.certificate = load_certificate(*self._files)
+            self.remote = listen(self._bind_address)
+            self._bind_address = self._bind_address._replace(port=self.remote.getsockname()[1])
+        if self._port is not None and not self.allows_plain_http:
+            self.loopback = _loopback(self._port)
 
     @property
-    def setup(self) -> dict[str, object] | None:
+    def remote_config(self) -> dict[str, object] | None:
         """The remote listener's settings, to pass to the API process."""
-        if self.outside is None:
+        if self.remote is None:
             return None
         return {
-            "listener": self.outside.fileno(),
+            "listener": self.remote.fileno(),
             "certificate": self.certificate,
-            "is_plain": self.is_plain,
+            "is_plain": self.allows_plain_http,
         }
 
     @property
     def url(self) -> str:
         """The local web UI's URL; empty if it is disabled."""
-        door = self.outside if self.is_plain else self.page
-        return "" if door is None else f"http://127.0.0.1:{door.getsockname()[1]}/"
+        listener = self.remote if self.allows_plain_http else self.loopback
+        return "" if listener is None else f"http://127.0.0.1:{listener.getsockname()[1]}/"
 
     def address(self, token: str) -> Address | None:
         """Returns the address for remote clients, or None if remote access is disabled."""
-        if self._place is None or self.certificate is None:
+        if self._bind_address is None or self.certificate is None:
             return None
         return Address(
-            host=own_name() if self._place.is_everywhere else self._place.host,
-            port=self._place.port,
+            host=hostname() if self._bind_address.is_wildcard else self._bind_address.host,
+            port=self._bind_address.port,
             token=token,
-            is_away=True,
+            is_remote=True,
             fingerprint=self.certificate.fingerprint,
         )
 
     def close(self) -> None:
-        for door in (self.page, self.outside):
-            if door is not None:
-                door.close()
+        for listener in (self.loopback, self.remote):
+            if listener is not None:
+                listener.close()
 
 
 def _loopback(port: int) -> socket.socket:

@@ -15,19 +15,19 @@ from maxwell.energy.model import Provenance
 from maxwell.node.entry import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.serve.days import Used
-from maxwell.serve.measured import AccountMeasure, Commits, Measured
-from maxwell.serve.records import process_of
+from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.serve.records import process_status
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.errors import MaxwellError
     from maxwell.node.engine import Engine
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.records.run import ProcessRecord
     from maxwell.serve.api import Node
     from maxwell.serve.store import Store
-    from maxwell.serve.usage import Usage
+    from maxwell.serve.usage import UsageTracker
 
 PROCESSES_MAX: Final = 100
 """Maximum number of processes in a snapshot; those with the highest power draw are listed."""
@@ -37,7 +37,7 @@ _OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
 _STATES: Final[tuple[ProcessState, ...]] = tuple(s for s in get_args(ProcessState) if s != "dead")
 
 
-class _Warnings(logging.Handler):
+class _WarningCounter(logging.Handler):
     """Counts log records at or above the handler's level."""
 
     count = 0
@@ -46,67 +46,69 @@ class _Warnings(logging.Handler):
         self.count += 1
 
 
-class Gauges:
+class MetricsCollector:
     """Counts exits and warnings and assembles metrics snapshots."""
 
-    def __init__(self, engine: Engine, usage: Usage, store: Store) -> None:
+    def __init__(self, engine: Engine, usage: UsageTracker, store: Store) -> None:
         self._engine = engine
         self._usage = usage
         self._store = store
-        self._warnings = _Warnings(logging.WARNING)
+        self._warnings = _WarningCounter(logging.WARNING)
         logging.getLogger("maxwell").addHandler(self._warnings)
-        self._endings = Counter[str]()
-        self._most_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
+        self._exit_counts = Counter[str]()
+        self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Records the usage of active processes. Call once per epoch."""
-        self._usage.look(self._engine.living)
+        self._usage.sample(self._engine.processes)
 
-    def end(self, number: int, record: ProcessRecord) -> None:
+    def record_exit(self, number: int, record: ProcessRecord) -> None:
         """Records a process exit. Call in the transaction that closes its lease."""
-        self._usage.end(number, record)
-        self._endings[record.outcome] += 1
+        self._usage.record_exit(number, record)
+        self._exit_counts[record.outcome] += 1
 
-    def read(self, node: Node) -> Measured:
+    def snapshot(self, node: Node) -> MetricsSnapshot:
         """Returns a snapshot of all metrics, including the status summary `node`."""
         engine = self._engine
-        self._usage.look(engine.living, at_once=True)
+        self._usage.sample(engine.processes, at_once=True)
         reading = engine.energy.read()
-        split = engine.energy.split(reading, engine.living.processes_uj)
+        split = engine.energy.split(reading, engine.processes.processes_uj)
         for part in PARTS:
             # Estimates can be revised downward, which Prometheus would treat as a counter reset.
-            self._most_uj[part] = max(self._most_uj[part], getattr(split, part))
-        living = list(engine.living.current.values())
-        states = Counter(map(_state, living))
-        figures = self._store.figures
-        return Measured(
+            self._high_water_uj[part] = max(self._high_water_uj[part], getattr(split, part))
+        active = list(engine.processes.current.values())
+        states = Counter(map(_state, active))
+        stats = self._store.stats
+        return MetricsSnapshot(
             node=node,
-            parts_uj=self._most_uj,
+            parts_uj=self._high_water_uj,
             unattributed_uj=split.unattributed,
             metered_uj=by_provenance(reading),
             hours=reading.hours,
             modelled_hours=reading.modelled_hours,
             credits=engine.economy.totals({}),
             states={state: states[state] for state in _STATES},
-            endings={outcome: self._endings[outcome] for outcome in _OUTCOMES},
-            cells_lost=sum(cell.restarts + cell.given_up for cell in engine.crew),
+            endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
+            cells_lost=sum(cell.restarts + cell.given_up for cell in engine.cell_pool),
             warnings=self._warnings.count,
-            commits=Commits(count=figures.commits, total_ns=figures.commit_ns, by_ms=figures.by_ms),
+            commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
             accounts=self._accounts(),
-            processes=[process_of(entry) for entry in nlargest(PROCESSES_MAX, living, key=_drawn)],
+            processes=[
+                process_status(entry) for entry in nlargest(PROCESSES_MAX, active, key=_energy_rank)
+            ],
         )
 
-    def _accounts(self) -> list[AccountMeasure]:
+    def _accounts(self) -> list[AccountMetrics]:
         economy, used = self._engine.economy, self._usage.since_start
-        nothing = Used()
+        zero = Used()
         names = nlargest(
-            ACCOUNTS_MAX, economy.shares_ppm, key=lambda name: used.get(name, nothing).energy_uj
+            ACCOUNTS_MAX, economy.shares_ppm, key=lambda name: used.get(name, zero).energy_uj
         )
         return [
-            AccountMeasure(
+            AccountMetrics(
                 name=name,
                 balance_credits=economy.ledger.balance(name),
-                used=used.get(name, nothing),
+                used=used.get(name, zero),
             )
             for name in names
         ]
@@ -123,22 +125,22 @@ def by_provenance(reading: NodeReading) -> dict[str, int]:
     return {name: uj for name, uj in metered.items() if uj}
 
 
-def _state(entry: Entry) -> ProcessState:
+def _state(entry: ProcessEntry) -> ProcessState:
     return "pending" if entry.slot is None else SLOT_STATES.get(entry.slot.state, "ready")
 
 
-def _drawn(entry: Entry) -> tuple[int, int]:
+def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
     """Returns a process's sort key: energy in the last second, then total energy."""
     energies = [energy_uj for _, energy_uj, _ in entry.trend]
     return energies[-1] - energies[0] if energies else 0, entry.energy_uj
 
 
-def status_of(engine: Engine, trouble: MaxwellError | None = None) -> str:
-    """Returns a one-line status for systemd. `trouble` is the error that blocks new work."""
-    if trouble is not None:
-        return f"takes no work: {trouble.message}"
-    count = len(engine.living.current)
-    power = f"{format_power(engine.figures.power_mw)}"
+def status_line(engine: Engine, storage_error: MaxwellError | None = None) -> str:
+    """Returns a one-line status for systemd. `storage_error` is the error that blocks new work."""
+    if storage_error is not None:
+        return f"takes no work: {storage_error.message}"
+    count = len(engine.processes.current)
+    power = f"{format_power(engine.stats.power_mw)}"
     if engine.config.power_mw is not None:
         power += f" of {format_power(engine.config.power_mw)}"
     return f"{count:,} process{'' if count == 1 else 'es'}, {power}"

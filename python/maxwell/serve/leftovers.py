@@ -22,44 +22,44 @@ if TYPE_CHECKING:
 
 GRACE_S: Final = 0.3
 """Grace period for supervisors to terminate their own commands."""
-END_S_MAX: Final = 10.0
-_LOOK_S: Final = 0.01
+KILL_TIMEOUT_S: Final = 10.0
+_POLL_INTERVAL_S: Final = 0.01
 _ENDED: Final = frozenset("ZX")
 
 
-def mark_of(state: Path) -> str:
+def daemon_marker(state: Path) -> str:
     """Returns the environment marker for the daemon of a state directory."""
     return hashlib.sha256(os.fsencode(state)).hexdigest()
 
 
-def end_leftovers(state: Path) -> int:
+def kill_orphans(state: Path) -> int:
     """Terminates a state directory's orphans and returns how many needed SIGKILL.
 
     Raises:
         NodeError: MX2003 if a process does not exit within the timeout.
     """
-    wanted = f"{MARK_VARIABLE}={mark_of(state)}".encode()
+    marker = f"{MARK_VARIABLE}={daemon_marker(state)}".encode()
     start_s = time.monotonic()
     killed: set[int] = set()
-    while living := _bearers(wanted):
-        passed_s = time.monotonic() - start_s
-        if passed_s > END_S_MAX:
+    while orphans := _marked_pids(marker):
+        elapsed_s = time.monotonic() - start_s
+        if elapsed_s > KILL_TIMEOUT_S:
             raise NodeError(
                 f"processes of the last node on {state} do not end: "
-                f"{', '.join(map(str, sorted(living)))}",
+                f"{', '.join(map(str, sorted(orphans)))}",
                 code="MX2003",
                 hint="see what they wait for, such as a disk that does not answer",
             )
-        if passed_s > GRACE_S:
-            for pid in living:
+        if elapsed_s > GRACE_S:
+            for pid in orphans:
                 with suppress(OSError):
                     os.kill(pid, signal.SIGKILL)
-            killed |= living
-        time.sleep(_LOOK_S)
+            killed |= orphans
+        time.sleep(_POLL_INTERVAL_S)
     return len(killed)
 
 
-def _bearers(wanted: bytes) -> set[int]:
+def _marked_pids(marker: bytes) -> set[int]:
     """Returns the PIDs of live marked processes, except this process and its ancestors."""
     spared = _ancestors()
     found: set[int] = set()
@@ -70,7 +70,7 @@ def _bearers(wanted: bytes) -> set[int]:
             if os.stat(f"/proc/{name}").st_uid != os.getuid():
                 continue
             with open(f"/proc/{name}/environ", "rb") as file:
-                if wanted not in file.read().split(b"\0"):
+                if marker not in file.read().split(b"\0"):
                     continue
             if _status(name)[0] not in _ENDED:
                 found.add(int(name))

@@ -20,11 +20,11 @@ _LENGTH_BYTES: Final = 4
 T = TypeVar("T")
 
 
-class Link(Generic[T]):
+class RpcChannel(Generic[T]):
     """One end of a message channel over a socket pair.
 
     Args:
-        ours: the local socket.
+        sock: the local socket.
         kind: the type of incoming messages.
         holds: whether to hold outgoing messages until `release`, so that the engine can commit its
             state first.
@@ -33,13 +33,13 @@ class Link(Generic[T]):
         is_open: whether the peer is connected.
     """
 
-    def __init__(self, ours: socket.socket, kind: type[T], *, holds: bool = False) -> None:
+    def __init__(self, sock: socket.socket, kind: type[T], *, holds: bool = False) -> None:
         self._holds = holds
         self._decoder = msgspec.msgpack.Decoder(kind, dec_hook=_decode_path)
         self._encoder = msgspec.msgpack.Encoder(enc_hook=str)
-        self.renew(ours)
+        self.reconnect(sock)
 
-    def renew(self, ours: socket.socket) -> None:
+    def reconnect(self, ours: socket.socket) -> None:
         """Switches to a new socket and discards all buffered data."""
         ours.setblocking(False)
         self._socket = ours

@@ -13,12 +13,12 @@ from maxwell.errors import ConfigError
 PORT: Final = 7654
 """The daemon's default TCP port."""
 BACKLOG: Final = 512
-EVERYWHERE: Final = "::"
+WILDCARD_HOST: Final = "::"
 _EXAMPLE: Final = "such as 0.0.0.0:7654, [::]:7654, or 7654 for every address"
 _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,252}")
 
 
-class Place(NamedTuple):
+class BindAddress(NamedTuple):
     """A bind address."""
 
     host: str
@@ -28,17 +28,17 @@ class Place(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
-    def is_everywhere(self) -> bool:
+    def is_wildcard(self) -> bool:
         """Whether the host is a wildcard address."""
-        return _is_everywhere(self.host)
+        return _is_wildcard(self.host)
 
     @property
-    def holds_loopback(self) -> bool:
+    def includes_loopback(self) -> bool:
         """Whether the listener is reachable at 127.0.0.1."""
-        return self.is_everywhere or self.host == "127.0.0.1"
+        return self.is_wildcard or self.host == "127.0.0.1"
 
 
-def parse_place(text: str) -> Place:
+def parse_bind_address(text: str) -> BindAddress:
     """Parses `0.0.0.0:7654`, `[::]:7654`, `host:port`, a bare port or a bare host.
 
     Raises:
@@ -46,44 +46,48 @@ def parse_place(text: str) -> Place:
     """
     text = text.strip()
     if text.isascii() and text.removeprefix(":").isdecimal():
-        return Place(EVERYWHERE, _port(text, text.removeprefix(":")))
+        return BindAddress(WILDCARD_HOST, _port(text, text.removeprefix(":")))
     if "//" in text or "/" in text:
-        raise _not_a_place(text, "without https:// and without a path, such as 0.0.0.0:7654")
+        raise _invalid_address(text, "without https:// and without a path, such as 0.0.0.0:7654")
     host, colon, port = text.rpartition(":")
     if text.endswith("]") or not colon:
         host, port = text, str(PORT)
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         if _address(host) is None or ":" not in host:
-            raise _not_a_place(text, _EXAMPLE)
+            raise _invalid_address(text, _EXAMPLE)
     elif ":" in host:
-        raise _not_a_place(text, f"an address with colons is written in brackets, as [::1]:{PORT}")
+        raise _invalid_address(
+            text, f"an address with colons is written in brackets, as [::1]:{PORT}"
+        )
     elif _HOST.fullmatch(host) is None:
-        raise _not_a_place(text, _EXAMPLE)
-    return Place("127.0.0.1" if host.lower() == "localhost" else host, _port(text, port))
+        raise _invalid_address(text, _EXAMPLE)
+    return BindAddress("127.0.0.1" if host.lower() == "localhost" else host, _port(text, port))
 
 
-def listen(place: Place) -> socket.socket:
-    """Returns a listening socket bound to `place`.
+def listen(bind_address: BindAddress) -> socket.socket:
+    """Returns a listening socket bound to `bind_address`.
 
     Raises:
         ConfigError: MX1000 if the address is not local or the port is in use.
     """
     try:
         family, kind, number, _, address = socket.getaddrinfo(
-            place.host, place.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            bind_address.host, bind_address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
         try:
             listening = socket.socket(family, kind, number)
         except OSError as error:
-            if error.errno != errno.EAFNOSUPPORT or place.host != EVERYWHERE:
+            if error.errno != errno.EAFNOSUPPORT or bind_address.host != WILDCARD_HOST:
                 raise
             # This machine has no IPv6.
-            return listen(Place("0.0.0.0", place.port))  # noqa: S104 - the user asked for a wildcard
+            return listen(BindAddress("0.0.0.0", bind_address.port))  # noqa: S104 - the user asked for a wildcard
         try:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
-                listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, place.host != "::")
+                listening.setsockopt(
+                    socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, bind_address.host != "::"
+                )
             listening.bind(address)
             listening.listen(BACKLOG)
         except BaseException:
@@ -91,12 +95,13 @@ def listen(place: Place) -> socket.socket:
             raise
     except OSError as error:
         raise ConfigError(
-            f"--http {place}: cannot listen there: {error.strerror or error}", hint=_remedy(error)
+            f"--http {bind_address}: cannot listen there: {error.strerror or error}",
+            hint=_bind_error_hint(error),
         ) from error
     return listening
 
 
-def own_name() -> str:
+def hostname() -> str:
     """Returns this machine's host name, or `localhost` if the name is invalid."""
     name = socket.gethostname()
     return name if _HOST.fullmatch(name) is not None else "localhost"
@@ -112,7 +117,7 @@ def is_loopback(host: str) -> bool:
     return address is not None and address.is_loopback
 
 
-def _remedy(error: OSError) -> str:
+def _bind_error_hint(error: OSError) -> str:
     if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
         return "name an address of this machine (`ip address` lists them), or a port alone for all"
     if error.errno == errno.EADDRINUSE:
@@ -125,7 +130,7 @@ def _remedy(error: OSError) -> str:
 def _port(text: str, port: str) -> int:
     number = int(port) if port.isascii() and port.isdecimal() and len(port) < 6 else -1
     if not 0 <= number <= 65_535:
-        raise _not_a_place(text, "a port is a number up to 65535")
+        raise _invalid_address(text, "a port is a number up to 65535")
     return number
 
 
@@ -136,10 +141,10 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
-def _is_everywhere(host: str) -> bool:
+def _is_wildcard(host: str) -> bool:
     address = _address(host)
     return address is not None and address.is_unspecified
 
 
-def _not_a_place(text: str, hint: str) -> ConfigError:
+def _invalid_address(text: str, hint: str) -> ConfigError:
     return ConfigError(f"--http: not an address to listen at: {text[:80]!r}", hint=hint)

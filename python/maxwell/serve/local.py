@@ -20,15 +20,15 @@ from maxwell.node.place import child_environment
 from maxwell.serve.address import Address
 from maxwell.serve.aio import AsyncNode
 from maxwell.serve.client import SyncNode
-from maxwell.serve.state import SOCKET_FILE, read_card
+from maxwell.serve.state import SOCKET_FILE, read_connection_info
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-BEGIN_S_MAX: Final = 600
+START_TIMEOUT_S: Final = 600
 """Startup timeout, long enough to calibrate a new machine."""
-END_S_MAX: Final = 30
-_LOOK_S: Final = 0.01
+STOP_TIMEOUT_S: Final = 30
+_POLL_INTERVAL_S: Final = 0.01
 _LOG_FILE: Final = "up.log"
 
 
@@ -43,22 +43,22 @@ class LocalNode:
         self._async: AsyncNode | None = None
 
     def __enter__(self) -> SyncNode:
-        for _ in self._begin():
-            time.sleep(_LOOK_S)
+        for _ in self._start():
+            time.sleep(_POLL_INTERVAL_S)
         self._sync = SyncNode(self._address())
         return self._sync
 
     def __exit__(self, *_: object) -> None:
         if self._sync is not None:
             self._sync.close()
-        self._end()
+        self._stop()
 
     async def __aenter__(self) -> AsyncNode:
         try:
-            for _ in self._begin():
-                await asyncio.sleep(_LOOK_S)
+            for _ in self._start():
+                await asyncio.sleep(_POLL_INTERVAL_S)
         except asyncio.CancelledError:
-            self._end()
+            self._stop()
             raise
         self._async = AsyncNode(self._address())
         return self._async
@@ -66,12 +66,12 @@ class LocalNode:
     async def __aexit__(self, *_: object) -> None:
         if self._async is not None:
             await self._async.close()
-        await asyncio.to_thread(self._end)
+        await asyncio.to_thread(self._stop)
 
     def _address(self) -> Address:
         return Address(socket=str(self._folder / SOCKET_FILE))
 
-    def _begin(self) -> Iterator[None]:
+    def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         self._folder = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
         options = ["--state", str(self._folder), "--no-page", *self._options]
@@ -84,27 +84,27 @@ class LocalNode:
                 env=child_environment(),
                 process_group=0,
             )
-        end = time.monotonic() + BEGIN_S_MAX
+        deadline = time.monotonic() + START_TIMEOUT_S
         try:
-            while read_card(self._folder) is None:
-                if self._child.poll() is not None or time.monotonic() > end:
-                    said = (self._folder / _LOG_FILE).read_text("utf-8", "replace").strip()
+            while read_connection_info(self._folder) is None:
+                if self._child.poll() is not None or time.monotonic() > deadline:
+                    output = (self._folder / _LOG_FILE).read_text("utf-8", "replace").strip()
                     raise NodeError(
-                        f"the private node did not start: {said or 'it said nothing'}",
+                        f"the private node did not start: {output or 'it said nothing'}",
                         hint="`maxwell up` shows whether one starts in a terminal",
                     )
                 yield
         except BaseException:
-            self._end()
+            self._stop()
             raise
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         child, self._child = self._child, None
         if child is None:
             return
         child.terminate()
         try:
-            child.wait(END_S_MAX)
+            child.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             child.kill()
             child.wait()

@@ -14,7 +14,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.records.segments import FILE_BYTES_LEAST, Keep
+from maxwell.records.segments import FILE_BYTES_MIN, RetentionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -24,7 +24,7 @@ LOG_BYTES_MAX: Final = 16 << 20
 """Maximum log size per process."""
 ATTACHED_BYTES_MAX: Final = 1 << 30
 """Maximum log size for a process with an attached client, which needs all its output."""
-HEAD_BYTES: Final = 5
+HEADER_BYTES: Final = 5
 STDOUT: Final = 1
 STDERR: Final = 2
 NOTE: Final = 0
@@ -38,7 +38,7 @@ def frame(stream: int, data: bytes) -> bytes:
     return bytes((stream,)) + len(data).to_bytes(4, "big") + data
 
 
-class Frames:
+class FrameDecoder:
     """An incremental decoder for log frames."""
 
     def __init__(self) -> None:
@@ -48,8 +48,8 @@ class Frames:
         """Yields `(stream, content)` for each frame that `data` completes."""
         self._buffer += data
         start = 0
-        while len(self._buffer) - start >= HEAD_BYTES:
-            head = start + HEAD_BYTES
+        while len(self._buffer) - start >= HEADER_BYTES:
+            head = start + HEADER_BYTES
             end = head + int.from_bytes(self._buffer[start + 1 : head], "big")
             if len(self._buffer) < end:
                 break
@@ -58,34 +58,38 @@ class Frames:
         del self._buffer[:start]
 
 
-class Logs:
+class LogWriter:
     """Writes process logs and enforces their retention policy.
 
     Logs of exited processes survive daemon restarts until they exceed the size, age or count limit.
 
     Args:
         folder: the log directory; created if missing.
-        keep: retention policy for the logs of exited processes.
+        retention: retention policy for the logs of exited processes.
         now: returns Unix time in seconds.
 
     Attributes:
-        lost: the error message of each process whose latest write failed.
+        write_errors: the error message of each process whose latest write failed.
     """
 
     def __init__(
-        self, folder: Path, keep: Keep | None = None, *, now: Callable[[], float] = time.time
+        self,
+        folder: Path,
+        retention: RetentionPolicy | None = None,
+        *,
+        now: Callable[[], float] = time.time,
     ) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         self._folder = folder
-        self._keep = keep or Keep()
+        self._retention = retention or RetentionPolicy()
         self._now = now
         self._lengths: dict[int, int] = {}
         self._attached: set[int] = set()
-        self.lost: dict[int, str] = {}
-        left = sorted(_logs_in(folder))
-        self._ended = deque((pid, size, written_s) for written_s, pid, size in left)
+        self.write_errors: dict[int, str] = {}
+        existing = sorted(_logs_in(folder))
+        self._ended = deque((pid, size, written_s) for written_s, pid, size in existing)
         """PID, size and last write time of each finished log, oldest first."""
-        self._ended_bytes = sum(max(size, FILE_BYTES_LEAST) for _, size, _ in self._ended)
+        self._ended_bytes = sum(max(size, FILE_BYTES_MIN) for _, size, _ in self._ended)
         self._sweep()
 
     def attach(self, pid: int) -> None:
@@ -95,32 +99,32 @@ class Logs:
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
         """Appends output and returns the log's new size, or None if nothing was written."""
         length = self._lengths.get(pid, 0)
-        most = ATTACHED_BYTES_MAX if pid in self._attached else LOG_BYTES_MAX
-        if length >= most:
+        limit = ATTACHED_BYTES_MAX if pid in self._attached else LOG_BYTES_MAX
+        if length >= limit:
             return None
-        whole = frame(stream, data)
-        if pid in self.lost:
-            whole = frame(NOTE, f"{self.lost[pid]}\n".encode()) + whole
-        is_full = length + len(whole) > most
+        encoded = frame(stream, data)
+        if pid in self.write_errors:
+            encoded = frame(NOTE, f"{self.write_errors[pid]}\n".encode()) + encoded
+        is_full = length + len(encoded) > limit
         if is_full:
-            whole = frame(NOTE, f"it printed more than {most >> 20:,} MiB\n".encode())
+            encoded = frame(NOTE, f"it printed more than {limit >> 20:,} MiB\n".encode())
         try:
-            self._append(log_path(self._folder, pid), length, whole)
+            self._append(log_path(self._folder, pid), length, encoded)
         except OSError as error:
             # A full disk or a deleted directory must not stop the process.
-            self.lost[pid] = f"some of what it printed is lost: {error.strerror}"
+            self.write_errors[pid] = f"some of what it printed is lost: {error.strerror}"
             return None
-        self.lost.pop(pid, None)
-        self._lengths[pid] = most if is_full else length + len(whole)
-        return length + len(whole)
+        self.write_errors.pop(pid, None)
+        self._lengths[pid] = limit if is_full else length + len(encoded)
+        return length + len(encoded)
 
     @staticmethod
-    def _append(path: Path, length: int, whole: bytes) -> None:
+    def _append(path: Path, length: int, encoded: bytes) -> None:
         """Appends all bytes or none, because a partial frame would corrupt later frames."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)
         try:
-            if os.write(descriptor, whole) < len(whole):
+            if os.write(descriptor, encoded) < len(encoded):
                 os.ftruncate(descriptor, length)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         finally:
@@ -131,25 +135,25 @@ class Logs:
         size = self._lengths.get(pid)
         if size is not None:
             self._ended.append((pid, size, self._now()))
-            self._ended_bytes += max(size, FILE_BYTES_LEAST)
+            self._ended_bytes += max(size, FILE_BYTES_MIN)
             self._sweep()
 
     def forget(self, pid: int) -> None:
         """Drops the in-memory state of an exited process."""
-        self.lost.pop(pid, None)
+        self.write_errors.pop(pid, None)
         self._attached.discard(pid)
         self._lengths.pop(pid, None)
 
     def _sweep(self) -> None:
         """Deletes the oldest logs until the retention limits are met."""
-        oldest_s = self._now() - self._keep.age_ns / 1e9
+        oldest_s = self._now() - self._retention.age_ns / 1e9
         while self._ended:
             pid, size, ended_s = self._ended[0]
-            is_full = self._ended_bytes > self._keep.total_bytes or len(self._ended) > LOGS_MAX
+            is_full = self._ended_bytes > self._retention.total_bytes or len(self._ended) > LOGS_MAX
             if not is_full and ended_s >= oldest_s:
                 return
             self._ended.popleft()
-            self._ended_bytes -= max(size, FILE_BYTES_LEAST)
+            self._ended_bytes -= max(size, FILE_BYTES_MIN)
             with suppress(OSError):
                 log_path(self._folder, pid).unlink()
 

@@ -11,29 +11,29 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot
-    from maxwell.market.accounts import Statement
+    from maxwell.market.accounts import ProcessStatement
     from maxwell.token.receipt import Receipt
     from maxwell.token.registry import Field
 
     Figures = Mapping[int, int | str]
 
 
-def figures_of_lost(
-    last: Receipt | None, books: Statement, slot: Slot | None
+def lost_receipt_values(
+    last: Receipt | None, statement: ProcessStatement, slot: Slot | None
 ) -> dict[int, dict[int, int | str]]:
     """Returns the final receipt values: credits from the ledger, others as last known.
 
     Args:
         last: the process's previous receipt, if any.
-        books: its ledger statement after the lease was closed.
+        statement: its ledger statement after the lease was closed.
         slot: its meter, if that survived.
     """
-    known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_of(slot, books)}
+    known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_of(slot, statement)}
     if slot is not None:
         known[METERS.key] = meters_of(slot, 0)
         known[PRICES.key] = {1: slot.bid_ppm, 2: slot.price_ppm}
         known[ERASURE.key] = erasure_of(slot)
-    figures = {
+    values = {
         component.key: {
             field.key: _latest(
                 field,
@@ -44,17 +44,17 @@ def figures_of_lost(
         }
         for component in COMPONENTS
     }
-    energy = figures[ENERGY.key]
+    energy = values[ENERGY.key]
     uncollected = max(int(energy[2]), 0 if slot is None else slot.uncollected_uj)
-    energy |= {1: books.burned + uncollected, 2: uncollected}
+    energy |= {1: statement.burned + uncollected, 2: uncollected}
     if last is None:
         energy[3] = energy[1]  # The metering accuracy is unknown.
-    return figures
+    return values
 
 
 def _latest(field: Field, before: Figures, now: Figures) -> int | str:
     """Returns a field's latest known value. Cumulative fields never decrease."""
     if field.kind == "text":
         return before.get(field.key, "modelled")
-    value, was = (int(figures.get(field.key, 0)) for figures in (now, before))
-    return max(value, was) if field.kind == "grows" or field.key not in now else value
+    value, previous = (int(values.get(field.key, 0)) for values in (now, before))
+    return max(value, previous) if field.kind == "grows" or field.key not in now else value

@@ -9,7 +9,7 @@ from maxwell.serve.api import Node, Process
 from maxwell.serve.days import Used
 
 
-class Commits(msgspec.Struct, frozen=True, kw_only=True):
+class CommitMetrics(msgspec.Struct, frozen=True, kw_only=True):
     """Commit statistics of the state database."""
 
     count: int
@@ -18,7 +18,7 @@ class Commits(msgspec.Struct, frozen=True, kw_only=True):
     """Histogram of commit latency in milliseconds, rounded up to a power of two."""
 
 
-class AccountMeasure(msgspec.Struct, frozen=True, kw_only=True):
+class AccountMetrics(msgspec.Struct, frozen=True, kw_only=True):
     """An account's balance, and its usage since the daemon started."""
 
     name: str
@@ -26,7 +26,7 @@ class AccountMeasure(msgspec.Struct, frozen=True, kw_only=True):
     used: Used
 
 
-class Measured(msgspec.Struct, frozen=True, kw_only=True, tag="measured"):
+class MetricsSnapshot(msgspec.Struct, frozen=True, kw_only=True, tag="measured"):
     """A snapshot of all daemon metrics."""
 
     node: Node
@@ -44,6 +44,6 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True, tag="measured"):
     endings: dict[str, int]
     cells_lost: int
     warnings: int
-    commits: Commits
-    accounts: list[AccountMeasure]
+    commits: CommitMetrics
+    accounts: list[AccountMetrics]
     processes: list[Process]

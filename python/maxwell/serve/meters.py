@@ -24,7 +24,7 @@ _OWNER: Final = "node"
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
-def machine_boot() -> str:
+def system_boot_id() -> str:
     """Returns the Linux boot ID, or an empty string if it is unavailable."""
     try:
         return BOOT_ID.read_text("ascii").strip()
@@ -32,13 +32,13 @@ def machine_boot() -> str:
         return ""
 
 
-class Meters:
+class MeterFiles:
     """Manages a state directory's meter files, one per daemon boot, under `shared`."""
 
     def __init__(self, state: Path, *, shared: Path = SHARED_MEMORY) -> None:
         mark = hashlib.sha256(os.fsencode(state)).hexdigest()[:24]
         self._folder = shared / f"{_PREFIX}{os.getuid()}-{mark}"
-        if _is_ours(self._folder):
+        if _ensure_private_directory(self._folder):
             _sweep(shared)
             (self._folder / _OWNER).write_bytes(os.fsencode(state))
         else:
@@ -78,7 +78,7 @@ def _sweep(shared: Path) -> None:
                 shutil.rmtree(folder)
 
 
-def _is_ours(folder: Path) -> bool:
+def _ensure_private_directory(folder: Path) -> bool:
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         status = folder.lstat()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.serve.patrons import OWN
+from maxwell.serve.patrons import NODE_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -15,18 +15,18 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig, ProcessConfig
 
 
-class Named:
+class ResourceCatalog:
     """The names of the request rules, models and rewards configured on a node."""
 
     def __init__(self, fleet: FleetConfig) -> None:
         self._requests = {rule.name for rule in fleet.requests}
         self._models = {model.name for model in fleet.models}
-        self._rewards = {reward.name.removeprefix(OWN) for reward in fleet.rewards}
+        self._rewards = {reward.name.removeprefix(NODE_PREFIX) for reward in fleet.rewards}
 
-    def check_again(self, process: ProcessConfig) -> None:
+    def check_recovered(self, process: ProcessConfig) -> None:
         """Runs `check` on a recovered process, since the configuration may have changed."""
-        own = [name for name in process.rewards if not name.startswith(OWN)]
-        names = tuple(name.removeprefix(OWN) for name in process.rewards)
+        own = [name for name in process.rewards if not name.startswith(NODE_PREFIX)]
+        names = tuple(name.removeprefix(NODE_PREFIX) for name in process.rewards)
         self.check(replace(process, rewards=names), own)
 
     def check(self, process: ProcessConfig, rewards: Collection[str]) -> None:

@@ -22,7 +22,7 @@ _US: Final = 1_000_000
 _LOG: Final = logging.getLogger("maxwell")
 
 
-class Manager:
+class SystemdNotifier:
     """Sends readiness, status and watchdog notifications to systemd.
 
     Args:
@@ -30,7 +30,7 @@ class Manager:
         clock_ns: a monotonic clock.
 
     Attributes:
-        is_there: whether a notification socket is configured and has not failed.
+        is_enabled: whether a notification socket is configured and has not failed.
     """
 
     def __init__(
@@ -44,13 +44,13 @@ class Manager:
         is_watched = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         # A leading @ denotes an abstract socket. Other forms, such as `vsock:…`, are for VM hosts.
         self._address = address.replace("@", "\0", 1) if address[:1] == "@" else address
-        self.is_there = address[:1] in ("/", "@")
+        self.is_enabled = address[:1] in ("/", "@")
         self._clock_ns = clock_ns
-        self._every_ns = STATUS_NS
-        self._watches = is_watched and watch_us.isdecimal() and int(watch_us) > 0
-        if self._watches:
+        self._interval_ns = STATUS_NS
+        self._has_watchdog = is_watched and watch_us.isdecimal() and int(watch_us) > 0
+        if self._has_watchdog:
             # systemd recommends half the timeout; use a third, as an idle loop wakes once a second.
-            self._every_ns = min(STATUS_NS, int(watch_us) * 1_000 // 3)
+            self._interval_ns = min(STATUS_NS, int(watch_us) * 1_000 // 3)
             # systemd sends SIGABRT on a watchdog timeout; log a traceback of the hang.
             if not faulthandler.is_enabled():
                 faulthandler.enable()
@@ -60,19 +60,19 @@ class Manager:
         """Notifies systemd that the daemon is accepting requests."""
         self._send("READY=1", _status(status))
 
-    def beat(self, status: Callable[[], str] = str) -> None:
+    def heartbeat(self, status: Callable[[], str] = str) -> None:
         """Sends a heartbeat if one is due. Call on every loop iteration.
 
         systemd restarts a daemon that misses the watchdog timeout. `status` returns a status line
         and is called only when a heartbeat is due.
         """
-        if not self.is_there or self._clock_ns() < self._next_ns:
+        if not self.is_enabled or self._clock_ns() < self._next_ns:
             return
-        words = ("WATCHDOG=1",) if self._watches else ()
-        if self._send(*words, _status(status()), flags=socket.MSG_DONTWAIT):
-            self._next_ns = self._clock_ns() + self._every_ns
+        lines = ("WATCHDOG=1",) if self._has_watchdog else ()
+        if self._send(*lines, _status(status()), flags=socket.MSG_DONTWAIT):
+            self._next_ns = self._clock_ns() + self._interval_ns
 
-    def extend(self, seconds: int, status: str = "") -> None:
+    def extend_timeout(self, seconds: int, status: str = "") -> None:
         """Extends the startup or shutdown timeout to `seconds` from now."""
         self._send(f"EXTEND_TIMEOUT_USEC={seconds * _US}", _status(status))
 
@@ -82,17 +82,17 @@ class Manager:
 
     def _send(self, *lines: str, flags: int = 0) -> bool:
         """Sends a message; returns False if it should be retried. Errors are never fatal."""
-        if not self.is_there:
+        if not self.is_enabled:
             return True
         message = "\n".join(filter(None, lines)).encode("utf-8", "replace")
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ours:
-                ours.sendto(message, flags, self._address)
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+                sock.sendto(message, flags, self._address)
         except BlockingIOError:
             return False
         except OSError as error:
             _LOG.warning("the service manager does not hear: %s", error.strerror)
-            self.is_there = False
+            self.is_enabled = False
         return True
 
 

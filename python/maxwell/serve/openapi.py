@@ -12,14 +12,14 @@ import msgspec
 
 from maxwell.serve import api, days
 from maxwell.serve.http.answers import JSON_TYPE
-from maxwell.serve.http.routes import LINES_TYPE, ROUTES, Lines, Types
+from maxwell.serve.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from maxwell.serve.http.routes import Parameter, Route
 
 _REFERENCE: Final = "#/components/schemas/{name}"
-_REFUSALS: Final = {
+_ERROR_DESCRIPTIONS: Final = {
     400: "What was asked makes no sense",
     402: "Not enough energy",
     404: "No such process or account",
@@ -28,22 +28,22 @@ _REFUSALS: Final = {
     413: "Too long",
     507: "The disk is full, or no more files are kept",
 }
-_ANYWHERE: Final = {401: "No token", 500: "The node's own fault"}
+_COMMON_ERRORS: Final = {401: "No token", 500: "The node's own fault"}
 _BINARY: Final = "application/octet-stream"
 
 
-def describe() -> dict[str, object]:
+def openapi_document() -> dict[str, object]:
     """Returns the OpenAPI 3.1 document."""
     kinds: list[object] = [api.Error]
     for route in ROUTES:
-        kinds += _records(route.answer) + _records(route.body)
+        kinds += _records(route.response) + _records(route.body)
     schemas, components = msgspec.json.schema_components(
-        kinds, schema_hook=_anything, ref_template=_REFERENCE
+        kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     for name, schema in components.items():
-        home = days if hasattr(days, name) else api
-        for record in getattr(home, name).__mro__:
-            if record.__module__ == home.__name__:
+        module = days if hasattr(days, name) else api
+        for record in getattr(module, name).__mro__:
+            if record.__module__ == module.__name__:
                 _describe_fields(schema["properties"], record)
     by_kind = dict(zip(map(repr, kinds), schemas, strict=True))
     paths: dict[str, dict[str, object]] = {}
@@ -91,22 +91,24 @@ def _describe_fields(properties: dict[str, dict[str, object]], record: type) -> 
 
 def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str, object]:
     """Returns the OpenAPI operation object for a route."""
-    answer: dict[str, object] = {"description": route.text}
-    if isinstance(route.answer, Lines):
-        kinds = [schemas[repr(kind)] for kind in route.answer.kinds]
-        answer["content"] = {LINES_TYPE: {"schema": {"anyOf": kinds}}}
-    elif isinstance(route.answer, Types):
-        answer["content"] = {kind: {} for kind in route.answer.names}
-    elif route.answer is not None:
-        answer["content"] = {JSON_TYPE: {"schema": schemas[repr(route.answer)]}}
+    response: dict[str, object] = {"description": route.text}
+    if isinstance(route.response, JsonLines):
+        kinds = [schemas[repr(kind)] for kind in route.response.kinds]
+        response["content"] = {LINES_TYPE: {"schema": {"anyOf": kinds}}}
+    elif isinstance(route.response, ContentTypes):
+        response["content"] = {kind: {} for kind in route.response.names}
+    elif route.response is not None:
+        response["content"] = {JSON_TYPE: {"schema": schemas[repr(route.response)]}}
     error = {"content": {JSON_TYPE: {"schema": schemas[repr(api.Error)]}}}
-    refusals = {status: _REFUSALS[status] for status in route.refusals} | _ANYWHERE
+    errors = {
+        status: _ERROR_DESCRIPTIONS[status] for status in route.error_statuses
+    } | _COMMON_ERRORS
     operation: dict[str, object] = {
         "operationId": route.name,
         "summary": route.text,
         "responses": {
-            str(route.status): answer,
-            **{str(status): {"description": text, **error} for status, text in refusals.items()},
+            str(route.status): response,
+            **{str(status): {"description": text, **error} for status, text in errors.items()},
         },
     }
     names = [_in_path(name) for name in re.findall(r"{(\w+)}", route.path)]
@@ -121,7 +123,7 @@ def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str,
     return operation
 
 
-def _anything(kind: type) -> dict[str, object]:
+def _any_schema(kind: type) -> dict[str, object]:
     """Returns the schema for untyped values, such as fleet file settings."""
     assert kind is object, kind
     return {"description": "Any value"}
@@ -150,6 +152,6 @@ def _in_query(parameter: Parameter) -> dict[str, object]:
 
 def _records(content: object) -> list[object]:
     """Returns the model types used by a request or response body."""
-    if isinstance(content, Lines):
+    if isinstance(content, JsonLines):
         return list(content.kinds)
-    return [] if content in (None, bytes) or isinstance(content, Types) else [content]
+    return [] if content in (None, bytes) or isinstance(content, ContentTypes) else [content]

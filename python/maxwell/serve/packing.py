@@ -33,7 +33,7 @@ _COMMAND_HINT: Final = (
 )
 
 
-class Content(NamedTuple):
+class UploadFile(NamedTuple):
     """A local file to upload."""
 
     path: Path
@@ -55,35 +55,35 @@ class Content(NamedTuple):
                 yield block
 
 
-class Parcel(NamedTuple):
+class UploadBundle(NamedTuple):
     """A submission and the files to upload with it."""
 
     work: Submission
-    files: Mapping[str, Content]
+    files: Mapping[str, UploadFile]
     """Files to upload before submitting, keyed by SHA-256."""
 
 
-def pack(work: Submission, *, is_away: bool) -> Parcel:
+def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
     """Collects the files that a submission needs. `is_away` is true for a remote node.
 
     Raises:
         ConfigError: MX2023 if a remote job needs a local directory, MX1101 if a file is missing.
     """
-    files: dict[str, Content] = {}
+    files: dict[str, UploadFile] = {}
     names: dict[str, str] = {}
-    base = Path(work.folder)
-    processes = [work.process] if work.process is not None else []
+    base = Path(submission.folder)
+    processes = [submission.process] if submission.process is not None else []
 
     def add(name: str, path: Path) -> None:
         if name not in names:
-            names[name], size = measure(path)
-            files[names[name]] = Content(path, size)
+            names[name], size = digest_and_size(path)
+            files[names[name]] = UploadFile(path, size)
 
-    for file in work.inputs.values():
+    for file in submission.inputs.values():
         add(file, resolve_file(file, base))
     if not is_away:
-        return Parcel(replace(work, files=names), files)
-    fleet = work.fleet
+        return UploadBundle(replace(submission, files=names), files)
+    fleet = submission.fleet
     if fleet is not None:
         from maxwell.config.parse import read_fleet
 
@@ -99,7 +99,7 @@ def pack(work: Submission, *, is_away: bool) -> Parcel:
             add(module, resolve_module(module, base))
         if isinstance(stdin, str) and not stdin.startswith("cache:"):
             add(stdin, resolve_file(stdin, base))
-    return Parcel(replace(work, fleet=fleet, files=names, folder="/"), files)
+    return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
 
 
 def process_tables(tables: Mapping[str, object]) -> list[dict[str, object]]:
@@ -131,7 +131,7 @@ def _check(process: Mapping[str, object], where: str) -> None:
         )
 
 
-def measure(path: Path) -> tuple[str, int]:
+def digest_and_size(path: Path) -> tuple[str, int]:
     """Returns the SHA-256 of a file, and its length."""
     try:
         with path.open("rb") as file:

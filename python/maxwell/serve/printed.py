@@ -4,47 +4,47 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.serve.logs import STDERR, STDOUT, Frames
+from maxwell.serve.logs import STDERR, STDOUT, FrameDecoder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class Printed:
+class LineDecoder:
     """Decodes log frames into lines, buffering partial lines per stream."""
 
     def __init__(self) -> None:
-        self._frames = Frames()
-        self._open: dict[int, bytes] = {}
+        self._frames = FrameDecoder()
+        self._partial: dict[int, bytes] = {}
 
     def feed(self, data: bytes) -> Iterator[str]:
         """Yields the lines that `data` completes, without line terminators."""
         for stream, content in self._frames.feed(data):
-            *lines, rest = (self._open.pop(stream, b"") + content).split(b"\n")
+            *lines, rest = (self._partial.pop(stream, b"") + content).split(b"\n")
             if rest:
-                self._open[stream] = rest
+                self._partial[stream] = rest
             yield from map(_text, lines)
 
     def finish(self) -> Iterator[str]:
         """Yields any remaining unterminated lines."""
-        yield from map(_text, self._open.values())
-        self._open.clear()
+        yield from map(_text, self._partial.values())
+        self._partial.clear()
 
 
-class Collected:
+class OutputCollector:
     """Collects stdout and stderr separately from a framed log."""
 
     def __init__(self) -> None:
-        self._frames = Frames()
-        self._pieces: dict[int, list[bytes]] = {STDOUT: [], STDERR: []}
+        self._frames = FrameDecoder()
+        self._chunks: dict[int, list[bytes]] = {STDOUT: [], STDERR: []}
 
     def feed(self, data: bytes) -> None:
         for stream, content in self._frames.feed(data):
-            self._pieces.get(stream, []).append(content)
+            self._chunks.get(stream, []).append(content)
 
-    def both(self) -> tuple[bytes, bytes]:
+    def streams(self) -> tuple[bytes, bytes]:
         """Returns standard output and standard error."""
-        return b"".join(self._pieces[STDOUT]), b"".join(self._pieces[STDERR])
+        return b"".join(self._chunks[STDOUT]), b"".join(self._chunks[STDERR])
 
 
 def _text(line: bytes) -> str:

@@ -14,17 +14,23 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.node.receipts import Accounting, figures_of, identity_of
-from maxwell.records.dates import Dates
+from maxwell.records.dates import MonotonicWallClock
 from maxwell.records.events import event_line
 from maxwell.records.outbox import Outbox
-from maxwell.records.segments import Keep, Piece, SegmentFiles, segments_in, sweep
-from maxwell.serve.lost import figures_of_lost
+from maxwell.records.segments import (
+    LogChunk,
+    RetentionPolicy,
+    SegmentFiles,
+    list_segments,
+    prune_segments,
+)
+from maxwell.serve.lost import lost_receipt_values
 from maxwell.token.cbor import encode
 from maxwell.token.key import run_signer
-from maxwell.token.node_book import Lives, NodeBook, Place
+from maxwell.token.node_book import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.token.receipt import decode_receipt
-from maxwell.token.segment import Standing
-from maxwell.token.tail import last_statement
+from maxwell.token.segment import BatchState
+from maxwell.token.tail import last_statement_hash
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -34,9 +40,9 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
-    from maxwell.market.accounts import Statement
+    from maxwell.market.accounts import ProcessStatement
     from maxwell.market.ledger import Ledger
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.serve.store import Store
     from maxwell.token.cose import Signer
 
@@ -56,11 +62,11 @@ SEGMENT_BYTES: Final = 64 << 20
 SEGMENT_NS: Final = 86_400 * NS
 BACKLOG_BYTES_MAX: Final = 64 << 20
 """Maximum database backlog while segment files are unwritable; overflow is logged as a gap."""
-LEFT_OUT: Final = frozenset({"sample", "income", "output"})
+OMITTED_EVENTS: Final = frozenset({"sample", "income", "output"})
 """High-volume events to omit; receipts, the database and process logs already cover them."""
 
 
-class Recorder(Accounting):
+class AuditLog(Accounting):
     """Writes the daemon's audit log.
 
     Args:
@@ -83,35 +89,35 @@ class Recorder(Accounting):
         store: Store,
         folder: Path,
         *,
-        keep: Keep | None = None,
+        keep: RetentionPolicy | None = None,
         signer: Signer | None = None,
-        dates: Dates | None = None,
+        dates: MonotonicWallClock | None = None,
         segment_bytes: int = SEGMENT_BYTES,
         backlog_bytes: int = BACKLOG_BYTES_MAX,
         files: SegmentFiles | None = None,
         executor: Executor | None = None,
     ) -> None:
-        self._tell: Callable[[str], None] | None = None
-        self._untold: list[str] = []
+        self._on_warning: Callable[[str], None] | None = None
+        self._pending_warnings: list[str] = []
         if signer is None:
             signer, warning = run_signer()
-            self._untold += [] if warning is None else [warning]
+            self._pending_warnings += [] if warning is None else [warning]
         self._folder = folder
-        self._keep = keep or Keep()
-        self._dates = dates or Dates()
+        self._retention = keep or RetentionPolicy()
+        self._dates = dates or MonotonicWallClock()
         self._segment_bytes = segment_bytes
         self._backlog_bytes = backlog_bytes
-        self._places = store.table("records", Place)
-        lives = store.table("lives", Lives)
-        place = self._places.load().get(0) or Place()
+        self._positions = store.table("records", LogPosition)
+        lives = store.table("lives", ChainRow)
+        position = self._positions.load().get(0) or LogPosition()
         self._files = files or SegmentFiles(folder)
         self._outbox = Outbox(
-            store.table("outbox", Piece), self._files, self._warn, executor=executor
+            store.table("outbox", LogChunk), self._files, self._warn, executor=executor
         )
-        store.after_commit(self._outbox.committed)
-        self._book = NodeBook(
+        store.after_commit(self._outbox.on_commit)
+        self._book = NodeReceiptWriter(
             signer,
-            place,
+            position,
             lives.load(),
             lives,
             engine=ENGINE_VERSION,
@@ -119,7 +125,7 @@ class Recorder(Accounting):
             version=__version__,
         )
         self._digest = sha256()
-        self._piece = Piece(segment=0, events_at=0, receipts_at=0)
+        self._batch = LogChunk(segment=0, events_at=0, receipts_at=0)
         self._key = 0
         """Outbox key of the current batch; 0 while the batch is empty."""
         self._bytes = 0
@@ -127,41 +133,41 @@ class Recorder(Accounting):
         self._settled_ns = 0
         self._dropped = 0
         """Number of batches dropped since the last successful write."""
-        self._dates.follow(place.t_ns)
-        self._go_on(signer.public_key)
+        self._dates.advance_to(position.t_ns)
+        self._resume(signer.public_key)
 
-    def listen(self, warn: Callable[[str], None]) -> None:
+    def set_warning_handler(self, warn: Callable[[str], None]) -> None:
         """Sets the warning callback and replays earlier warnings to it."""
-        self._tell = warn
-        untold, self._untold = self._untold, []
-        for text in untold:
+        self._on_warning = warn
+        pending, self._pending_warnings = self._pending_warnings, []
+        for text in pending:
             warn(text)
 
     def _warn(self, text: str) -> None:
-        self._untold.append(text) if self._tell is None else self._tell(text)
+        self._pending_warnings.append(text) if self._on_warning is None else self._on_warning(text)
 
     # Recording.
 
     def event(self, name: str, fields: Mapping[str, object]) -> None:
         """Writes an event."""
-        if name in LEFT_OUT:
+        if name in OMITTED_EVENTS:
             return
         line = event_line(name, self._dates.now_ns(), fields).decode()
-        self._piece.lines.append(line)
+        self._batch.lines.append(line)
         self._bytes += len(line)
         self._changed()
         if self._bytes >= BATCH_BYTES:
             self._sign()
 
-    def placed(self, entry: Entry) -> None:
+    def placed(self, entry: ProcessEntry) -> None:
         """Registers a process whose lease was just opened."""
-        if not self._book.knows(entry.pid):
-            self._book.introduce(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
+        if not self._book.has_chain(entry.pid):
+            self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
 
     def epoch(
         self,
         t_ns: int,
-        entries: list[Entry],
+        entries: list[ProcessEntry],
         slots: Mapping[int, Slot],
         ledger: Ledger,
         reading: NodeReading,
@@ -181,7 +187,7 @@ class Recorder(Accounting):
     def end(
         self,
         t_ns: int,
-        entry: Entry,
+        entry: ProcessEntry,
         slot: Slot,
         ledger: Ledger,
         reading: NodeReading,
@@ -192,7 +198,7 @@ class Recorder(Accounting):
         self._add(entry, slot, ledger, reading, ending)
 
     def lost(
-        self, process: int, books: Statement, slot: Slot | None, *, name: str, reason: str
+        self, process: int, books: ProcessStatement, slot: Slot | None, *, name: str, reason: str
     ) -> None:
         """Writes the final receipt and exit event of a process lost in a daemon crash.
 
@@ -205,21 +211,23 @@ class Recorder(Accounting):
             name: the process name for the exit event.
             reason: the reason for the exit event.
         """
-        if self._book.knows(process):
-            self._make(process, figures_of_lost(self._book.last(process), books, slot), "lost")
+        if self._book.has_chain(process):
+            self._add_receipt(
+                process, lost_receipt_values(self._book.last(process), books, slot), "lost"
+            )
         self.event("died", {"process": name, "outcome": "lost", "reason": reason})
 
     def turn(self) -> None:
         """Signs pending records and rotates the segment if it is full or old."""
-        place, now_ns = self._book.place, self._dates.now_ns()
-        if self._key and now_ns - place.t_ns >= BATCH_NS:
+        position, now_ns = self._book.position, self._dates.now_ns()
+        if self._key and now_ns - position.t_ns >= BATCH_NS:
             self._sign()
             if self._outbox.backlog_bytes > self._backlog_bytes or self._outbox.is_removed:
-                gap = self._give_up()
+                gap = self._drop_unwritten()
                 self._begin_segment(gap)
                 self._warn(f"the node's records have a gap: {gap}")
-        size = place.receipts_bytes - place.opening_bytes + place.events_bytes
-        is_old = now_ns - place.opened_ns >= SEGMENT_NS and place.batches
+        size = position.receipts_bytes - position.opening_bytes + position.events_bytes
+        is_old = now_ns - position.opened_ns >= SEGMENT_NS and position.batches
         if size >= self._segment_bytes or is_old:
             self._finish_segment()
             self._begin_segment()
@@ -230,60 +238,60 @@ class Recorder(Accounting):
 
     # Segments.
 
-    def _go_on(self, public_key: bytes) -> None:
+    def _resume(self, public_key: bytes) -> None:
         """Starts a new segment and carries over the previous boot's unsigned records."""
-        place = self._book.place
-        left = [key for key, piece in self._outbox.pieces.items() if not piece.is_signed]
-        pieces = [self._outbox.pieces[key] for key in left]
+        position = self._book.position
+        left = [key for key, batch in self._outbox.chunks.items() if not batch.is_signed]
+        batches = [self._outbox.chunks[key] for key in left]
         for key in left:
             self._outbox.drop(key)
-        gap = self._find_newer()
+        gap = self._skip_newer_segments()
         if not gap:
-            self._outbox.work()
+            self._outbox.flush()
             if self._outbox.is_removed:
-                gap = self._give_up()
+                gap = self._drop_unwritten()
                 self._warn(f"the node's records have a gap: {gap}")
-            elif not place.is_sealed and place.public_key == public_key:
+            elif not position.is_sealed and position.public_key == public_key:
                 self._seal(interrupted=True)
-        place.starts += 1
+        position.starts += 1
         self._begin_segment(gap)
-        for piece in pieces:
-            for raw in piece.receipts:
+        for batch in batches:
+            for raw in batch.receipts:
                 receipt = decode_receipt(raw, what="a receipt of the node's store")
                 ending = receipt.ending
-                self._make(receipt.identity.process, receipt.figures, ending, receipt.to_ns)
-            self._piece.lines += piece.lines
+                self._add_receipt(receipt.identity.process, receipt.figures, ending, receipt.to_ns)
+            self._batch.lines += batch.lines
             self._changed()
 
-    def _find_newer(self) -> str:
+    def _skip_newer_segments(self) -> str:
         """Skips segments newer than a restored database; returns the gap's reason, if any."""
-        place = self._book.place
-        newest = max(segments_in(self._folder), default=0)
-        there = self._folder / f"{place.segment:06}" / "receipts.cbor"
-        is_longer = there.is_file() and there.stat().st_size > place.receipts_bytes
-        if newest <= place.segment and not is_longer:
+        position = self._book.position
+        newest = max(list_segments(self._folder), default=0)
+        path = self._folder / f"{position.segment:06}" / "receipts.cbor"
+        is_longer = path.is_file() and path.stat().st_size > position.receipts_bytes
+        if newest <= position.segment and not is_longer:
             return ""
-        for key in list(self._outbox.pieces):
+        for key in list(self._outbox.chunks):
             self._outbox.drop(key)
-        place.last = last_statement(self._folder, newest)
-        place.segment = newest
+        position.last = last_statement_hash(self._folder, newest)
+        position.segment = newest
         return "the node went on from a backup of its books"
 
     def _begin_segment(self, gap: str = "") -> None:
-        place, previous = self._book.place, self._book.place.last
+        position, previous = self._book.position, self._book.position.last
         statement, carried = self._book.open(self._dates.now_ns(), epoch_ns=EPOCH_NS, gap=gap)
         item = encode([statement, carried])
-        place.receipts_bytes = place.opening_bytes = len(item)
+        position.receipts_bytes = position.opening_bytes = len(item)
         self._digest = sha256()
-        self._places[0] = place
-        opening = Piece(
-            segment=place.segment, events_at=0, receipts_at=0, item=item, previous=previous
+        self._positions[0] = position
+        opening = LogChunk(
+            segment=position.segment, events_at=0, receipts_at=0, item=item, previous=previous
         )
         self._outbox.put(opening)
-        self._next_piece()
+        self._next_batch()
         # Retain segments that the outbox still has to append to.
-        first = next(iter(self._outbox.pieces.values())).segment
-        sweep(self._folder, self._keep, current=first, now_ns=self._dates.now_ns())
+        first = next(iter(self._outbox.chunks.values())).segment
+        prune_segments(self._folder, self._retention, current=first, now_ns=self._dates.now_ns())
 
     def _finish_segment(self) -> None:
         if self._key:
@@ -291,34 +299,34 @@ class Recorder(Accounting):
         self._seal(interrupted=False)
 
     def _seal(self, *, interrupted: bool) -> None:
-        place, previous = self._book.place, self._book.place.last
+        position, previous = self._book.position, self._book.position.last
         seal = self._book.seal(self._dates.now_ns(), interrupted=interrupted)
-        self._places[0] = place
+        self._positions[0] = position
         self._outbox.put(
-            Piece(
-                segment=place.segment,
-                events_at=place.events_bytes,
-                receipts_at=place.receipts_bytes,
+            LogChunk(
+                segment=position.segment,
+                events_at=position.events_bytes,
+                receipts_at=position.receipts_bytes,
                 seal=seal,
                 previous=previous,
             )
         )
 
-    def _give_up(self) -> str:
+    def _drop_unwritten(self) -> str:
         """Drops unwritten batches and returns a gap description for the next segment."""
-        place, outbox = self._book.place, self._outbox
+        position, outbox = self._book.position, self._outbox
         keys = outbox.unwritten()
-        first = outbox.pieces[keys[0]]
+        first = outbox.chunks[keys[0]]
         with suppress(OSError):
-            self._files.cut(
+            self._files.truncate(
                 first.segment, events_bytes=first.events_at, receipts_bytes=first.receipts_at
             )
         for key in keys:
             outbox.drop(key)
         # If a segment's header was never written, the next inherits its number and drop count.
         is_opening = first.receipts_at == 0
-        place.segment = first.segment - is_opening
-        place.last = first.previous
+        position.segment = first.segment - is_opening
+        position.last = first.previous
         self._dropped = len(keys) + (self._dropped if is_opening else 0)
         why = outbox.failure or "the node's database is not written"
         outbox.failure, outbox.is_removed = None, False
@@ -327,52 +335,57 @@ class Recorder(Accounting):
     # Batches.
 
     def _add(
-        self, entry: Entry, slot: Slot, ledger: Ledger, reading: NodeReading, ending: str | None
+        self,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str | None,
     ) -> None:
         self.placed(entry)
-        figures = figures_of(slot, ledger.statement(entry.pid), reading, entry)
-        self._make(entry.pid, figures, ending)
+        values = figures_of(slot, ledger.statement(entry.pid), reading, entry)
+        self._add_receipt(entry.pid, values, ending)
 
-    def _make(
+    def _add_receipt(
         self,
         process: int,
-        figures: Mapping[int, Mapping[int, int | str]],
+        values: Mapping[int, Mapping[int, int | str]],
         ending: str | None,
         t_ns: int | None = None,
     ) -> None:
-        raw = self._book.add(process, t_ns or self._dates.now_ns(), figures, ending=ending)
-        self._piece.receipts.append(raw)
+        raw = self._book.add(process, t_ns or self._dates.now_ns(), values, ending=ending)
+        self._batch.receipts.append(raw)
         self._changed()
 
     def _changed(self) -> None:
         if self._key:
-            self._outbox.changed(self._key)
+            self._outbox.mark_changed(self._key)
         else:
-            self._key = self._outbox.put(self._piece)
+            self._key = self._outbox.put(self._batch)
 
-    def _next_piece(self) -> None:
-        place = self._book.place
-        self._piece = Piece(
-            segment=place.segment,
-            events_at=place.events_bytes,
-            receipts_at=place.receipts_bytes,
-            previous=place.last,
+    def _next_batch(self) -> None:
+        position = self._book.position
+        self._batch = LogChunk(
+            segment=position.segment,
+            events_at=position.events_bytes,
+            receipts_at=position.receipts_bytes,
+            previous=position.last,
         )
         self._key = self._bytes = 0
 
     def _sign(self, books: dict[str, int] | None = None) -> None:
         """Signs the current batch, optionally including the ledger totals in `books`."""
-        piece, place = self._piece, self._book.place
-        events = "".join(piece.lines).encode()
+        batch, position = self._batch, self._book.position
+        events = "".join(batch.lines).encode()
         self._digest.update(events)
-        standing = Standing(
-            events_bytes=place.events_bytes + len(events),
+        standing = BatchState(
+            events_bytes=position.events_bytes + len(events),
             events_hash=self._digest.digest(),
             books=books,
         )
         statement, receipts = self._book.batch(self._dates.now_ns(), standing)
-        piece.item, piece.receipts = encode([statement, receipts]), []
-        place.receipts_bytes += len(piece.item)
-        self._places[0] = place
+        batch.item, batch.receipts = encode([statement, receipts]), []
+        position.receipts_bytes += len(batch.item)
+        self._positions[0] = position
         self._changed()
-        self._next_piece()
+        self._next_batch()

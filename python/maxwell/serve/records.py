@@ -10,18 +10,18 @@ import msgspec
 from maxwell.observe.history import ProcessHistory, Sample
 from maxwell.records.run import ProcessRecord
 from maxwell.serve.api import Process
-from maxwell.serve.uploads import shown_name
+from maxwell.serve.uploads import display_name
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
 
 TEXT_WIDTH = 100
 RESERVE_PPM = 1_000_000
 """The node's minimum price."""
 
 
-class Gone(msgspec.Struct, frozen=True):
+class ExitedProcess(msgspec.Struct, frozen=True):
     """The retained record of an exited process."""
 
     process: Process
@@ -29,10 +29,10 @@ class Gone(msgspec.Struct, frozen=True):
     history: ProcessHistory
 
 
-def process_of(entry: Entry) -> Process:
+def process_status(entry: ProcessEntry) -> Process:
     """Returns a process's status as an API model."""
     config, view, slot = entry.config, entry.view(), entry.slot
-    words = config.command or (shown_name(config.module), *config.args)
+    argv = config.command or (display_name(config.module), *config.args)
     seconds = view.bankrupt_in_s
     now_ns, usage = entry.seen_ns, entry.usage
     return Process(
@@ -41,9 +41,9 @@ def process_of(entry: Entry) -> Process:
         account=config.account,
         state=view.state,
         kind="command" if config.command else "module",
-        what=" ".join(words),
-        submitted_at=datetime.fromtimestamp(entry.taken_in_s, UTC).isoformat(timespec="seconds"),
-        age_ms=max(0, now_ns - entry.taken_in_ns) // 1_000_000,
+        what=" ".join(argv),
+        submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
+        age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.death is None else 0,
         paid_credits=view.paid_credits,
         earned_credits=view.earned_credits,
@@ -69,13 +69,15 @@ def process_of(entry: Entry) -> Process:
     )
 
 
-def gone_of(entry: Entry) -> Gone:
+def exited_process(entry: ProcessEntry) -> ExitedProcess:
     """Builds the record to retain for an exited process."""
     record = entry.record()
-    return Gone(process_of(entry), record, _history(entry))
+    return ExitedProcess(process_status(entry), record, _history(entry))
 
 
-def explanation_of(process: Gone | Entry, before: Gone | None = None) -> str:
+def explain_process(
+    process: ExitedProcess | ProcessEntry, before: ExitedProcess | None = None
+) -> str:
     """Explains why a process exited, or describes its current state.
 
     `before` is the previous attempt, if the process was restarted.
@@ -85,8 +87,10 @@ def explanation_of(process: Gone | Entry, before: Gone | None = None) -> str:
     from maxwell.observe.explain import explain_record
     from maxwell.observe.explain_text import explanation_view
 
-    if not isinstance(process, Gone):
-        return _living_text(process) + ("" if before is None else _last_text(before, process))
+    if not isinstance(process, ExitedProcess):
+        return _active_text(process) + (
+            "" if before is None else _previous_attempt_text(before, process)
+        )
     explanation = explain_record(process.record, process.history)
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:
@@ -94,27 +98,27 @@ def explanation_of(process: Gone | Entry, before: Gone | None = None) -> str:
     return captured.get()
 
 
-def bill_of(gone: Gone, reading: NodeReading) -> str:
+def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
     """Returns the bill of an exited process, as `maxwell run` prints it."""
     from maxwell.observe.ending import accuracy_text, bill_lines
 
     accuracy = accuracy_text(reading.provenance, reading.interval_uj, reading.metered_uj)
     # A node checks conservation at every settlement and exits if it fails.
-    return "\n".join(bill_lines(gone.record, accuracy, is_conserved=True)) + "\n"
+    return "\n".join(bill_lines(exited.record, accuracy, is_conserved=True)) + "\n"
 
 
-def _last_text(before: Gone, entry: Entry) -> str:
+def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
     from maxwell.observe.processes import ending_text
 
     noun = "time" if entry.restarts == 1 else "times"
     return f"Started again {entry.restarts:,} {noun}; before: {ending_text(before.process)}\n"
 
 
-def _living_text(entry: Entry) -> str:
+def _active_text(entry: ProcessEntry) -> str:
     from maxwell.observe.explain_command import call_facts
     from maxwell.observe.text import joules, price, seconds
 
-    process = process_of(entry)
+    process = process_status(entry)
     lines = [
         f"{process.name} lives: {process.state}, {process.age_ms / 1e3:,.1f} s old",
         f"It has burned {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and "
@@ -139,7 +143,7 @@ def _living_text(entry: Entry) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _history(entry: Entry) -> ProcessHistory:
+def _history(entry: ProcessEntry) -> ProcessHistory:
     """Returns a process's last second of samples, which is all that the engine retains."""
     slot = entry.slot
     bid_ppm, price_ppm = (0, 0) if slot is None else (slot.bid_ppm, slot.price_ppm)

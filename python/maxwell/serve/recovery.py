@@ -14,117 +14,123 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from maxwell.errors import InternalError, NodeError
-from maxwell.market.accounts import Sums
+from maxwell.market.accounts import LedgerCounters
 from maxwell.market.ledger import Ledger
-from maxwell.node.entry import Death, Entry
+from maxwell.node.entry import ExitStatus, ProcessEntry
 from maxwell.records.job_usage import JobUsage
-from maxwell.serve.books import NODE, Life, balance_key
-from maxwell.serve.meters import machine_boot
-from maxwell.serve.records import gone_of
-from maxwell.serve.restarts import LATER
+from maxwell.serve.books import SINGLETON_KEY, BootRecord, balance_key
+from maxwell.serve.meters import system_boot_id
+from maxwell.serve.records import exited_process
+from maxwell.serve.restarts import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from maxwell._native import Slot, Slots
-    from maxwell.market.accounts import Statement
+    from maxwell.market.accounts import ProcessStatement
     from maxwell.node.admission import Admitted
-    from maxwell.serve.books import Books, LeaseRow, ProcessRow
-    from maxwell.serve.meters import Meters
-    from maxwell.serve.records import Gone
+    from maxwell.serve.books import LeaseRow, PersistentState, ProcessRow
+    from maxwell.serve.meters import MeterFiles
+    from maxwell.serve.records import ExitedProcess
 
-REASON: Final = "its node ended without settling"
+CRASH_REASON: Final = "its node ended without settling"
 
 
-class Lost(NamedTuple):
+class LostProcess(NamedTuple):
     """A process that was running when the daemon crashed."""
 
     number: int
     pid: int
-    gone: Gone
-    statement: Statement
+    exited: ExitedProcess
+    statement: ProcessStatement
     """The process's final ledger statement."""
     slot: Slot | None
     """The process's meter; None after a power failure."""
 
 
-class Recovered(NamedTuple):
+class RecoveryResult(NamedTuple):
     """The state recovered from the previous boot."""
 
-    life: Life
+    boot_record: BootRecord
     ledger: Ledger
-    lost: list[Lost]
+    lost: list[LostProcess]
     waiting: dict[int, ProcessRow]
     """Pending and restartable processes to resubmit, by their previous number."""
-    successors: dict[int, int]
+    previous_pids: dict[int, int]
     """Previous PIDs of the processes in `waiting` that were running, by the same key."""
     warnings: list[str]
 
 
-class _Known(NamedTuple):
+class _ModuleMetadata(NamedTuple):
     """Stored metadata that stands in for a module that is not loaded."""
 
     digest: str
     admission_credits: int
 
 
-def recover(books: Books, meters: Meters) -> Recovered:
-    """Settles the previous boot's leases in memory. `Books.begin` commits the result.
+def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
+    """Settles the previous boot's leases in memory; `commit_boot` persists the result.
 
     Raises:
         NodeError: MX2008 if the database is unreadable or the ledger does not balance.
     """
-    last = books.life.load().get(NODE) or Life()
-    machine = machine_boot()
+    last = persistent.boot_table.load().get(SINGLETON_KEY) or BootRecord()
+    machine = system_boot_id()
     slots = meters.read(last.boot) if last.boot and last.machine == machine else None
-    leases, rows = books.leases.load(), books.processes.load()
-    ledger = _read_ledger(books, leases)
+    leases, rows = persistent.leases.load(), persistent.processes.load()
+    ledger = _read_ledger(persistent, leases)
     ledger.track()
     warnings: list[str] = []
     slots_of = {pid: _meter(slots, pid, lease) for pid, lease in leases.items()}
     returned = {pid: _close(ledger, pid, slots_of[pid], warnings) for pid in leases}
     ledger.charge_lost()
-    ended_s = books.store.written_s
+    ended_s = persistent.store.written_s
     lost = [
-        Lost(
+        LostProcess(
             lease.number,
             pid,
-            _gone(lease, rows[lease.number], slots_of[pid], returned[pid], ended_s),
+            _exit_record(lease, rows[lease.number], slots_of[pid], returned[pid], ended_s),
             ledger.statement(pid),
             slots_of[pid],
         )
         for pid, lease in leases.items()
         if lease.number in rows
     ]
-    lived = {one.number: one for one in lost}
+    lost_by_number = {one.number: one for one in lost}
     for pid in leases:
         ledger.forget(pid)
     ledger.check({})
     waiting: dict[int, ProcessRow] = {}
     for number, row in rows.items():
-        if number in lived and row.config.restart in LATER and not row.is_attached:
-            last_attempt = lived[number].gone.process
+        if (
+            number in lost_by_number
+            and row.config.restart in RESUMABLE_POLICIES
+            and not row.is_attached
+        ):
+            last_attempt = lost_by_number[number].exited.process
             prior = JobUsage(last_attempt.used_uj, last_attempt.models)
             row = replace(row, restarts=row.restarts + 1, prior=prior, models=())
-            waiting[number] = books.processes[number] = row
-        elif number in lived or row.is_attached:
-            del books.processes[number]
+            waiting[number] = persistent.processes[number] = row
+        elif number in lost_by_number or row.is_attached:
+            del persistent.processes[number]
         else:
             waiting[number] = row
     for one in lost:
-        books.ended[one.number] = one.gone
+        persistent.ended[one.number] = one.exited
     highest = max([last.last_pid, *leases, *rows])
-    boot = max(last.boot, books.fence.boot) + 1
-    return Recovered(
-        life=Life(boot=boot, machine=machine, last_pid=highest),
+    boot = max(last.boot, persistent.fence.boot) + 1
+    return RecoveryResult(
+        boot_record=BootRecord(boot=boot, machine=machine, last_pid=highest),
         ledger=ledger,
         lost=lost,
         waiting=waiting,
-        successors={number: one.pid for number, one in lived.items() if number in waiting},
+        previous_pids={
+            number: one.pid for number, one in lost_by_number.items() if number in waiting
+        },
         warnings=warnings,
     )
 
 
-def _read_ledger(books: Books, leases: dict[int, LeaseRow]) -> Ledger:
-    balances = {balance_key(name): credits for name, credits in books.balances.load().items()}
+def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Ledger:
+    balances = {balance_key(name): credits for name, credits in persistent.balances.load().items()}
     for pid, row in leases.items():
         balances["lease", pid] = row.balance
     ledger = Ledger()
@@ -132,8 +138,8 @@ def _read_ledger(books: Books, leases: dict[int, LeaseRow]) -> Ledger:
         ledger.restore(
             balances,
             {pid: row.lease for pid, row in leases.items()},
-            books.sums.load().get(NODE) or Sums(),
-            books.allowances.load(),
+            persistent.sums.load().get(SINGLETON_KEY) or LedgerCounters(),
+            persistent.allowances.load(),
         )
     except InternalError as error:
         raise NodeError(
@@ -161,29 +167,29 @@ def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> 
         return ledger.close(pid, None)
 
 
-def _gone(
+def _exit_record(
     lease: LeaseRow, row: ProcessRow, slot: Slot | None, returned: int, ended_s: float
-) -> Gone:
+) -> ExitedProcess:
     """Builds the exit record of a process lost in a daemon crash."""
-    admitted = cast("Admitted", _Known(row.digest, row.admission_credits))
-    entry = Entry(lease.number, row.config, admitted)
+    admitted = cast("Admitted", _ModuleMetadata(row.digest, row.admission_credits))
+    entry = ProcessEntry(lease.number, row.config, admitted)
     entry.placed = entry.started = True
-    entry.restarts, entry.taken_in_s = row.restarts, row.taken_in_s
+    entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
     entry.returned_credits = returned
     entry.prior, entry.models = row.prior, row.models
     entry.request_credits = lease.lease.requests_paid
     entry.inference_uj = lease.lease.host_burned
     entry.inference_premium = lease.lease.host_premium
-    meter = cast("Slot", _settled(lease)) if slot is None else slot
-    entry.taken_in_ns = meter.born_ns
+    meter = cast("Slot", _meter_from_lease(lease)) if slot is None else slot
+    entry.registered_ns = meter.born_ns
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
-    entry.note(entry.ended_ns, meter)
-    entry.death = Death(outcome="lost", reason=REASON)
-    return gone_of(entry)
+    entry.update_meter(entry.ended_ns, meter)
+    entry.death = ExitStatus(outcome="lost", reason=CRASH_REASON)
+    return exited_process(entry)
 
 
-def _settled(row: LeaseRow) -> SimpleNamespace:
+def _meter_from_lease(row: LeaseRow) -> SimpleNamespace:
     """Reconstructs a meter from the last settlement."""
     lease = row.lease
     known = {

@@ -21,20 +21,20 @@ from maxwell.config import AccountConfig, FleetConfig
 from maxwell.errors import InternalError, NodeError
 from maxwell.node.calibration import energy_model
 from maxwell.node.clock import NS, RunClock
-from maxwell.node.engine import EPOCH_NS, Engine, Past
+from maxwell.node.engine import EPOCH_NS, Engine, RecoveredState
 from maxwell.node.place import MARK_VARIABLE
-from maxwell.serve.admitting import Admitting
-from maxwell.serve.beginning import begin_life
-from maxwell.serve.child import HttpChild
-from maxwell.serve.desk import Desk
-from maxwell.serve.gauges import Gauges, status_of
-from maxwell.serve.leftovers import mark_of
-from maxwell.serve.named import Named
-from maxwell.serve.notify import Manager
-from maxwell.serve.patrons import own_rewards
-from maxwell.serve.told import Told
-from maxwell.serve.usage import KEPT_DAYS
-from maxwell.serve.verbs import DEFAULT_ACCOUNT, STOPPED
+from maxwell.serve.admitting import CompileQueue
+from maxwell.serve.beginning import open_and_recover
+from maxwell.serve.child import ApiProcess
+from maxwell.serve.desk import RequestDispatcher
+from maxwell.serve.gauges import MetricsCollector, status_line
+from maxwell.serve.leftovers import daemon_marker
+from maxwell.serve.named import ResourceCatalog
+from maxwell.serve.notify import SystemdNotifier
+from maxwell.serve.patrons import with_node_prefix
+from maxwell.serve.told import DaemonJournal
+from maxwell.serve.usage import RETENTION_DAYS
+from maxwell.serve.verbs import DEFAULT_ACCOUNT, SHUTDOWN_REASON
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -42,26 +42,26 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from maxwell.config import NodeConfig
-    from maxwell.records.segments import Keep
-    from maxwell.serve.books import Books
-    from maxwell.serve.doors import Doors
-    from maxwell.serve.state import StateFolder
+    from maxwell.records.segments import RetentionPolicy
+    from maxwell.serve.books import PersistentState
+    from maxwell.serve.doors import Listeners
+    from maxwell.serve.state import StateDirectory
 
-PLACES: Final = 10_000
+PROCESSES_MAX: Final = 10_000
 """Maximum number of concurrent processes."""
 OPENING_S: Final = 60
 """Seconds of income in the opening balance, so that a new node can run jobs immediately."""
-DRAIN_NS: Final = 7_000_000_000
+DRAIN_TIMEOUT_NS: Final = 7_000_000_000
 """Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
 IDLE_S: Final = 1.0
 """Wake-up interval of an idle node."""
-AGAIN_S: Final = 0.5
+COMMIT_RETRY_S: Final = 0.5
 """Interval between commit retries while the disk is full."""
 
 _log = logging.getLogger(__name__)
 
 
-class Server:
+class Daemon:
     """The `maxwell up` daemon.
 
     Args:
@@ -74,7 +74,7 @@ class Server:
         usage_days: days of usage history to retain.
         records_kept: retention policy for events and receipts.
         logs_kept: retention policy for the logs of exited processes.
-        cluster: cluster settings; see `HttpChild`.
+        cluster: cluster settings; see `ApiProcess`.
 
     Raises:
         MaxwellError: the node cannot be set up.
@@ -83,26 +83,26 @@ class Server:
     def __init__(
         self,
         config: NodeConfig,
-        state: StateFolder,
+        state: StateDirectory,
         *,
         given: FleetConfig | None = None,
-        doors: Doors | int | None = None,
+        doors: Listeners | int | None = None,
         on_ready: Callable[[str | None], None] = lambda url: None,
         on_measure: Callable[[], None] | None = None,
-        usage_days: int = KEPT_DAYS,
-        records_kept: Keep | None = None,
-        logs_kept: Keep | None = None,
+        usage_days: int = RETENTION_DAYS,
+        records_kept: RetentionPolicy | None = None,
+        logs_kept: RetentionPolicy | None = None,
         cluster: Mapping[str, object] | None = None,
     ) -> None:
         self._state = state
-        self._given = given
-        self._doors = doors
+        self._file_config = given
+        self._listeners = doors
         self._on_ready = on_ready
         self._on_measure = on_measure
         self._usage_days = usage_days
-        self._records_kept = records_kept
-        self._logs_kept = logs_kept
-        self._manager = Manager()
+        self._audit_retention = records_kept
+        self._log_retention = logs_kept
+        self._notifier = SystemdNotifier()
         model = energy_model(config, cells=config.cells, on_measure=on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
         if config.power_mw is None and config.budget_uj is None:
@@ -117,14 +117,14 @@ class Server:
         if config.power_mw is not None:
             self._opening_uj = max(0, config.power_mw - model.idle_power_mw) * 1_000 * OPENING_S
         self._stopping = False
-        self._bell, self._rope = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._tried_s = 0.0
 
     def stop(self) -> None:
         """Requests a graceful shutdown, which settles all leases."""
         self._stopping = True
         with suppress(OSError):
-            os.write(self._rope, b"!")  # Wake the loop, which may sleep for a second.
+            os.write(self._wakeup_write, b"!")  # Wake the loop, which may sleep for a second.
 
     def run(self, base: Path) -> None:
         """Serves until stopped. Relative configuration paths resolve against `base`.
@@ -134,69 +134,79 @@ class Server:
         """
         fleet = self._fleet(base)
         with ExitStack() as stack:
-            begun = begin_life(
+            startup = open_and_recover(
                 stack,
                 self._state,
                 opening_uj=self._opening_uj,
                 budget_uj=self.config.budget_uj or 0,
                 sponsors=fleet.sponsors,
                 usage_days=self._usage_days,
-                keep=self._records_kept,
+                keep=self._audit_retention,
             )
-            stack.enter_context(_marked(self._state.path))
-            life, books, recorder = begun.recovered.life, begun.books, begun.recorder
-            child = HttpChild(self._state, self._doors, self._cluster)
-            stack.callback(child.close)
-            told = Told(
+            stack.enter_context(_orphan_marker(self._state.path))
+            boot_record, persistent, audit_log = (
+                startup.recovered.boot_record,
+                startup.books,
+                startup.recorder,
+            )
+            api_process = ApiProcess(self._state, self._listeners, self._cluster)
+            stack.callback(api_process.close)
+            journal = DaemonJournal(
                 self._state.logs,
-                child.link,
+                api_process.channel,
                 on_measure=self._on_measure,
-                records=recorder,
-                keep=self._logs_kept,
+                records=audit_log,
+                keep=self._log_retention,
             )
             clock = RunClock(is_virtual=False)
-            past = Past(begun.recovered.ledger, begun.meters.path(life.boot), life.last_pid)
-            engine = Engine(stack, fleet, told, clock=clock, places=PLACES, past=past)
-            books.open(engine.living, engine.economy)
-            admitting = stack.enter_context(
-                Admitting(engine.compiled_folder, engine.config.metering)
+            recovered = RecoveredState(
+                startup.recovered.ledger,
+                startup.meters.path(boot_record.boot),
+                boot_record.last_pid,
             )
-            gauges = Gauges(engine, begun.usage, begun.store)
-            desk = Desk(
+            engine = Engine(
+                stack, fleet, journal, clock=clock, places=PROCESSES_MAX, past=recovered
+            )
+            persistent.track(engine.processes, engine.economy)
+            compile_queue = stack.enter_context(
+                CompileQueue(engine.compiled_folder, engine.config.metering)
+            )
+            metrics = MetricsCollector(engine, startup.usage, startup.store)
+            dispatcher = RequestDispatcher(
                 engine,
-                told,
-                admitting,
-                child.link,
+                journal,
+                compile_queue,
+                api_process.channel,
                 state=self._state.path,
-                books=books,
-                gauges=gauges,
-                named=Named(fleet),
+                books=persistent,
+                gauges=metrics,
+                named=ResourceCatalog(fleet),
             )
-            for source in (self._bell, child.link.fileno(), admitting.fileno()):
-                engine.crew.watch(source)
+            for source in (self._wakeup_read, api_process.channel.fileno(), compile_queue.fileno()):
+                engine.cell_pool.watch(source)
             engine.announce()
-            for text in begun.recovered.warnings:
+            for text in startup.recovered.warnings:
                 engine.warn(text)
-            desk.resume(begun.recovered.waiting, begun.recovered.successors)
+            dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
             # Each command and each attached process needs several file descriptors.
             _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
             resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-            engine.secure = lambda: self._keep(books, desk, at_once=True)
+            engine.commit = lambda: self._commit(persistent, dispatcher, at_once=True)
             with _signals(self.stop):
-                self._on_ready(child.begin())
-                self._manager.ready()
-                self._serve(engine, desk, child, books)
-                self._manager.stopping("settles all accounts")
-            if desk.trouble is not None:
+                self._on_ready(api_process.announce_ready())
+                self._notifier.ready()
+                self._serve(engine, dispatcher, api_process, persistent)
+                self._notifier.stopping("settles all accounts")
+            if dispatcher.storage_error is not None:
                 # Settlement cannot be committed; the next boot recovers it from the meters.
-                raise desk.trouble
-            engine.stop("killed", STOPPED)
-            desk.close()
-            recorder.stop()
-            books.keep(at_once=True)
-            child.link.release()
-            books.fence.follow(at_once=True)
-            begun.meters.close()
+                raise dispatcher.storage_error
+            engine.stop("killed", SHUTDOWN_REASON)
+            dispatcher.close()
+            audit_log.stop()
+            persistent.commit_if_due(at_once=True)
+            api_process.channel.release()
+            persistent.fence.sync(at_once=True)
+            startup.meters.close()
 
     def _fleet(self, base: Path) -> FleetConfig:
         """Returns the engine's initial configuration, with the default account."""
@@ -204,86 +214,99 @@ class Server:
         account = AccountConfig(
             name=DEFAULT_ACCOUNT, funds_uj=0, income_share_ppm=1_000_000 if has_income else 0
         )
-        fleet = self._given or FleetConfig(
+        fleet = self._file_config or FleetConfig(
             node=self.config, accounts=(), processes=(), base_dir=base
         )
-        return own_rewards(msgspec.structs.replace(fleet, node=self.config, accounts=(account,)))
+        return with_node_prefix(
+            msgspec.structs.replace(fleet, node=self.config, accounts=(account,))
+        )
 
-    def _serve(self, engine: Engine, desk: Desk, child: HttpChild, books: Books) -> None:
-        clock, crew = engine.clock, engine.crew
+    def _serve(
+        self,
+        engine: Engine,
+        dispatcher: RequestDispatcher,
+        api_process: ApiProcess,
+        persistent: PersistentState,
+    ) -> None:
+        clock, cells = engine.clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
         drained_ns = 0
-        while not self._is_over(engine, drained_ns):
+        while not self._is_drained(engine, drained_ns):
             if self._stopping and not drained_ns:
-                crew.unwatch(self._bell)
-                drained_ns = time.monotonic_ns() + DRAIN_NS
-                desk.drain()
+                cells.unwatch(self._wakeup_read)
+                drained_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
+                dispatcher.drain()
             now = time.monotonic_ns()
-            is_idle = desk.is_idle
+            is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS
-            crew.wait(min(wait_s, IDLE_S))
+            cells.wait(min(wait_s, IDLE_S))
             clock.read()
-            for cell in crew:
+            for cell in cells:
                 for report in cell.take_reports():
-                    engine.take(report)
+                    engine.handle_report(report)
                 if not (cell.is_open or cell.given_up):
-                    engine.lose(cell)
-                    if not crew.open:
+                    engine.handle_cell_crash(cell)
+                    if not cells.open:
                         raise InternalError("no cell is left")
-            engine.turn()
-            desk.turn()
+            engine.poll()
+            dispatcher.poll()
             now = time.monotonic_ns()
-            if now >= next_epoch and not (is_idle and desk.is_idle):
+            if now >= next_epoch and not (is_idle and dispatcher.is_idle):
                 next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
                 engine.end_epoch()
-                desk.epoch()
-            if self._keep(books, desk):
-                crew.flush()
-                child.link.release()
-            child.flush()
-            child.keep(desk.processes)
-            self._manager.beat(lambda: status_of(engine, desk.trouble))
-            if child.is_lost:
-                crew.unwatch(child.link.fileno())
-                child.revive()
-                desk.hang_up()
-                crew.watch(child.link.fileno())
+                dispatcher.epoch()
+            if self._commit(persistent, dispatcher):
+                cells.flush()
+                api_process.channel.release()
+            api_process.flush()
+            api_process.sweep_uploads(dispatcher.processes)
+            self._notifier.heartbeat(lambda: status_line(engine, dispatcher.storage_error))
+            if api_process.needs_restart:
+                cells.unwatch(api_process.channel.fileno())
+                api_process.restart()
+                dispatcher.on_api_restart()
+                cells.watch(api_process.channel.fileno())
 
-    def _is_over(self, engine: Engine, drained_ns: int) -> bool:
+    def _is_drained(self, engine: Engine, drained_ns: int) -> bool:
         """Returns whether shutdown has drained all commands or timed out."""
         if not drained_ns or time.monotonic_ns() > drained_ns:
             return drained_ns > 0
-        return not any(e.config.command and e.placed for e in engine.living.current.values())
+        return not any(e.config.command and e.placed for e in engine.processes.current.values())
 
-    def _keep(self, books: Books, desk: Desk, *, at_once: bool = False) -> bool:
+    def _commit(
+        self, persistent: PersistentState, dispatcher: RequestDispatcher, *, at_once: bool = False
+    ) -> bool:
         """Commits pending state and returns whether queued messages may be sent.
 
         Raises:
             NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
         """
-        if desk.trouble is not None and time.monotonic() - self._tried_s < AGAIN_S:
+        if (
+            dispatcher.storage_error is not None
+            and time.monotonic() - self._tried_s < COMMIT_RETRY_S
+        ):
             return False
         try:
-            books.keep(at_once=at_once)
+            persistent.commit_if_due(at_once=at_once)
         except NodeError as error:
             if error.code != "MX2007":
                 raise
-            if desk.trouble is None:
+            if dispatcher.storage_error is None:
                 _log.warning("%s; nobody loses anything, and no work is taken", error.message)
-            desk.suffer(error)
+            dispatcher.on_commit_failed(error)
             self._tried_s = time.monotonic()
             return False
-        if desk.trouble is not None:
+        if dispatcher.storage_error is not None:
             _log.warning("the node's books are written again, and it takes work")
-        desk.recover()
+        dispatcher.on_committed()
         return True
 
 
 @contextmanager
-def _marked(state: Path) -> Generator[None]:
+def _orphan_marker(state: Path) -> Generator[None]:
     """Sets the environment marker that identifies this daemon's descendants."""
     before = os.environ.get(MARK_VARIABLE)
-    os.environ[MARK_VARIABLE] = mark_of(state)
+    os.environ[MARK_VARIABLE] = daemon_marker(state)
     try:
         yield
     finally:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.serve.books import BETWEEN, OfferRow
-from maxwell.serve.patrons import OWN
+from maxwell.serve.books import KEY_SEPARATOR, RewardRow
+from maxwell.serve.patrons import NODE_PREFIX
 from maxwell.serve.verbs import DEFAULT_ACCOUNT
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig, RewardConfig
     from maxwell.node.economy import Economy
-    from maxwell.serve.books import Books, ProcessRow
+    from maxwell.serve.books import PersistentState, ProcessRow
     from maxwell.serve.verbs import Submit
 
 
@@ -31,13 +31,13 @@ class _Sponsor:
         self.workers = workers
 
 
-class Sponsors:
+class SponsorManager:
     """Opens, persists and closes the sponsors of submissions."""
 
-    def __init__(self, economy: Economy, books: Books) -> None:
+    def __init__(self, economy: Economy, persistent: PersistentState) -> None:
         self._economy = economy
-        self._rows = books.sponsors
-        self._results = books.results
+        self._rows = persistent.sponsors
+        self._results = persistent.results
         self._sponsors: dict[str, _Sponsor] = {}
         self._rewards: set[str] = set()
 
@@ -50,7 +50,7 @@ class Sponsors:
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
-            reward, _, key = name.partition(BETWEEN)
+            reward, _, key = name.partition(KEY_SEPARATOR)
             paid.setdefault(reward, {})[key] = value
         for name, offers in self._rows.load().items():
             rewards = [replace(o.reward, options=json.loads(o.options)) for o in offers]
@@ -61,7 +61,7 @@ class Sponsors:
             self._sponsors[name] = _Sponsor(names, workers)
             if not workers:
                 self._close(name)
-        self._economy.recall(paid, successors.values())
+        self._economy.restore_payout_history(paid, successors.values())
 
     def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
         """Opens a submission's sponsors that have workers, funded by the default account.
@@ -82,26 +82,28 @@ class Sponsors:
             workers = sum(not wanted.isdisjoint(process.rewards) for process in processes)
             if not workers:
                 continue
-            name = _free(sponsor.name, self._sponsors)
+            name = _unique_name(sponsor.name, self._sponsors)
             renamed = [self._rename(reward, name, known_as) for reward in own]
             self._economy.open_sponsor(replace(sponsor, name=name), DEFAULT_ACCOUNT, renamed)
             self._sponsors[name] = _Sponsor(frozenset(r.name for r in renamed), workers)
             options = {offer.reward.name: offer.options for offer in work.offers}
             self._rows[name] = [
-                OfferRow(replace(new, options={}), options[old.name])
+                RewardRow(replace(new, options={}), options[old.name])
                 for old, new in zip(own, renamed, strict=True)
             ]
         return [
-            replace(process, rewards=tuple(known_as.get(n, OWN + n) for n in process.rewards))
+            replace(
+                process, rewards=tuple(known_as.get(n, NODE_PREFIX + n) for n in process.rewards)
+            )
             for process in processes
         ]
 
     def _rename(self, reward: RewardConfig, sponsor: str, known_as: dict[str, str]) -> RewardConfig:
-        name = known_as[reward.name] = _free(reward.name, self._rewards)
+        name = known_as[reward.name] = _unique_name(reward.name, self._rewards)
         self._rewards.add(name)
         return replace(reward, name=name, sponsor=sponsor)
 
-    def let_go(self, rewards: Sequence[str]) -> None:
+    def release(self, rewards: Sequence[str]) -> None:
         """Releases a finished process's rewards and closes sponsors left without workers."""
         if not rewards:
             return
@@ -118,10 +120,10 @@ class Sponsors:
         self._rewards -= rewards
         del self._rows[name]
         for reward in rewards:
-            self._results.cut(f"{reward}{BETWEEN}")
+            self._results.delete_prefix(f"{reward}{KEY_SEPARATOR}")
 
 
-def _free(name: str, taken: Collection[str]) -> str:
+def _unique_name(name: str, taken: Collection[str]) -> str:
     """Returns `name`, with a numeric suffix if needed to make it unique."""
     free, count = name, 1
     while free in taken:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import ConfigError, NodeError
-from maxwell.records.segments import RECORDS_FOLDER
+from maxwell.records.segments import RECORDS_DIR
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,14 +31,14 @@ TOKEN_VARIABLE: Final = "MAXWELL_TOKEN"  # noqa: S105 - the variable's name
 CLUSTER_VARIABLE: Final = "MAXWELL_CLUSTER"
 """Environment variable that passes cluster settings to the API process."""
 SOCKET_FILE: Final = "node.sock"
-CARD_FILE: Final = "node.json"
+CONNECTION_FILE: Final = "node.json"
 LOCK_FILE: Final = "node.lock"
-LOGS_FOLDER: Final = "logs"
-BOOKS_FILE: Final = "node.db"
+LOGS_DIR: Final = "logs"
+DATABASE_FILE: Final = "node.db"
 FENCE_FILE: Final = "node.fence"
-_OWN: Final = {
-    *(SOCKET_FILE, CARD_FILE, f"{CARD_FILE}.new", LOCK_FILE, LOGS_FOLDER, RECORDS_FOLDER),
-    *(BOOKS_FILE, f"{BOOKS_FILE}-wal", f"{BOOKS_FILE}-shm", FENCE_FILE),
+_KNOWN_ENTRIES: Final = {
+    *(SOCKET_FILE, CONNECTION_FILE, f"{CONNECTION_FILE}.new", LOCK_FILE, LOGS_DIR, RECORDS_DIR),
+    *(DATABASE_FILE, f"{DATABASE_FILE}-wal", f"{DATABASE_FILE}-shm", FENCE_FILE),
     *("token", "tls.crt", "tls.key", "uploads", "cluster.key", "cluster.lives", "jobs"),
     "uploads.pins",
 }
@@ -46,7 +46,7 @@ SOCKET_PATH_BYTES_MAX: Final = 107
 """Linux's limit on the length of a Unix socket path."""
 
 
-class Card(msgspec.Struct, frozen=True, kw_only=True):
+class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Connection details that a running daemon publishes for clients."""
 
     pid: int
@@ -55,7 +55,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     token: str
 
 
-def default_folder(environ: Mapping[str, str] | None = None) -> Path:
+def default_state_dir(environ: Mapping[str, str] | None = None) -> Path:
     """Returns the user's default state directory, following the XDG convention."""
     environ = os.environ if environ is None else environ
     state = environ.get("XDG_STATE_HOME", "")
@@ -64,10 +64,10 @@ def default_folder(environ: Mapping[str, str] | None = None) -> Path:
     home = environ.get("HOME", "")
     if os.path.isabs(home) and os.path.isdir(home):
         return Path(home) / ".local/state/maxwell/node"
-    return Path("/tmp") / f"maxwell-node-{os.getuid()}"  # noqa: S108 - see `StateFolder`
+    return Path("/tmp") / f"maxwell-node-{os.getuid()}"  # noqa: S108 - see `StateDirectory`
 
 
-class StateFolder:
+class StateDirectory:
     """Creates a state directory with mode 0700 and locks it for one daemon.
 
     Raises:
@@ -84,7 +84,7 @@ class StateFolder:
                 raise ConfigError(
                     f"the node's folder is not yours: {self.path}", hint="name another with --state"
                 )
-            others = set(os.listdir(self.path)) - _OWN
+            others = set(os.listdir(self.path)) - _KNOWN_ENTRIES
             is_open = status.st_mode & 0o077
             if is_open and others and not (self.path / LOCK_FILE).exists():
                 raise ConfigError(
@@ -117,7 +117,7 @@ class StateFolder:
                 code="MX2003",
                 hint="`maxwell ps` speaks with it; another node needs another --state",
             ) from error
-        for name in (SOCKET_FILE, CARD_FILE):
+        for name in (SOCKET_FILE, CONNECTION_FILE):
             (self.path / name).unlink(missing_ok=True)
 
     @property
@@ -126,32 +126,32 @@ class StateFolder:
         return self.path / SOCKET_FILE
 
     @property
-    def books(self) -> Path:
+    def database(self) -> Path:
         """Path of the state database."""
-        return self.path / BOOKS_FILE
+        return self.path / DATABASE_FILE
 
     @property
     def records(self) -> Path:
         """Directory of audit events and receipts."""
-        return self.path / RECORDS_FOLDER
+        return self.path / RECORDS_DIR
 
     @property
     def logs(self) -> Path:
         """Directory of process logs."""
-        return self.path / LOGS_FOLDER
+        return self.path / LOGS_DIR
 
-    def write_card(self, card: Card) -> None:
+    def write_connection_info(self, info: ConnectionInfo) -> None:
         """Atomically publishes the daemon's connection details.
 
         Raises:
             ConfigError: MX1000 if the directory is unwritable, as on a full disk.
         """
-        draft = self.path / f"{CARD_FILE}.new"
+        temp_path = self.path / f"{CONNECTION_FILE}.new"
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         try:
-            with open(os.open(draft, flags, 0o600), "wb") as file:
-                file.write(msgspec.json.encode(card))
-            draft.replace(self.path / CARD_FILE)
+            with open(os.open(temp_path, flags, 0o600), "wb") as file:
+                file.write(msgspec.json.encode(info))
+            temp_path.replace(self.path / CONNECTION_FILE)
         except OSError as error:
             raise ConfigError(
                 f"the node's folder cannot be written: {self.path}: {error.strerror}",
@@ -163,14 +163,14 @@ class StateFolder:
         with suppress(OSError):
             # The directory may have been deleted and recreated by another daemon.
             if os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat()):
-                for name in (SOCKET_FILE, CARD_FILE):
+                for name in (SOCKET_FILE, CONNECTION_FILE):
                     (self.path / name).unlink(missing_ok=True)
         os.close(self._lock)
 
 
-def read_card(folder: Path) -> Card | None:
+def read_connection_info(folder: Path) -> ConnectionInfo | None:
     """Reads a state directory's connection file; returns None if missing or invalid."""
     try:
-        return msgspec.json.decode((folder / CARD_FILE).read_bytes(), type=Card)
+        return msgspec.json.decode((folder / CONNECTION_FILE).read_bytes(), type=ConnectionInfo)
     except (OSError, msgspec.DecodeError):
         return None

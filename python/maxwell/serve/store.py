@@ -37,16 +37,16 @@ K = TypeVar("K", int, str)
 T = TypeVar("T")
 
 
-def _first(connection: sqlite3.Connection) -> None:
+def _migrate_to_v1(connection: sqlite3.Connection) -> None:
     """Migrates to version 1. Does nothing, because tables are created on demand."""
     del connection
 
 
-MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (_first,)
+MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (_migrate_to_v1,)
 """Schema migrations; entry N upgrades version N to N + 1."""
 
 
-class Figures(msgspec.Struct):
+class CommitStats(msgspec.Struct):
     """Commit statistics of the state database."""
 
     commits: int = 0
@@ -73,7 +73,7 @@ class Table(Generic[K, T]):
         self._decoder = msgspec.json.Decoder(kind, dec_hook=_decode_path)
         self._changed: dict[K, T] = {}
         self._dropped: set[K] = set()
-        self._cut: list[str] = []
+        self._deleted_prefixes: list[str] = []
 
     def load(self) -> dict[K, T]:
         """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
@@ -96,38 +96,38 @@ class Table(Generic[K, T]):
         self._changed.pop(key, None)
         self._dropped.add(key)
 
-    def cut(self, start: str) -> None:
+    def delete_prefix(self, start: str) -> None:
         """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
-        self._cut.append(start)
+        self._deleted_prefixes.append(start)
 
     @property
     def is_changed(self) -> bool:
         """Whether the table has uncommitted changes."""
-        return bool(self._changed or self._dropped or self._cut)
+        return bool(self._changed or self._dropped or self._deleted_prefixes)
 
     def write(self, connection: sqlite3.Connection) -> int:
         """Writes staged changes in the open transaction and returns the row count."""
-        for start in self._cut:
+        for start in self._deleted_prefixes:
             query = f"DELETE FROM {self._name} WHERE key >= ? AND key < ?"  # noqa: S608 - trusted table name
             connection.execute(query, (start, start[:-1] + chr(ord(start[-1]) + 1)))
         # Delete first, because a deleted key may have been set again.
         if self._dropped:
-            gone = ((key,) for key in self._dropped)
-            connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", gone)  # noqa: S608 - trusted table name
+            deleted = ((key,) for key in self._dropped)
+            connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
         if self._changed:
-            kept = zip(
+            upserts = zip(
                 self._changed, map(self._encoder.encode, self._changed.values()), strict=True
             )
-            connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", kept)  # noqa: S608 - trusted table name
+            connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", upserts)  # noqa: S608 - trusted table name
         return len(self._changed) + len(self._dropped)
 
-    def written(self) -> None:
+    def clear_staged(self) -> None:
         """Clears the staged changes after a successful commit."""
         self._changed.clear()
         self._dropped.clear()
-        self._cut.clear()
+        self._deleted_prefixes.clear()
 
 
 class Store:
@@ -154,10 +154,10 @@ class Store:
         is_read: bool = False,
     ) -> None:
         self.path: Final = path
-        self.figures: Final = Figures()
+        self.stats: Final = CommitStats()
         self._tables: dict[str, Table[Any, Any]] = {}
-        self._after: list[Callable[[], None]] = []
-        self.written_s: Final = max(map(_changed_s, (path, path.with_name(f"{path.name}-wal"))))
+        self._commit_callbacks: list[Callable[[], None]] = []
+        self.written_s: Final = max(map(_mtime_s, (path, path.with_name(f"{path.name}-wal"))))
         try:
             with suppress(FileExistsError):
                 _create_private(path)
@@ -171,19 +171,19 @@ class Store:
                 self._connection.close()
                 raise
         except OSError as error:
-            raise self._broken(error.strerror) from error
+            raise self._fatal_error(error.strerror) from error
         except sqlite3.Error as error:
-            raise self._broken(str(error)) from error
+            raise self._fatal_error(str(error)) from error
 
     def _open(
         self, migrations: Sequence[Callable[[sqlite3.Connection], None]], *, is_read: bool
     ) -> None:
         execute = self._connection.execute
-        known, version = (
+        application_id, version = (
             execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version")
         )
-        is_new = not execute("SELECT 1 FROM sqlite_schema").fetchone() and known == 0
-        if not is_new and known != APPLICATION_ID:
+        is_new = not execute("SELECT 1 FROM sqlite_schema").fetchone() and application_id == 0
+        if not is_new and application_id != APPLICATION_ID:
             raise NodeError(
                 f"not the books of a node: {self.path}",
                 code="MX2008",
@@ -210,7 +210,7 @@ class Store:
             execute(f"PRAGMA application_id = {APPLICATION_ID}")
             execute("COMMIT")
 
-    def _broken(self, why: str | None) -> NodeError:
+    def _fatal_error(self, why: str | None) -> NodeError:
         return NodeError(
             f"the node's books cannot be kept: {self.path}: {why}",
             code="MX2008",
@@ -240,7 +240,7 @@ class Store:
         try:
             return self._connection.execute(query).fetchall()
         except sqlite3.Error as error:
-            raise self._broken(str(error)) from error
+            raise self._fatal_error(str(error)) from error
 
     @property
     def is_changed(self) -> bool:
@@ -254,7 +254,7 @@ class Store:
 
     def after_commit(self, callback: Callable[[], None]) -> None:
         """Registers a callback to run after every successful commit."""
-        self._after.append(callback)
+        self._commit_callbacks.append(callback)
 
     # Transactions.
 
@@ -283,21 +283,21 @@ class Store:
                     code="MX2007",
                     hint="free some space there; the node takes work again then",
                 ) from error
-            raise self._broken(str(error)) from error
+            raise self._fatal_error(str(error)) from error
         for table in changed:
-            table.written()
-        self._note(time.monotonic_ns() - start_ns, rows)
-        for callback in self._after:
+            table.clear_staged()
+        self._record_commit(time.monotonic_ns() - start_ns, rows)
+        for callback in self._commit_callbacks:
             callback()
 
-    def _note(self, took_ns: int, rows: int) -> None:
-        figures = self.figures
-        figures.commits += 1
-        figures.rows += rows
-        figures.commit_ns += took_ns
-        figures.slowest_ns = max(figures.slowest_ns, took_ns)
+    def _record_commit(self, took_ns: int, rows: int) -> None:
+        stats = self.stats
+        stats.commits += 1
+        stats.rows += rows
+        stats.commit_ns += took_ns
+        stats.slowest_ns = max(stats.slowest_ns, took_ns)
         bound_ms = 1 << max(0, (took_ns - 1) // 1_000_000).bit_length()
-        figures.by_ms[bound_ms] = figures.by_ms.get(bound_ms, 0) + 1
+        stats.by_ms[bound_ms] = stats.by_ms.get(bound_ms, 0) + 1
 
     def copy(self, target: Path) -> None:
         """Writes a consistent copy to a new file with mode 0600, while the store is in use.
@@ -322,7 +322,7 @@ def _create_private(path: Path) -> None:
     os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
 
 
-def _changed_s(path: Path) -> float:
+def _mtime_s(path: Path) -> float:
     try:
         return path.stat().st_mtime
     except OSError:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from maxwell.node.engine import Engine
 
 
-def supply_of(engine: Engine) -> Supply:
+def credit_supply(engine: Engine) -> Supply:
     """Returns the credit totals as of the last settlement."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
@@ -31,7 +31,7 @@ def supply_of(engine: Engine) -> Supply:
     )
 
 
-def tell_allowed(engine: Engine) -> None:
+def log_mint_limits(engine: Engine) -> None:
     """Records the node's minting limits in the audit log."""
     ledger = engine.economy.ledger
     engine.journal.event(

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 TOKEN_FILE: Final = "token"  # noqa: S105 - a file name
 TOKEN_BYTES: Final = 24
-FORM: Final = re.compile(r"[A-Za-z0-9._~+/-]{16,256}=*")
+TOKEN_PATTERN: Final = re.compile(r"[A-Za-z0-9._~+/-]{16,256}=*")
 """Valid tokens: RFC 6750 bearer syntax, and long enough to resist guessing."""
 
 
-def own_token(path: Path) -> str:
+def load_or_create_token(path: Path) -> str:
     """Reads the token file, generating it if missing.
 
     Raises:
@@ -39,7 +39,7 @@ def own_token(path: Path) -> str:
         ) from error
 
 
-class Token:
+class ReloadingToken:
     """The current API token. Replacing its file invalidates the previous token.
 
     Args:
@@ -51,18 +51,18 @@ class Token:
         self._text = text
         self._path = path
         # Force a first read: the file may have changed since the daemon started.
-        self._mark: tuple[int, int, int] | None = None
+        self._stamp: tuple[int, int, int] | None = None
 
     def __str__(self) -> str:
-        mark = self._look()
-        if self._path is not None and mark != self._mark:
+        stamp = self._stat()
+        if self._path is not None and stamp != self._stamp:
             # Keep the old token while the file is only partially written.
             with suppress(OSError, ConfigError):
                 self._text = _read(self._path)
-                self._mark = mark
+                self._stamp = stamp
         return self._text
 
-    def _look(self) -> tuple[int, int, int] | None:
+    def _stat(self) -> tuple[int, int, int] | None:
         if self._path is None:
             return None
         try:
@@ -75,7 +75,7 @@ class Token:
 def _read(path: Path) -> str:
     with path.open("rb") as file:
         text = file.read(1_024).decode("ascii", "replace").strip()
-    if FORM.fullmatch(text) is None:
+    if TOKEN_PATTERN.fullmatch(text) is None:
         raise ConfigError(
             f"no token is in {path}: 16 to 256 letters, digits and any of ._~+/-",
             hint="remove the file for a new one",

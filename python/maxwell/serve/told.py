@@ -6,29 +6,29 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from maxwell.node.journal import Journal
-from maxwell.serve.logs import STDERR, STDOUT, Logs
-from maxwell.serve.verbs import Wrote
+from maxwell.serve.logs import STDERR, STDOUT, LogWriter
+from maxwell.serve.verbs import LogAppended
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from maxwell.node.living import Living
-    from maxwell.records.segments import Keep
+    from maxwell.node.living import ProcessTable
+    from maxwell.records.segments import RetentionPolicy
     from maxwell.records.view import NodeView
-    from maxwell.serve.link import Link
-    from maxwell.serve.recorder import Recorder
-    from maxwell.serve.verbs import Question
+    from maxwell.serve.link import RpcChannel
+    from maxwell.serve.recorder import AuditLog
+    from maxwell.serve.verbs import RpcRequest
 
 _LOG: Final = logging.getLogger("maxwell")
 
 
-class Told(Journal):
+class DaemonJournal(Journal):
     """A journal with bounded memory use, for a long-running daemon.
 
     Args:
         folder: the log directory.
-        link: the channel to the API process.
+        channel: the channel to the API process.
         on_measure: called if startup has to wait for calibration.
         records: the audit log; None discards events and receipts.
         keep: retention policy for the logs of exited processes.
@@ -40,30 +40,30 @@ class Told(Journal):
     def __init__(
         self,
         folder: Path,
-        link: Link[Question],
+        channel: RpcChannel[RpcRequest],
         *,
         on_measure: Callable[[], None] | None = None,
-        records: Recorder | None = None,
-        keep: Keep | None = None,
+        records: AuditLog | None = None,
+        keep: RetentionPolicy | None = None,
     ) -> None:
         super().__init__(None, None, None, on_measure=on_measure)
-        self.logs = Logs(folder, keep)
-        self.receipts = self._records = records
+        self.logs = LogWriter(folder, keep)
+        self.receipts = self._audit_log = records
         self.last_view: NodeView | None = None
-        self._link = link
-        self._living: Living | None = None
+        self._channel = channel
+        self._process_table: ProcessTable | None = None
         if records is not None:
-            records.listen(lambda text: self.warn(0, text))
+            records.set_warning_handler(lambda text: self.warn(0, text))
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes an event to the audit log with a wall-clock timestamp."""
         super().event(name, t_ns, **fields)
-        if self._records is not None:
-            self._records.event(name, fields)
+        if self._audit_log is not None:
+            self._audit_log.event(name, fields)
 
-    def listen(self, living: Living) -> None:
+    def set_process_table(self, living: ProcessTable) -> None:
         """Sets the process table used to map process names to log files."""
-        self._living = living
+        self._process_table = living
 
     def view(self, view: NodeView) -> None:
         """Stores the latest epoch's snapshot."""
@@ -71,19 +71,19 @@ class Told(Journal):
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
         """Appends process output to its log and notifies the API process."""
-        entry = None if self._living is None else self._living.by_name.get(process)
+        entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is None:
             return
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, data)
         if length is not None:
-            self._link.put(Wrote(entry.number, length))
-        elif (why := self.logs.lost.get(entry.number)) is not None:
+            self._channel.put(LogAppended(entry.number, length))
+        elif (why := self.logs.write_errors.get(entry.number)) is not None:
             self.warn(t_ns, f"{process}: {why}")
 
     def end_output(self, t_ns: int, process: str) -> None:
         """Makes an exited process's log subject to the retention policy."""
         del t_ns
-        entry = None if self._living is None else self._living.by_name.get(process)
+        entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None:
             self.logs.end(entry.number)
 

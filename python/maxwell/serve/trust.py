@@ -20,20 +20,20 @@ _ADDRESS_HINT: Final = (
     "`maxwell up` prints the node's address, which ends with the fingerprint of its certificate: "
     "use all of it"
 )
-_UNKNOWN: Final = (18, 19, 20, 21)
+_UNTRUSTED_ISSUER: Final = (18, 19, 20, 21)
 """OpenSSL verification codes for an untrusted issuer."""
-_EARLY: Final = 9
+_NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
-_OTHER_NAME: Final = (62, 63, 64)
+_NAME_MISMATCH: Final = (62, 63, 64)
 _PLAIN: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG")
 """OpenSSL error reasons that indicate a plain HTTP peer."""
 
 
-class _OtherCertificate(ssl.SSLError):
+class _FingerprintMismatch(ssl.SSLError):
     """The certificate does not match the pinned fingerprint."""
 
 
-class _Known(ssl.SSLContext):
+class _PinnedContext(ssl.SSLContext):
     """A TLS context that trusts one pinned certificate, ignoring its names and dates.
 
     The check is part of the handshake, so no client can send data before it passes.
@@ -45,38 +45,38 @@ class _Known(ssl.SSLContext):
         """Raises `SSLError` unless the certificate matches the pinned fingerprint."""
         digest = hashlib.sha256(certificate or b"").hexdigest()
         if not hmac.compare_digest(digest, self.fingerprint):
-            raise _OtherCertificate("another fingerprint")
+            raise _FingerprintMismatch("another fingerprint")
 
 
-class _Socket(ssl.SSLSocket):
+class _PinnedSocket(ssl.SSLSocket):
     def do_handshake(self, block: bool = False) -> None:
         super().do_handshake(block)
-        cast(_Known, self.context).check(self.getpeercert(binary_form=True))
+        cast(_PinnedContext, self.context).check(self.getpeercert(binary_form=True))
 
 
-class _Object(ssl.SSLObject):
+class _PinnedSslObject(ssl.SSLObject):
     def do_handshake(self) -> None:
         super().do_handshake()
-        cast(_Known, self.context).check(self.getpeercert(binary_form=True))
+        cast(_PinnedContext, self.context).check(self.getpeercert(binary_form=True))
 
 
 def context_for(address: Address) -> ssl.SSLContext:
     """Returns a TLS context that verifies the node's certificate."""
     if not address.fingerprint:
         return ssl.create_default_context()
-    context = _Known(ssl.PROTOCOL_TLS_CLIENT)
+    context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.fingerprint = address.fingerprint
-    context.sslsocket_class = _Socket
-    context.sslobject_class = _Object
+    context.sslsocket_class = _PinnedSocket
+    context.sslobject_class = _PinnedSslObject
     return context
 
 
-def distrusted(address: Address, error: BaseException) -> NodeError:
+def tls_error(address: Address, error: BaseException) -> NodeError:
     """Converts a TLS handshake failure to a user-facing error."""
     hint = _ADDRESS_HINT
-    if isinstance(error, _OtherCertificate):
+    if isinstance(error, _FingerprintMismatch):
         why = "this is not the node that was meant: its certificate has another fingerprint"
         hint = (
             "if the node was set up anew, `maxwell up` prints its new address; if not, somebody "
@@ -84,13 +84,13 @@ def distrusted(address: Address, error: BaseException) -> NodeError:
         )
     elif isinstance(error, ssl.SSLCertVerificationError):
         number = error.verify_code
-        if number in _UNKNOWN:
+        if number in _UNTRUSTED_ISSUER:
             why = "nobody whom this machine trusts vouches for its certificate"
         elif number == _EXPIRED:
             why, hint = "its certificate has expired", "renew it on the node's machine"
-        elif number == _EARLY:
+        elif number == _NOT_YET_VALID:
             why, hint = "its certificate is not valid yet", "is the clock of this machine right?"
-        elif number in _OTHER_NAME:
+        elif number in _NAME_MISMATCH:
             why = f"its certificate is for another name than {address.host}"
             hint = "use the name that the certificate has"
         else:

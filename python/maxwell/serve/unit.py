@@ -71,16 +71,16 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
     import pwd
 
     user = pwd.getpwuid(os.getuid()).pw_name
-    who = f"# Whose commands it runs.\nUser={user}\n"
+    user_settings = f"# Whose commands it runs.\nUser={user}\n"
     if not has_state:
         command += ["--state", SYSTEM_STATE]
-        who += "StateDirectory=maxwell\nStateDirectoryMode=0700\n"
+        user_settings += "StateDirectory=maxwell\nStateDirectoryMode=0700\n"
     return _UNIT.format(
         where="maxwell up --unit --system | sudo tee /etc/systemd/system/maxwell.service",
         start="sudo systemctl enable --now maxwell",
         after="Wants=network-online.target\nAfter=network-online.target\n",
         command=_command_line(command),
-        who=who,
+        who=user_settings,
         hardening="" if user == "root" else "CapabilityBoundingSet=\n",
         wanted_by="multi-user.target",
     )
@@ -94,19 +94,19 @@ def program() -> list[str]:
     return [sys.executable, "-m", "maxwell"]
 
 
-def _command_line(words: Sequence[str]) -> str:
-    first, *others = words
-    return " ".join([quoted(first), *(quoted(word).replace("$", "$$") for word in others)])
+def _command_line(argv: Sequence[str]) -> str:
+    first, *others = argv
+    return " ".join([quoted(first), *(quoted(argument).replace("$", "$$") for argument in others)])
 
 
-def quoted(word: str) -> str:
+def quoted(argument: str) -> str:
     r"""Quotes an argument for a systemd unit file.
 
     >>> quoted("12W"), quoted("/srv/my node"), quoted('100%"')
     ('12W', '"/srv/my node"', '"100%%\\""')
     """
-    text = word.replace("%", "%%")
-    if _PLAIN.fullmatch(word):
+    text = argument.replace("%", "%%")
+    if _PLAIN.fullmatch(argument):
         return text
     escaped = "".join(f"\\{c}" if c in '"\\' else c if c.isprintable() else _bytes(c) for c in text)
     return f'"{escaped}"'

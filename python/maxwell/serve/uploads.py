@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from maxwell.errors import ConfigError
 from maxwell.files import size_text
-from maxwell.serve.packing import Content, measure
+from maxwell.serve.packing import UploadFile, digest_and_size
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Iterable, Mapping
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
 
-FOLDER: Final = "uploads"
+UPLOADS_DIR: Final = "uploads"
 CLUSTER_KEY_FILE: Final = "cluster.key"
 """Exists in the state directory of every node that has ever been started with `--join`."""
 FILE_BYTES_MAX: Final = 1 << 30
@@ -41,10 +41,10 @@ FILE_BYTES_MAX: Final = 1 << 30
 BYTES_MAX: Final = 8 << 30
 """Maximum total size of all uploads."""
 FILES_MAX: Final = 10_000
-KEPT_S: Final = 3_600
+RETENTION_S: Final = 3_600
 """How long an unused upload is retained after it was last requested."""
 DIGEST: Final = re.compile(r"[0-9a-f]{64}")
-_HOME: Final = re.compile(rf"/{FOLDER}/{DIGEST.pattern}$")
+_HOME: Final = re.compile(rf"/{UPLOADS_DIR}/{DIGEST.pattern}$")
 _DATA: Final = "data"
 _GATHERED: Final = "files"
 _PART: Final = ".part"
@@ -67,13 +67,13 @@ class TooLarge(UploadError):
     status = 413
 
 
-class NoRoom(UploadError):
+class InsufficientStorage(UploadError):
     """The upload quota is exhausted, or the disk is full or unwritable."""
 
     status = 507
 
 
-class Uploads:
+class UploadStore:
     """The node's upload store, with per-file and total size limits.
 
     The directory is created on first use.
@@ -98,7 +98,7 @@ class Uploads:
             except FileNotFoundError:
                 return None
 
-    def place(self, digest: str, name: str) -> Path:
+    def link_as(self, digest: str, name: str) -> Path:
         """Returns a path to an upload, hard-linked under the base name of `name` if possible.
 
         Raises:
@@ -121,38 +121,38 @@ class Uploads:
             return data  # The file system rejects this name.
         return data.with_name(name)
 
-    def gather(self, files: Mapping[str, str]) -> Path:
+    def link_directory(self, files: Mapping[str, str]) -> Path:
         """Returns a directory of hard links to uploads. `files` maps names to digests.
 
         Raises:
             UploadError: MX2022 if an upload is missing or a name is invalid.
         """
         listed = "\0".join(f"{name}/{files[name]}" for name in sorted(files))
-        home = self.folder / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
-        data = {name: self.place(digest, "") for name, digest in files.items()}
+        entry_dir = self.folder / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
+        data = {name: self.link_as(digest, "") for name, digest in files.items()}
         try:
             with _locked(self.folder):
-                (home / _GATHERED).mkdir(mode=0o700, parents=True, exist_ok=True)
-                os.utime(home)
+                (entry_dir / _GATHERED).mkdir(mode=0o700, parents=True, exist_ok=True)
+                os.utime(entry_dir)
             for name, content in data.items():
                 with suppress(FileExistsError):
-                    os.link(content, home / _GATHERED / name)
-                if not (home / _GATHERED / name).is_file():
+                    os.link(content, entry_dir / _GATHERED / name)
+                if not (entry_dir / _GATHERED / name).is_file():
                     raise ValueError
         except (OSError, ValueError) as error:
             raise UploadError(
                 f"a guest cannot find files at such paths: {', '.join(files)[:80]!r}",
                 hint="each is an absolute path with a name at its end, such as /data/x.txt",
             ) from error
-        return home / _GATHERED
+        return entry_dir / _GATHERED
 
-    def receive(self, digest: str, size: int) -> Receiving:
+    def receive(self, digest: str, size: int) -> UploadWriter:
         """Starts an upload; raises `UploadError` (MX2022) if the file cannot be stored."""
         self.check(digest, size)
         try:
-            return Receiving(self.folder, digest, size)
+            return UploadWriter(self.folder, digest, size)
         except OSError as error:
-            raise _refusal(self.folder, error) from error
+            raise _storage_error(self.folder, error) from error
 
     def check(self, digest: str, size: int) -> None:
         """Raises `UploadError` (MX2022) if the digest is malformed or the file would not fit."""
@@ -170,11 +170,11 @@ class Uploads:
             found = (file.stat() for file in self._files())
             sizes = {status.st_ino: status.st_size for status in found}.values()
         except OSError as error:
-            raise _refusal(self.folder, error) from error
+            raise _storage_error(self.folder, error) from error
         if size > disk.f_bavail * disk.f_frsize:
-            raise _refusal(self.folder, OSError(errno.ENOSPC, ""))
+            raise _storage_error(self.folder, OSError(errno.ENOSPC, ""))
         if sum(sizes) + size > self._bytes_max or len(sizes) >= FILES_MAX:
-            raise NoRoom(
+            raise InsufficientStorage(
                 f"the node keeps {len(sizes):,} uploaded files with {sum(sizes):,} bytes, and "
                 f"takes {FILES_MAX:,} with {size_text(self._bytes_max)}",
                 hint="those that no process needs go after an hour; `maxwell ps` lists processes",
@@ -186,19 +186,22 @@ class Uploads:
         Raises:
             ConfigError: MX1101 if it is unreadable, MX2022 if it cannot be stored.
         """
-        digest, size = measure(path)
+        digest, size = digest_and_size(path)
         self.discard_if_corrupt(digest)
         if self.find(digest) is None:
-            with self.receive(digest, size) as receiving:
-                for block in Content(path, size).blocks():
-                    receiving.write(block)
-                receiving.finish()
+            with self.receive(digest, size) as writer:
+                for block in UploadFile(path, size).blocks():
+                    writer.write(block)
+                writer.finish()
         self.pin([digest])
         return digest
 
     def discard_if_corrupt(self, digest: str) -> None:
         """Deletes a stored file whose content no longer matches its SHA-256."""
-        if self.find(digest) is not None and measure(self.folder / digest / _DATA)[0] != digest:
+        if (
+            self.find(digest) is not None
+            and digest_and_size(self.folder / digest / _DATA)[0] != digest
+        ):
             with _locked(self.folder):
                 shutil.rmtree(self.folder / digest, ignore_errors=True)
 
@@ -218,7 +221,7 @@ class Uploads:
             if new:
                 _sync(self._pins)
         except OSError as error:
-            raise _refusal(self.folder, error) from error
+            raise _storage_error(self.folder, error) from error
 
     def migrate_pins(self) -> None:
         """Pins every file in a state directory that was written before pins existed."""
@@ -233,7 +236,7 @@ class Uploads:
                 if marker.name not in needed and marker.name not in recent:
                     marker.unlink(missing_ok=True)
 
-    def keep(self, digests: Collection[str]) -> None:
+    def sweep(self, digests: Collection[str]) -> None:
         """Deletes files that are not needed, not pinned, and have been unused for an hour.
 
         Args:
@@ -245,7 +248,7 @@ class Uploads:
                 if not is_needed and _is_expired(folder):
                     shutil.rmtree(folder.path, ignore_errors=True)
 
-    def clear(self) -> None:
+    def remove_partial(self) -> None:
         """Deletes partial uploads left by a crashed API process."""
         for part in self.folder.glob(f"*{_PART}"):
             part.unlink(missing_ok=True)
@@ -265,7 +268,7 @@ class Uploads:
             if os.fspath(file).startswith(start)
         }
 
-    def shorten(self, text: str) -> str:
+    def strip_store_paths(self, text: str) -> str:
         """Replaces upload store paths in a message with the client's file names."""
         return re.sub(rf"{re.escape(str(self.folder))}/{DIGEST.pattern}/", "", text)
 
@@ -276,13 +279,17 @@ class Uploads:
     def _files(self) -> Generator[Path]:
         """Yields every file that counts against the storage quota."""
         for folder in self._folders():
-            home = Path(folder.path)
-            # Hard links created by `gather` can outlive the original uploads.
-            yield from [home / _DATA] if (home / _DATA).exists() else home.glob(f"{_GATHERED}/*")
+            entry_dir = Path(folder.path)
+            # Hard links created by `link_directory` can outlive the original uploads.
+            yield from (
+                [entry_dir / _DATA]
+                if (entry_dir / _DATA).exists()
+                else entry_dir.glob(f"{_GATHERED}/*")
+            )
         yield from self.folder.glob(f"*{_PART}")
 
 
-class Receiving:
+class UploadWriter:
     """An upload in progress, with an expected digest and size. Discarded unless finished.
 
     Raises:
@@ -295,8 +302,8 @@ class Receiving:
         self._size = size
         self._length = 0
         self._hash = hashlib.sha256()
-        number, name = tempfile.mkstemp(_PART, dir=folder)
-        self._file = os.fdopen(number, "wb", buffering=0)
+        fd, name = tempfile.mkstemp(_PART, dir=folder)
+        self._file = os.fdopen(fd, "wb", buffering=0)
         self._path = Path(name)
         try:
             # Set the final size now, so that concurrent uploads count it against the quota.
@@ -323,7 +330,7 @@ class Receiving:
             while left:
                 left = left[self._file.write(left) :]
         except OSError as error:
-            raise _refusal(self._folder, error) from error
+            raise _storage_error(self._folder, error) from error
 
     def finish(self) -> None:
         """Verifies the upload's size and digest and stores it durably.
@@ -331,63 +338,63 @@ class Receiving:
         Raises:
             UploadError: MX2022 on a mismatch, or if the disk is full.
         """
-        came = self._hash.hexdigest()
-        if self._length != self._size or came != self._digest:
+        actual_digest = self._hash.hexdigest()
+        if self._length != self._size or actual_digest != self._digest:
             raise UploadError(
-                f"not the file that was announced: {self._length:,} bytes, SHA-256 {came}",
+                f"not the file that was announced: {self._length:,} bytes, SHA-256 {actual_digest}",
                 hint="it may have changed while it was sent: send it again",
             )
-        home = self._folder / self._digest
+        entry_dir = self._folder / self._digest
         try:
             os.fsync(self._file.fileno())
             with _locked(self._folder):
-                home.mkdir(mode=0o700, exist_ok=True)
-                if not (home / _DATA).exists():
-                    self._path.rename(home / _DATA)
-                os.utime(home)
-            for folder in (home, self._folder):
+                entry_dir.mkdir(mode=0o700, exist_ok=True)
+                if not (entry_dir / _DATA).exists():
+                    self._path.rename(entry_dir / _DATA)
+                os.utime(entry_dir)
+            for folder in (entry_dir, self._folder):
                 _sync(folder)
         except OSError as error:
-            raise _refusal(self._folder, error) from error
+            raise _storage_error(self._folder, error) from error
 
 
-def shown_name(module: str) -> str:
+def display_name(module: str) -> str:
     """Returns a module's display name, without the upload store's path."""
     folder, _, name = module.rpartition("/")
     return name if _HOME.search(folder) is not None else module
 
 
 def _is_expired(folder: os.DirEntry[str]) -> bool:
-    return folder.stat().st_mtime < time.time() - KEPT_S
+    return folder.stat().st_mtime < time.time() - RETENTION_S
 
 
 @contextmanager
 def _locked(folder: Path) -> Generator[None]:
     """Holds an exclusive inter-process lock on the directory, if it exists."""
     try:
-        number = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError:
         yield
         return
     try:
-        fcntl.flock(number, fcntl.LOCK_EX)
+        fcntl.flock(fd, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(number)
+        os.close(fd)
 
 
 def _sync(folder: Path) -> None:
-    number = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(number)
+        os.fsync(fd)
     finally:
-        os.close(number)
+        os.close(fd)
 
 
-def _refusal(folder: Path, error: OSError) -> NoRoom:
+def _storage_error(folder: Path, error: OSError) -> InsufficientStorage:
     """Converts a write error to a user-facing error."""
     what = "the disk is full" if error.errno in _FULL else error.strerror or str(error)
-    return NoRoom(
+    return InsufficientStorage(
         f"the node cannot keep files in {folder}: {what}",
         hint="free some space there, or start it with --state on a larger disk",
     )

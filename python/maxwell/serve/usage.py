@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from operator import add, neg, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.serve.days import FIGURES, TABLE, Used, day_of, key_of
+from maxwell.serve.days import COUNTER_NAMES, TABLE, Used, split_usage_key, usage_key
 from maxwell.token.grant import grant_of
 
 if TYPE_CHECKING:
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from datetime import date
 
     from maxwell.gateway.bill import ModelBill
-    from maxwell.node.entry import Entry
+    from maxwell.node.entry import ProcessEntry
     from maxwell.records.run import ProcessRecord
     from maxwell.serve.store import Store
 
-KEPT_DAYS: Final = 400
+RETENTION_DAYS: Final = 400
 """Default retention: a year, plus a month for reporting."""
 ROWS_MAX: Final = 100_000
 """Maximum number of (day, account) rows: 20 MB on disk and 10 MB of keys in memory."""
@@ -34,12 +34,12 @@ _OPEN_TABLE: Final = "usage_open"
 _REFUNDED: Final = frozenset({"energy_uj", "paid_credits", "earned_credits"})
 """Counters that recovery may reduce after a power failure; the ledger is authoritative."""
 
-Figures: TypeAlias = tuple[int, ...]
+Counters: TypeAlias = tuple[int, ...]
 """Counter values in the field order of `Used`."""
-_NOTHING: Final[Figures] = (0,) * len(FIGURES)
+_ZERO: Final[Counters] = (0,) * len(COUNTER_NAMES)
 
 
-class Usage:
+class UsageTracker:
     """Aggregates process usage by UTC day and account.
 
     Args:
@@ -56,28 +56,28 @@ class Usage:
         self,
         store: Store,
         *,
-        kept_days: int = KEPT_DAYS,
+        kept_days: int = RETENTION_DAYS,
         now_s: Callable[[], float] = time.time,
     ) -> None:
         assert kept_days > 0
-        self._kept_days = kept_days
+        self._retention_days = kept_days
         self._now_s = now_s
         self._days = store.table(TABLE, Used)
         self._open = store.table(_OPEN_TABLE, Used)
-        self._of_living: dict[str, Used] = {}
+        self._active_usage: dict[str, Used] = {}
         """Usage already counted for active processes, by account."""
-        self._counted: dict[int, Figures] = {}
+        self._counted: dict[int, Counters] = {}
         """Usage already counted for each active process, by process number."""
         self._accounts: dict[str, set[str]] = {}
         """The accounts that have a row, by day."""
         for key in self._days.load():
-            day, account = day_of(key)
+            day, account = split_usage_key(key)
             self._accounts.setdefault(day, set()).add(account)
         self.since_start: dict[str, Used] = {}
         self._today: date | None = None
         self._rows: dict[str, Used] = {}
-        self._looked_ns = 0
-        self._turn_page()
+        self._sampled_ns = 0
+        self._roll_over_day()
 
     def recover(self, lost: Iterable[ProcessRecord]) -> None:
         """Counts the unsampled usage of processes lost in a daemon crash.
@@ -85,98 +85,100 @@ class Usage:
         Call in the transaction that closes their leases.
         """
         before: dict[str, Used] = self._open.load()
-        last: dict[str, Figures] = dict.fromkeys(before, _NOTHING)
+        last: dict[str, Counters] = dict.fromkeys(before, _ZERO)
         for record in lost:
-            figures = map(add, last.get(user_of(record.account), _NOTHING), _last_figures(record))
-            last[user_of(record.account)] = tuple(figures)
-        for account, figures in last.items():
-            counted = _NOTHING
+            counters = map(
+                add, last.get(reporting_account(record.account), _ZERO), _final_counters(record)
+            )
+            last[reporting_account(record.account)] = tuple(counters)
+        for account, counters in last.items():
+            counted = _ZERO
             if account in before:
-                counted = before[account].figures
+                counted = before[account].counters
                 del self._open[account]
             # Without a meter the final CPU time is unknown, so keep the sampled value.
-            grown = (
-                figure if name in _REFUNDED else max(0, figure)
-                for name, figure in zip(FIGURES, map(sub, figures, counted), strict=True)
+            deltas = (
+                value if name in _REFUNDED else max(0, value)
+                for name, value in zip(COUNTER_NAMES, map(sub, counters, counted), strict=True)
             )
-            self._add(account, grown)
+            self._add(account, deltas)
         self.since_start.clear()  # Recovered usage predates this boot.
 
-    def look(self, living: Iterable[Entry], *, at_once: bool = False) -> None:
+    def sample(self, living: Iterable[ProcessEntry], *, at_once: bool = False) -> None:
         """Samples the usage of active processes, if a sample is due or `at_once` is set."""
         now_ns = time.monotonic_ns()
-        if now_ns - self._looked_ns < EVERY_NS and not at_once:
+        if now_ns - self._sampled_ns < EVERY_NS and not at_once:
             return
-        self._looked_ns = now_ns
-        self._turn_page()
-        grown: dict[str, Figures] = {}
+        self._sampled_ns = now_ns
+        self._roll_over_day()
+        deltas: dict[str, Counters] = {}
         for entry in living:
-            account, figures = user_of(entry.config.account), _figures(entry)
-            before = self._counted.get(entry.number, _NOTHING)
-            if figures != before:
-                self._counted[entry.number] = figures
-                step = map(sub, figures, before)
-                grown[account] = tuple(map(add, grown.get(account, _NOTHING), step))
-        for account, figures in grown.items():
-            self._add(account, figures)
-            self._add_to_living(account, figures)
+            account, counters = reporting_account(entry.config.account), _current_counters(entry)
+            before = self._counted.get(entry.number, _ZERO)
+            if counters != before:
+                self._counted[entry.number] = counters
+                step = map(sub, counters, before)
+                deltas[account] = tuple(map(add, deltas.get(account, _ZERO), step))
+        for account, counters in deltas.items():
+            self._add(account, counters)
+            self._add_to_active(account, counters)
 
-    def end(self, number: int, record: ProcessRecord) -> None:
+    def record_exit(self, number: int, record: ProcessRecord) -> None:
         """Counts a process's final usage. Call in the transaction that closes its lease."""
-        self._turn_page()
-        before = self._counted.pop(number, _NOTHING)
-        self._add(user_of(record.account), map(sub, _last_figures(record), before))
-        if before != _NOTHING:
-            self._add_to_living(user_of(record.account), map(neg, before))
+        self._roll_over_day()
+        before = self._counted.pop(number, _ZERO)
+        self._add(reporting_account(record.account), map(sub, _final_counters(record), before))
+        if before != _ZERO:
+            self._add_to_active(reporting_account(record.account), map(neg, before))
 
-    def _add(self, account: str, figures: Iterable[int]) -> None:
+    def _add(self, account: str, counters: Iterable[int]) -> None:
         assert self._today is not None
-        figures = tuple(figures)
+        counters = tuple(counters)
         day = self._today.isoformat()
         row = self._rows.get(account)
         if row is None:
             row = self._rows[account] = Used()
             self._accounts.setdefault(day, set()).add(account)
-        row.add(figures)
-        self._days[key_of(day, account)] = row
-        self.since_start.setdefault(account, Used()).add(figures)
+        row.add(counters)
+        self._days[usage_key(day, account)] = row
+        self.since_start.setdefault(account, Used()).add(counters)
 
-    def _add_to_living(self, account: str, figures: Iterable[int]) -> None:
-        used = self._of_living.setdefault(account, Used())
-        used.add(figures)
+    def _add_to_active(self, account: str, counters: Iterable[int]) -> None:
+        used = self._active_usage.setdefault(account, Used())
+        used.add(counters)
         if used == Used():
-            del self._of_living[account], self._open[account]
+            del self._active_usage[account], self._open[account]
         else:
             self._open[account] = used
 
-    def _turn_page(self) -> None:
+    def _roll_over_day(self) -> None:
         """Rolls over to a new day if the date has changed, and deletes expired rows."""
         today = datetime.fromtimestamp(self._now_s(), UTC).date()
         if self._today is not None and timedelta(0) <= self._today - today <= timedelta(1):
             return  # A small backward clock step must not reopen yesterday.
-        for account in self.since_start.keys() - self._rows.keys() - self._of_living.keys():
+        for account in self.since_start.keys() - self._rows.keys() - self._active_usage.keys():
             del self.since_start[account]
         self._today, self._rows = today, {}
         if today.isoformat() in self._accounts:
             rows = self._days.load().items()
-            days = ((day_of(key), row) for key, row in rows)
+            days = ((split_usage_key(key), row) for key, row in rows)
             self._rows = {account: row for (day, account), row in days if day == today.isoformat()}
-        oldest = (today - timedelta(days=self._kept_days - 1)).isoformat()
+        oldest = (today - timedelta(days=self._retention_days - 1)).isoformat()
         count = sum(map(len, self._accounts.values()))
         for day in sorted(self._accounts):
             if day >= oldest and count <= ROWS_MAX:
                 break
             count -= len(self._accounts[day])
             for account in self._accounts.pop(day):
-                del self._days[key_of(day, account)]
+                del self._days[usage_key(day, account)]
 
 
-def user_of(account: str) -> str:
+def reporting_account(account: str) -> str:
     """Returns the reporting account. Sub-grants, possibly thousands, map to their root."""
     return grant_of(account) or account
 
 
-def _figures(entry: Entry) -> Figures:
+def _current_counters(entry: ProcessEntry) -> Counters:
     """Returns an active process's cumulative usage."""
     slot = entry.slot
     count, cost = _billed(entry.models)
@@ -193,7 +195,7 @@ def _figures(entry: Entry) -> Figures:
     )
 
 
-def _last_figures(record: ProcessRecord) -> Figures:
+def _final_counters(record: ProcessRecord) -> Counters:
     """Returns an exited process's final usage, counting one exit."""
     return (
         record.energy_uj,

@@ -13,22 +13,22 @@ import msgspec
 from maxwell.config.records import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.serve.api import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
-from maxwell.serve.measured import Measured
+from maxwell.serve.measured import MetricsSnapshot
 
 DEFAULT_ACCOUNT: Final = "default"
 """The account that pays for processes that specify none."""
-STOPPED: Final = "its node was stopped"
+SHUTDOWN_REASON: Final = "its node was stopped"
 """Exit reason for a process stopped by daemon shutdown, which may resume on the next boot."""
 
 
-class Look(msgspec.Struct, frozen=True, tag="look"):
+class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
     """Lists processes."""
 
     all: bool = False
     """Whether to include retained exited processes."""
 
 
-class Find(msgspec.Struct, frozen=True, tag="find"):
+class GetProcess(msgspec.Struct, frozen=True, tag="find"):
     """Gets the status of one process."""
 
     name: str
@@ -42,7 +42,7 @@ class Explain(msgspec.Struct, frozen=True, tag="explain"):
     """Whether to return only the bill of an exited process."""
 
 
-class Offer(msgspec.Struct, frozen=True):
+class SubmittedReward(msgspec.Struct, frozen=True):
     """A reward defined by a submission."""
 
     reward: RewardConfig
@@ -58,7 +58,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     accounts: tuple[AccountConfig, ...] = ()
     """Accounts defined by the submission."""
     sponsors: tuple[SponsorConfig, ...] = ()
-    offers: tuple[Offer, ...] = ()
+    offers: tuple[SubmittedReward, ...] = ()
     folder: str = "/"
     attach: bool = False
     is_named: bool = True
@@ -77,7 +77,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Warnings about the submission; its first process carries them."""
 
 
-class End(msgspec.Struct, frozen=True, tag="end"):
+class Kill(msgspec.Struct, frozen=True, tag="end"):
     """Terminates a process."""
 
     name: str
@@ -121,7 +121,7 @@ class Replicated(msgspec.Struct, frozen=True, tag="replicated"):
     version: int
 
 
-class Input(msgspec.Struct, frozen=True, tag="input"):
+class WriteStdin(msgspec.Struct, frozen=True, tag="input"):
     """Writes to a process's stdin. The response is sent when more data can be accepted."""
 
     name: str
@@ -129,7 +129,7 @@ class Input(msgspec.Struct, frozen=True, tag="input"):
     is_last: bool = False
 
 
-class Accounts(msgspec.Struct, frozen=True, tag="accounts"):
+class ListAccounts(msgspec.Struct, frozen=True, tag="accounts"):
     """Lists accounts."""
 
 
@@ -156,7 +156,7 @@ class MakeGrant(msgspec.Struct, frozen=True, tag="grant"):
     modules: tuple[str, ...] = ()
 
 
-class Grants(msgspec.Struct, frozen=True, tag="grants"):
+class ListGrants(msgspec.Struct, frozen=True, tag="grants"):
     """Lists all grants, or only the caller's grant if the caller is a grant holder."""
 
 
@@ -173,60 +173,60 @@ class Settle(msgspec.Struct, frozen=True, tag="settle"):
     credits: int
 
 
-class Count(msgspec.Struct, frozen=True, tag="count"):
+class GetSupply(msgspec.Struct, frozen=True, tag="count"):
     """Gets the node's credit totals."""
 
 
-class About(msgspec.Struct, frozen=True, tag="about"):
+class GetNode(msgspec.Struct, frozen=True, tag="about"):
     """Gets the node's status."""
 
 
-class Measure(msgspec.Struct, frozen=True, tag="measure"):
+class GetMetrics(msgspec.Struct, frozen=True, tag="measure"):
     """Gets a metrics snapshot."""
 
 
-class Follow(msgspec.Struct, frozen=True, tag="follow"):
+class SetSampling(msgspec.Struct, frozen=True, tag="follow"):
     """Enables or disables the once-a-second status samples."""
 
     on: bool
 
 
-Verb: TypeAlias = (
-    Look
-    | Find
+Operation: TypeAlias = (
+    ListProcesses
+    | GetProcess
     | Explain
     | Submit
-    | End
+    | Kill
     | Give
     | Rebid
     | Lease
     | Renew
     | Replicated
-    | Input
-    | Accounts
+    | WriteStdin
+    | ListAccounts
     | OpenAccount
     | CloseAccount
     | MakeGrant
-    | Grants
+    | ListGrants
     | Revoke
     | Settle
-    | Count
-    | About
-    | Measure
-    | Follow
+    | GetSupply
+    | GetNode
+    | GetMetrics
+    | SetSampling
 )
 
 
-class Question(msgspec.Struct, frozen=True):
+class RpcRequest(msgspec.Struct, frozen=True):
     """A request from the API process to the engine."""
 
     number: int
-    verb: Verb
+    verb: Operation
     grant: str = ""
     """The client's grant token; empty for the node's owner."""
 
 
-class Refused(msgspec.Struct, frozen=True, tag="refused"):
+class ErrorResult(msgspec.Struct, frozen=True, tag="refused"):
     """An error response."""
 
     code: str
@@ -238,13 +238,13 @@ class Done(msgspec.Struct, frozen=True, tag="done"):
     """A success response with no payload."""
 
 
-class Processes(msgspec.Struct, frozen=True, tag="processes"):
+class ProcessList(msgspec.Struct, frozen=True, tag="processes"):
     """The response to requests that list, get or modify processes."""
 
     processes: list[Process]
 
 
-class Names(msgspec.Struct, frozen=True, tag="names"):
+class SubmitResult(msgspec.Struct, frozen=True, tag="names"):
     """The response to `Submit`: the names of the created processes."""
 
     names: list[str]
@@ -274,7 +274,7 @@ class GrantList(msgspec.Struct, frozen=True, tag="grants"):
     grants: list[Grant]
 
 
-class Counted(msgspec.Struct, frozen=True, tag="counted"):
+class SupplyResult(msgspec.Struct, frozen=True, tag="counted"):
     """The response that carries the node's credit totals."""
 
     supply: Supply
@@ -287,34 +287,34 @@ class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
 
 
 Result: TypeAlias = (
-    Refused
+    ErrorResult
     | Done
-    | Processes
-    | Names
+    | ProcessList
+    | SubmitResult
     | Text
     | AccountList
     | GrantMade
     | GrantList
-    | Counted
+    | SupplyResult
     | NodeInfo
-    | Measured
+    | MetricsSnapshot
 )
 
 
-class Answer(msgspec.Struct, frozen=True, tag="answer"):
+class RpcResponse(msgspec.Struct, frozen=True, tag="answer"):
     """A response from the engine to the API process."""
 
     number: int
     result: Result
 
 
-class Changed(msgspec.Struct, frozen=True, tag="changed"):
+class ProcessChanged(msgspec.Struct, frozen=True, tag="changed"):
     """Reports that a process was submitted, started, restarted or exited."""
 
     change: Change
 
 
-class Wrote(msgspec.Struct, frozen=True, tag="wrote"):
+class LogAppended(msgspec.Struct, frozen=True, tag="wrote"):
     """Reports that a process's log has grown to `length` bytes."""
 
     pid: int
@@ -340,4 +340,4 @@ class Ready(msgspec.Struct, frozen=True, tag="ready"):
     """Reports that the engine is accepting requests."""
 
 
-Said: TypeAlias = Answer | Changed | Wrote | Sampled | Checkpoint | Ready
+EngineMessage: TypeAlias = RpcResponse | ProcessChanged | LogAppended | Sampled | Checkpoint | Ready

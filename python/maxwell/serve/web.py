@@ -24,21 +24,21 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from maxwell.errors import ConfigError
 from maxwell.serve.certificate import Certificate
-from maxwell.serve.http.answers import refusal
+from maxwell.serve.http.answers import error_response
 from maxwell.serve.http.asked import TooLarge, load_parser
-from maxwell.serve.http.door import Door, Stranger
-from maxwell.serve.http.engine import Engine
-from maxwell.serve.http.guard import Guard
+from maxwell.serve.http.door import RequestTimeoutProtocol, TlsListener
+from maxwell.serve.http.engine import EngineClient
+from maxwell.serve.http.guard import TokenAuthMiddleware
 from maxwell.serve.http.handlers import Handlers
 from maxwell.serve.http.history import History
-from maxwell.serve.http.holders import Holders
-from maxwell.serve.http.owner import OwnerProtocol
+from maxwell.serve.http.holders import GrantAuthMiddleware
+from maxwell.serve.http.owner import PeerAuthProtocol
 from maxwell.serve.http.routes import ROUTES
-from maxwell.serve.link import Link
+from maxwell.serve.link import RpcChannel
 from maxwell.serve.state import CLUSTER_VARIABLE, TOKEN_VARIABLE
-from maxwell.serve.tokens import Token
-from maxwell.serve.uploads import FOLDER, UploadError, Uploads
-from maxwell.serve.verbs import Said
+from maxwell.serve.tokens import ReloadingToken
+from maxwell.serve.uploads import UPLOADS_DIR, UploadError, UploadStore
+from maxwell.serve.verbs import EngineMessage
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -48,15 +48,15 @@ if TYPE_CHECKING:
 
 KEEP_ALIVE_S: Final = 600
 """Keep-alive timeout for local connections."""
-STRANGER_ALIVE_S: Final = 60
+REMOTE_KEEP_ALIVE_S: Final = 60
 """Keep-alive timeout for remote connections, which may be unauthenticated."""
-STRANGERS_MAX: Final = 4_000
+REMOTE_CONNECTIONS_MAX: Final = 4_000
 """Maximum concurrent remote connections, leaving file descriptors for the Unix socket."""
-END_S_MAX: Final = 1
+SHUTDOWN_TIMEOUT_S: Final = 1
 """Grace period for in-flight responses at shutdown."""
 
 
-class Outside(msgspec.Struct, frozen=True):
+class RemoteListenerConfig(msgspec.Struct, frozen=True):
     """Settings of the listener for remote clients."""
 
     listener: int
@@ -65,7 +65,7 @@ class Outside(msgspec.Struct, frozen=True):
     """Whether loopback clients may use plain HTTP on this listener."""
 
 
-class Setup(msgspec.Struct, frozen=True):
+class ApiProcessConfig(msgspec.Struct, frozen=True):
     """File descriptors and settings that the engine passes to the API process."""
 
     link: int
@@ -75,7 +75,7 @@ class Setup(msgspec.Struct, frozen=True):
     """Directory of process logs."""
     tcp: int | None = None
     """File descriptor of the loopback listener."""
-    outside: Outside | None = None
+    outside: RemoteListenerConfig | None = None
     token: str = ""
     """Path of the reloadable token file. `MAXWELL_TOKEN` holds the initial token."""
 
@@ -83,13 +83,13 @@ class Setup(msgspec.Struct, frozen=True):
 class App:
     """The ASGI application: routes requests and converts exceptions to error responses.
 
-    `more` adds routes to the standard ones.
+    `extra_routes` adds routes to the standard ones.
     """
 
-    def __init__(self, handlers: Handlers, more: Sequence[Route] = ()) -> None:
+    def __init__(self, handlers: Handlers, extra_routes: Sequence[Route] = ()) -> None:
         served = [Route(r.path, getattr(handlers, r.name), methods=[r.method]) for r in ROUTES]
         self._router = Router(
-            [*more, *served],
+            [*extra_routes, *served],
             redirect_slashes=False,
         )
 
@@ -108,26 +108,26 @@ class App:
         except Exception as error:
             if has_begun:
                 raise  # Abort the connection so that the client detects the truncation.
-            await _refuse(error, scope)(scope, receive, send)
+            await _exception_response(error, scope)(scope, receive, send)
 
 
-def _refuse(error: Exception, scope: Scope) -> ASGIApp:
+def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
     if isinstance(error, HTTPException):
-        asked = f"{scope['method']} {scope['path'][:200]}"
+        request_line = f"{scope['method']} {scope['path'][:200]}"
         unknown = ConfigError(
-            f"not served: {asked}", code="MX1001", hint="/openapi.json lists what is"
+            f"not served: {request_line}", code="MX1001", hint="/openapi.json lists what is"
         )
-        return refusal(unknown, error.status_code)
+        return error_response(unknown, error.status_code)
     if isinstance(error, UploadError):
-        return refusal(error, error.status)
-    return refusal(error, 413 if isinstance(error, TooLarge) else None)
+        return error_response(error, error.status)
+    return error_response(error, 413 if isinstance(error, TooLarge) else None)
 
 
 class _Server(uvicorn.Server):
     """A uvicorn server that runs until the engine stops, with no periodic wake-ups."""
 
     def __init__(
-        self, app: ASGIApp, engine: Engine, protocol: type[asyncio.Protocol] = H11Protocol
+        self, app: ASGIApp, engine: EngineClient, protocol: type[asyncio.Protocol] = H11Protocol
     ) -> None:
         super().__init__(
             uvicorn.Config(
@@ -141,7 +141,7 @@ class _Server(uvicorn.Server):
                 access_log=False,
                 proxy_headers=False,
                 timeout_keep_alive=KEEP_ALIVE_S,
-                timeout_graceful_shutdown=END_S_MAX,
+                timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
             )
         )
         self._engine = engine
@@ -157,82 +157,85 @@ class _Server(uvicorn.Server):
         yield
 
 
-class _Outside(_Server):
+class _RemoteServer(_Server):
     """The HTTP server for remote clients."""
 
-    def __init__(self, app: ASGIApp, engine: Engine, outside: Outside) -> None:
-        super().__init__(app, engine, Stranger)
-        self.config.limit_concurrency = STRANGERS_MAX
-        self.config.timeout_keep_alive = STRANGER_ALIVE_S
-        self._listener = socket.socket(fileno=outside.listener)
-        self._certificate = outside.certificate
+    def __init__(self, app: ASGIApp, engine: EngineClient, remote: RemoteListenerConfig) -> None:
+        super().__init__(app, engine, RequestTimeoutProtocol)
+        self.config.limit_concurrency = REMOTE_CONNECTIONS_MAX
+        self.config.timeout_keep_alive = REMOTE_KEEP_ALIVE_S
+        self._listener = socket.socket(fileno=remote.listener)
+        self._certificate = remote.certificate
 
     async def main_loop(self) -> None:
         """Accepts connections until the engine stops or the listener fails."""
 
         def speaker() -> asyncio.Protocol:
-            return Stranger(self.config, self.server_state, self.lifespan.state)
+            return RequestTimeoutProtocol(self.config, self.server_state, self.lifespan.state)
 
-        door = Door(self._listener, self._certificate, speaker)
-        standing = asyncio.create_task(door.stand_open())
-        ending = asyncio.create_task(super().main_loop())
-        await asyncio.wait((standing, ending), return_when=asyncio.FIRST_COMPLETED)
+        tls_listener = TlsListener(self._listener, self._certificate, speaker)
+        accept_task = asyncio.create_task(tls_listener.serve_forever())
+        shutdown_task = asyncio.create_task(super().main_loop())
+        await asyncio.wait((accept_task, shutdown_task), return_when=asyncio.FIRST_COMPLETED)
         self._listener.close()
-        if standing.done():
+        if accept_task.done():
             # Crash the API process; its replacement resumes listening.
-            standing.result()
-        standing.cancel()
+            accept_task.result()
+        accept_task.cancel()
 
 
-async def serve(setup: Setup, token: Token, cluster: str | None = None) -> None:
+async def serve(setup: ApiProcessConfig, token: ReloadingToken, cluster: str | None = None) -> None:
     """Serves HTTP until the engine closes the channel. TCP clients must authenticate.
 
-    `cluster` is a JSON-encoded `maxwell.cluster.member.Joined`, or None for a standalone node.
+    `cluster` is a JSON-encoded `maxwell.cluster.member.ClusterConfig`, or None for a standalone
+    node.
     """
     link = socket.socket(fileno=setup.link)
-    engine = Engine(Link(link, cast("type[Said]", Said)))
+    engine = EngineClient(RpcChannel(link, cast("type[EngineMessage]", EngineMessage)))
     history = History(engine)
     logs = Path(setup.logs)
-    uploads = Uploads(logs.with_name(FOLDER))
-    uploads.clear()
-    part = None
+    uploads = UploadStore(logs.with_name(UPLOADS_DIR))
+    uploads.remove_partial()
+    membership = None
     if cluster is None:
         app: ASGIApp = App(Handlers(engine, history, logs, uploads))
     else:
         from maxwell.cluster.join import join
 
-        part = join(cluster, engine, history, logs, uploads, App)
-        app = part.app
+        membership = join(cluster, engine, history, logs, uploads, App)
+        app = membership.app
     owners = socket.socket(fileno=setup.socket)
-    for_owners, for_others = (Holders(app, are_owners=are_owners) for are_owners in (True, False))
-    servers = [_Server(for_owners, engine, OwnerProtocol).serve([owners])]
+    for_owners, for_others = (
+        GrantAuthMiddleware(app, are_owners=are_owners) for are_owners in (True, False)
+    )
+    servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
     if setup.tcp is not None:
         listener = socket.socket(fileno=setup.tcp)
-        guard = Guard(for_others, token, listener.getsockname()[0])
-        servers.append(_Server(guard, engine).serve([listener]))
+        auth = TokenAuthMiddleware(for_others, token, listener.getsockname()[0])
+        servers.append(_Server(auth, engine).serve([listener]))
     if setup.outside is not None:
-        guard = Guard(for_others, token, "localhost", is_plain=setup.outside.is_plain)
-        servers.append(_Outside(guard, engine, setup.outside).serve([]))
+        auth = TokenAuthMiddleware(for_others, token, "localhost", is_plain=setup.outside.is_plain)
+        servers.append(_RemoteServer(auth, engine, setup.outside).serve([]))
     async with asyncio.TaskGroup() as tasks:
         for serving in servers:
             tasks.create_task(serving)
         tasks.create_task(asyncio.to_thread(load_parser))
-        keeping = tasks.create_task(history.keep())
-        if part is not None:
-            tasks.create_task(part.run)
+        history_task = tasks.create_task(history.run())
+        if membership is not None:
+            tasks.create_task(membership.run)
         await engine.ended.wait()
-        keeping.cancel()
+        history_task.cancel()
 
 
 def main() -> None:
-    """Runs the API process. The only argument is a JSON-encoded `Setup`."""
+    """Runs the API process. The only argument is a JSON-encoded `ApiProcessConfig`."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
-    setup = msgspec.json.decode(sys.argv[1], type=Setup)
+    setup = msgspec.json.decode(sys.argv[1], type=ApiProcessConfig)
     # Each streaming client holds a connection, so raise the file descriptor limit.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    token = Token(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
+    token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
     asyncio.run(serve(setup, token, os.environ.pop(CLUSTER_VARIABLE, None)))
 
 

@@ -88,17 +88,17 @@ def submission(
     if isinstance(target, str | os.PathLike):
         process = {"module": os.fspath(target), "args": list(terms.get("args", ()))}
     else:
-        words = [*target, *terms.get("args", ())]
-        if not words:
+        argv = [*target, *terms.get("args", ())]
+        if not argv:
             raise ConfigError("no command: the list is empty", hint='such as ["python", "x.py"]')
-        process = {"command": words, "folder": folder}
+        process = {"command": argv, "folder": folder}
         if is_away:
             process["folder"], folder = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
         if terms.get("confine"):
             process["confine"] = True
         elif not (is_away or terms.get("carry")):
             process["env_only"] = True
-            env = _texts(os.environ if env is None else env)
+            env = _utf8_variables(os.environ if env is None else env)
     optional: dict[str, object] = {
         "name": terms.get("name"),
         "account": terms.get("account"),
@@ -138,7 +138,7 @@ def fleet_submission(path: str | os.PathLike[str]) -> Submission:
     return Submission(fleet=file, folder=os.path.dirname(file))
 
 
-def _texts(environ: Mapping[str, str]) -> dict[str, str]:
+def _utf8_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Drops environment variables that are not valid UTF-8, which JSON cannot encode."""
     return {
         name: value

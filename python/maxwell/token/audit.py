@@ -17,18 +17,18 @@ import msgspec
 
 from maxwell import files
 from maxwell.errors import BadReceipt, ConfigError
-from maxwell.records.folder import RunFolder
+from maxwell.records.folder import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.token.cose import check_sign1, read_sign1
 from maxwell.token.events_audit import check_events
-from maxwell.token.key import text_of
+from maxwell.token.key import format_public_key
 from maxwell.token.node_audit import audit_records
 from maxwell.token.overrun_audit import overrun_warnings, overruns_in
 from maxwell.token.registry import CREDITS
-from maxwell.token.report_audit import Accounts, check_report
+from maxwell.token.report_audit import ReceiptIndex, check_report
 from maxwell.token.statements import Summary, read_summary
 from maxwell.token.store import SUMMARY_BYTES_MAX, read_file
-from maxwell.token.verify import Verified, Verifier
+from maxwell.token.verify import VerifiedState, Verifier
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -86,7 +86,7 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     Raises:
         ConfigError: MX1002 if there are no receipts, or `since` is given for a run directory.
     """
-    folder = RunFolder(path)
+    folder = RunDirectory(path)
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
     if records is not None:
@@ -113,7 +113,7 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     return audit
 
 
-def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
+def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
     summary = read_summary_file(folder) if folder.summary.exists() else None
     if not folder.receipts.exists():
         count = 0 if summary is None else summary.receipts
@@ -128,11 +128,11 @@ def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
         verified = verifier.read(data)
     except BadReceipt as error:
         state = verifier.state
-        _note_receipts(audit, state)
+        _add_receipt_checks(audit, state)
         if error.code == "MX1610" and summary is not None and summary.lost_batches:
             raise _incomplete(summary) from error
         raise
-    _note_receipts(audit, verified)
+    _add_receipt_checks(audit, verified)
     if summary is None:
         raise BadReceipt(
             f"{folder.summary.name} is missing: the run was ended from outside, or the file was "
@@ -146,9 +146,9 @@ def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
     )
     report = _read(folder.report, "MX1613")
     # Compare values before the file hash, so that the error names the modified field.
-    accounts = Accounts(verified)
+    accounts = ReceiptIndex(verified)
     record = check_report(report, summary, verified, accounts)
-    _same_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
+    _check_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
     audit.checks.append(Check("report", f"{folder.report.name} is the one that was signed"))
     audit.warnings = overrun_warnings(overruns_in(record))
     if summary.events_hash is None:
@@ -163,14 +163,14 @@ def _run_checks(folder: RunFolder, key: bytes | None, audit: Audit) -> None:
     lines = check_events(folder.events, summary, verified, record, accounts)
     with folder.events.open("rb") as file:
         digest = file_digest(file, "sha256").digest()
-    _same_hash(digest, summary.events_hash, folder.events.name, "MX1614")
+    _check_hash(digest, summary.events_hash, folder.events.name, "MX1614")
     audit.checks.append(Check("events", f"{lines:,} lines of {folder.events.name} agree"))
 
 
-def _note_receipts(audit: Audit, state: Verified | None) -> None:
+def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
     if state is None:
         return
-    audit.key = text_of(state.opening.public_key)
+    audit.key = format_public_key(state.opening.public_key)
     audit.run_id = state.run_id.hex()
     trust = "the one that was given" if audit.pinned else "found in the folder; pin it with --key"
     audit.checks.append(Check("key", f"{audit.key} ({trust})"))
@@ -183,7 +183,7 @@ def _note_receipts(audit: Audit, state: Verified | None) -> None:
     )
 
 
-def read_summary_file(folder: RunFolder) -> Summary:
+def read_summary_file(folder: RunDirectory) -> Summary:
     """Reads a summary and checks its signature against the key that it names.
 
     Raises:
@@ -197,7 +197,7 @@ def read_summary_file(folder: RunFolder) -> Summary:
     return summary
 
 
-def check_summary(summary: Summary, verified: Verified) -> None:
+def check_summary(summary: Summary, verified: VerifiedState) -> None:
     """Checks that a summary matches the verified receipts.
 
     Raises:
@@ -206,8 +206,8 @@ def check_summary(summary: Summary, verified: Verified) -> None:
     opening = verified.opening
     if summary.public_key != opening.public_key:
         raise BadReceipt(
-            f"the summary is signed by {text_of(summary.public_key)}, "
-            f"the receipts by {text_of(opening.public_key)}",
+            f"the summary is signed by {format_public_key(summary.public_key)}, "
+            f"the receipts by {format_public_key(opening.public_key)}",
             code="MX1604",
         )
     if summary.run_id != verified.run_id:
@@ -234,16 +234,16 @@ def check_summary(summary: Summary, verified: Verified) -> None:
     _check_sums(summary, verified)
 
 
-def _check_sums(summary: Summary, verified: Verified) -> None:
+def _check_sums(summary: Summary, verified: VerifiedState) -> None:
     last = [chain.last for chain in verified.chains.values()]
     for field in CREDITS.fields:
-        total = sum(receipt.figure(CREDITS.key, field.key) for receipt in last)
+        total = sum(receipt.value(CREDITS.key, field.key) for receipt in last)
         _require(summary.sums.get(field.key), total, f"the sum of {field.name}")
     credits, energy = summary.credits, summary.energy
     sums = {field.name: summary.sums[field.key] for field in CREDITS.fields}
     parts = ("held", "leased", "escrowed", "burned", "commons", "expired")
     inflow = sum(sums[name] for name in ("premium", "rent", "tax", "admission", "request_credits"))
-    for what, says, is_ in (
+    for what, stated, expected in (
         ("minted", credits["minted"], sum(credits[name] for name in parts)),
         ("burned", credits["burned"], sums["burned"]),
         ("the commons", credits["commons"], inflow - credits["income"]),
@@ -257,17 +257,17 @@ def _check_sums(summary: Summary, verified: Verified) -> None:
         ("process joules", energy["processes"], sum(r.energy("energy_uj") for r in last)),
         ("uncollected joules", energy["uncollected"], energy["processes"] - credits["burned"]),
     ):
-        if says != is_:
-            raise BadReceipt(f"not conserved: {what}: {says} is not {is_}", code="MX1612")
+        if stated != expected:
+            raise BadReceipt(f"not conserved: {what}: {stated} is not {expected}", code="MX1612")
     if min(credits.values()) < 0:
         raise BadReceipt("the summary has negative credits", code="MX1612")
     if not summary.conserved:
         raise BadReceipt("the node itself says that conservation failed", code="MX1612")
 
 
-def _require(says: object, is_: object, what: str) -> None:
-    if says != is_:
-        shown = [x.hex()[:16] if isinstance(x, bytes) else x for x in (says, is_)]
+def _require(stated: object, expected: object, what: str) -> None:
+    if stated != expected:
+        shown = [x.hex()[:16] if isinstance(x, bytes) else x for x in (stated, expected)]
         raise BadReceipt(
             f"{what}: the summary says {shown[0]}, the receipts {shown[1]}", code="MX1612"
         )
@@ -290,7 +290,7 @@ def _read(path: Path, code: str, *, bytes_max: int = REPORT_BYTES_MAX) -> bytes:
         raise BadReceipt(f"{path.name} cannot be read: {error.strerror}", code=code) from error
 
 
-def _same_hash(digest: bytes, expected: bytes, name: str, code: str) -> None:
+def _check_hash(digest: bytes, expected: bytes, name: str, code: str) -> None:
     if digest != expected:
         raise BadReceipt(
             f"{name} is not the file that was signed, though no figure that receipts know differs",

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.token.merkle import leaf_hash, root_of
+from maxwell.token.merkle import leaf_hash, merkle_root
 from maxwell.token.receipt import encode_receipt
 from maxwell.token.registry import CREDITS
-from maxwell.token.statements import Batch, Head, Summary
+from maxwell.token.statements import Batch, ChainHead, Summary
 from maxwell.token.store import BATCH_RECEIPTS_MAX
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class _Chain(msgspec.Struct):
     credits: Mapping[int, int | str] = {}
 
 
-class ReceiptBook:
+class RunReceiptWriter:
     """Writes and signs one run's receipts. Deterministic for a given key and opening statement."""
 
     def __init__(self, file: ReceiptFile, signer: Signer, opening: Opening) -> None:
@@ -80,11 +80,11 @@ class ReceiptBook:
         self._epoch_ns = t_ns - t_ns % EPOCH_NS
         return True
 
-    def knows(self, process: int) -> bool:
+    def has_chain(self, process: int) -> bool:
         """Returns whether the process has a receipt chain."""
         return process in self._chains
 
-    def introduce(self, identity: Identity, born_ns: int) -> None:
+    def start_chain(self, identity: Identity, born_ns: int) -> None:
         """Starts a process's receipt chain."""
         chain = _Chain(identity.encoded(), self.run_id, to_ns=born_ns)
         self._chains[identity.process] = chain
@@ -100,7 +100,7 @@ class ReceiptBook:
         """Appends a receipt to a process's chain. The next `seal` signs it.
 
         Args:
-            process: a process registered with `introduce`.
+            process: a process registered with `start_chain`.
             t_ns: the time on the run's clock.
             figures: values by component and field key, in ascending key order.
             ending: the process's outcome, if this is its final receipt.
@@ -135,7 +135,7 @@ class ReceiptBook:
             previous=self._last,
             t_ns=t_ns,
             size=len(self._pending),
-            root=root_of(self._leaves),
+            root=merkle_root(self._leaves),
         )
         statement = self._signer.sign(batch.encoded())
         self._last = sha256(statement).digest()
@@ -160,7 +160,7 @@ class ReceiptBook:
             last=self._last,
             receipts=self._receipts,
             heads=tuple(
-                Head(process, chain.count, chain.head)
+                ChainHead(process, chain.count, chain.head)
                 for process, chain in sorted(self._chains.items())
             ),
             credits=totals.credits,

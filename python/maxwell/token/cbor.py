@@ -35,7 +35,7 @@ class Tagged(list["Value"]):
     """A CBOR array with tag 18 (COSE_Sign1)."""
 
 
-class TornError(Exception):
+class TruncatedError(Exception):
     """The input ends in the middle of a CBOR item."""
 
 
@@ -57,7 +57,7 @@ def decode(data: bytes, *, what: str) -> Value:
     """
     try:
         value, end = decode_first(data, 0, what=what)
-    except TornError as error:
+    except TruncatedError as error:
         raise BadReceipt(f"{what}: it ends too early: {error}", code="MX1602") from error
     if end != len(data):
         raise BadReceipt(f"{what}: {len(data) - end} bytes follow its end", code="MX1602")
@@ -72,7 +72,7 @@ def decode_first(data: bytes | memoryview, start: int, *, what: str) -> tuple[Va
         BadReceipt: MX1602 if the item is invalid or not deterministically encoded.
     """
     reader = _Reader(data, start, what)
-    return reader.item(0), reader.at
+    return reader.item(0), reader.offset
 
 
 class _Reader:
@@ -82,12 +82,12 @@ class _Reader:
         self._data = data
         self._end = len(data)
         self._what = what
-        self.at = start
+        self.offset = start
 
     def item(self, depth: int) -> Value:
         if depth > DEPTH_MAX:
             self._fail(f"nested deeper than {DEPTH_MAX}")
-        at = self.at
+        offset = self.offset
         major, argument = self._head()
         if major == 0:  # fast path: most receipt values are unsigned integers
             return argument
@@ -97,89 +97,95 @@ class _Reader:
             case 2:
                 return self._take(argument)
             case 3:
-                return self._text(self._take(argument), at)
+                return self._text(self._take(argument), offset)
             case 4:
                 return self._array(argument, depth)
             case 5:
                 return self._map(argument, depth)
             case 6:
-                return self._tagged(argument, depth, at)
+                return self._tagged(argument, depth, offset)
             case _:
-                if argument not in _SIMPLE or self.at != at + 1:
-                    self._fail("neither false, true nor null", at)
+                if argument not in _SIMPLE or self.offset != offset + 1:
+                    self._fail("neither false, true nor null", offset)
                 return _SIMPLE[argument]
 
     def _head(self) -> tuple[int, int]:
-        at = self.at
-        if at >= self._end:
-            raise TornError(f"1 bytes are announced at {at}, 0 left")
-        first = self._data[at]
-        self.at = at + 1
+        offset = self.offset
+        if offset >= self._end:
+            raise TruncatedError(f"1 bytes are announced at {offset}, 0 left")
+        first = self._data[offset]
+        self.offset = offset + 1
         major, small = first >> 5, first & 31
         if small < _ONE_BYTE:
             return major, small
         if small > _ONE_BYTE + 3:
-            self._fail("an indefinite length or a reserved form", at)
+            self._fail("an indefinite length or a reserved form", offset)
         width = 1 << (small - _ONE_BYTE)
-        if width == 1 and self.at < self._end:
-            argument = self._data[self.at]
-            self.at += 1
+        if width == 1 and self.offset < self._end:
+            argument = self._data[self.offset]
+            self.offset += 1
         else:
             argument = int.from_bytes(self._take(width), "big")
-        least = _ONE_BYTE if width == 1 else 1 << (4 * width)
-        if argument < least:
-            self._fail("a number in a longer form than it needs", at)
+        minimum = _ONE_BYTE if width == 1 else 1 << (4 * width)
+        if argument < minimum:
+            self._fail("a number in a longer form than it needs", offset)
         return major, argument
 
     def _take(self, count: int) -> bytes:
-        end = self.at + count
+        end = self.offset + count
         if end > self._end:
-            raise TornError(f"{count} bytes are announced at {self.at}, {self._end - self.at} left")
-        taken = bytes(self._data[self.at : end])
-        self.at = end
+            raise TruncatedError(
+                f"{count} bytes are announced at {self.offset}, {self._end - self.offset} left"
+            )
+        taken = bytes(self._data[self.offset : end])
+        self.offset = end
         return taken
 
-    def _text(self, data: bytes, at: int) -> str:
+    def _text(self, data: bytes, offset: int) -> str:
         try:
             return data.decode()
         except UnicodeDecodeError:
-            self._fail("a text that is not UTF-8", at)
+            self._fail("a text that is not UTF-8", offset)
 
-    def _room(self, count: int) -> None:
+    def _check_count(self, count: int) -> None:
         # Each element needs at least one byte, so an impossible count can be rejected up front.
-        if count > self._end - self.at:
-            raise TornError(f"{count} elements are announced at {self.at}")
+        if count > self._end - self.offset:
+            raise TruncatedError(f"{count} elements are announced at {self.offset}")
 
     def _array(self, count: int, depth: int) -> list[Value]:
-        self._room(count)
+        self._check_count(count)
         return [self.item(depth + 1) for _ in range(count)]
 
     def _map(self, count: int, depth: int) -> dict[int, Value]:
-        self._room(count)
+        self._check_count(count)
         found: dict[int, Value] = {}
         last = -1
         data, pairs_end = self._data, self._end - 1 if depth < DEPTH_MAX else 0
         for _ in range(count):
-            at = self.at
-            if at < pairs_end and last < data[at] < _ONE_BYTE and data[at + 1] < _ONE_BYTE:
+            offset = self.offset
+            if (
+                offset < pairs_end
+                and last < data[offset] < _ONE_BYTE
+                and data[offset + 1] < _ONE_BYTE
+            ):
                 # Fast path for a one-byte key and value: half of a receipt's fields are zero.
-                last = data[at]
-                found[last] = data[at + 1]
-                self.at = at + 2
+                last = data[offset]
+                found[last] = data[offset + 1]
+                self.offset = offset + 2
                 continue
             major, key = self._head()
             if major != 0 or key <= last:
-                self._fail("keys of a map that are not ascending unsigned integers", at)
+                self._fail("keys of a map that are not ascending unsigned integers", offset)
             last = key
             found[key] = self.item(depth + 1)
         return found
 
-    def _tagged(self, tag: int, depth: int, at: int) -> Tagged:
+    def _tagged(self, tag: int, depth: int, offset: int) -> Tagged:
         value = self.item(depth + 1) if tag == SIGN1_TAG else None
         if not isinstance(value, list) or isinstance(value, Tagged):
-            self._fail(f"tag {tag} where only a signed statement may be", at)
+            self._fail(f"tag {tag} where only a signed statement may be", offset)
         return Tagged(value)
 
-    def _fail(self, why: str, at: int | None = None) -> NoReturn:
-        where = self.at if at is None else at
-        raise BadReceipt(f"{self._what}: {why}, at byte {where}", code="MX1602")
+    def _fail(self, reason: str, offset: int | None = None) -> NoReturn:
+        where = self.offset if offset is None else offset
+        raise BadReceipt(f"{self._what}: {reason}, at byte {where}", code="MX1602")

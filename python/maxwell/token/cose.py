@@ -36,7 +36,7 @@ class Sign1(msgspec.Struct, frozen=True):
     kid: bytes
 
 
-def kid_of(public_key: bytes) -> bytes:
+def key_id(public_key: bytes) -> bytes:
     """Returns the key ID: the first 8 bytes of the public key's SHA-256."""
     return sha256(public_key).digest()[:8]
 
@@ -48,7 +48,7 @@ class Signer:
         self._key = key
         self.public_key: Final = key.public_key().public_bytes_raw()
         # RFC 8949 orders keys by their bytes: 1 before 4.
-        self._protected = encode({_ALGORITHM: EDDSA, _KID: kid_of(self.public_key)})
+        self._protected = encode({_ALGORITHM: EDDSA, _KID: key_id(self.public_key)})
 
     def sign(self, payload: bytes) -> bytes:
         """Signs a payload and returns the tagged COSE_Sign1 message."""
@@ -89,10 +89,10 @@ def check_sign1(statement: Sign1, public_key: bytes, *, what: str) -> None:
     Raises:
         BadReceipt: MX1604 if the key ID does not match or the signature is invalid.
     """
-    own = kid_of(public_key)
-    if statement.kid != own:
+    expected_kid = key_id(public_key)
+    if statement.kid != expected_kid:
         raise BadReceipt(
-            f"{what} is signed by key {statement.kid.hex()}, the run by {own.hex()}",
+            f"{what} is signed by key {statement.kid.hex()}, the run by {expected_kid.hex()}",
             code="MX1604",
         )
     signed = _to_be_signed(statement.protected, statement.payload)
@@ -100,7 +100,8 @@ def check_sign1(statement: Sign1, public_key: bytes, *, what: str) -> None:
         Ed25519PublicKey.from_public_bytes(public_key).verify(statement.signature, signed)
     except (InvalidSignature, ValueError) as error:
         raise BadReceipt(
-            f"{what}: its signature is not of key {own.hex()} over this content", code="MX1604"
+            f"{what}: its signature is not of key {expected_kid.hex()} over this content",
+            code="MX1604",
         ) from error
 
 

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
     from maxwell.records.events import Event
     from maxwell.records.run import RunRecord
-    from maxwell.token.report_audit import Accounts
+    from maxwell.token.report_audit import ReceiptIndex
     from maxwell.token.statements import Summary
-    from maxwell.token.verify import Verified
+    from maxwell.token.verify import VerifiedState
 
 INCOMPLETE: Final = "events.jsonl is incomplete"
 """Prefix of the report warning about lost events."""
@@ -31,7 +31,7 @@ class _Tally:
 
 
 def check_events(
-    path: Path, summary: Summary, verified: Verified, record: RunRecord, accounts: Accounts
+    path: Path, summary: Summary, verified: VerifiedState, record: RunRecord, accounts: ReceiptIndex
 ) -> int:
     """Compares a run's events with its signed records; returns the event count.
 
@@ -73,15 +73,15 @@ def _check_event(
     where: str,
     tally: _Tally,
     summary: Summary,
-    verified: Verified,
-    accounts: Accounts,
+    verified: VerifiedState,
+    accounts: ReceiptIndex,
 ) -> None:
     name = event.text("process")
     match event.name:
         case "run_started":
             _require(where, "seed", event.integer("seed"), verified.opening.seed)
         case "admitted":
-            last, figures = accounts.of(name)
+            last, figures = accounts.lookup(name)
             if last is not None:
                 digest = f"sha256:{last.identity.module_digest.hex()}"
                 _require(where, f"module of {name!r}", event.text("module_digest"), digest)
@@ -91,21 +91,21 @@ def _check_event(
             tally.paid[name] = tally.paid.get(name, 0) + event.integer("paid_credits")
         case "died":
             tally.died.add(name)
-            _check_death(event, where, name, accounts)
+            _check_exit(event, where, name, accounts)
         case "settled":
             tally.settled = True
             for key, values in (("credits", summary.credits), ("energy_uj", summary.energy)):
                 figures = event.fields.get(key)
                 items = cast("dict[str, object]", figures) if isinstance(figures, dict) else {}
                 for part, value in items.items():
-                    says = as_integer(value, what=f"settled.{part}")
-                    _require(where, f"{key}.{part}", says, values.get(part))
+                    stated = as_integer(value, what=f"settled.{part}")
+                    _require(where, f"{key}.{part}", stated, values.get(part))
         case _:
             pass
 
 
-def _check_death(event: Event, where: str, name: str, accounts: Accounts) -> None:
-    last, figures = accounts.of(name)
+def _check_exit(event: Event, where: str, name: str, accounts: ReceiptIndex) -> None:
+    last, figures = accounts.lookup(name)
     if last is None:
         return
     outcome = event.text("outcome")
@@ -115,10 +115,10 @@ def _check_death(event: Event, where: str, name: str, accounts: Accounts) -> Non
             _require(where, f"{key} of {name!r}", event.integer(key), figures[key])
 
 
-def _require(where: str, what: str, says: object, is_: object) -> None:
-    if says != is_:
-        _fail(where, what, says, is_)
+def _require(where: str, what: str, stated: object, expected: object) -> None:
+    if stated != expected:
+        _fail(where, what, stated, expected)
 
 
-def _fail(where: str, what: str, says: object, is_: object) -> None:
-    raise BadReceipt(f"{where}: {what} is {says}, signed was {is_}", code="MX1614")
+def _fail(where: str, what: str, stated: object, expected: object) -> None:
+    raise BadReceipt(f"{where}: {what} is {stated}, signed was {expected}", code="MX1614")

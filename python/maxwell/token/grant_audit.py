@@ -26,7 +26,7 @@ CODE: Final = "MX1612"
 EVENTS: Final = frozenset({"granted", "grant_ended", "model_call"})
 
 
-class Spending(msgspec.Struct):
+class GrantUsage(msgspec.Struct):
     """A grant's usage, within one segment or accumulated across segments."""
 
     granted: int | None = None
@@ -56,41 +56,41 @@ def spent_by(receipts: Iterable[Receipt]) -> dict[str, int]:
     spent: dict[str, int] = {}
     for last in receipts:
         payer = grant_of(last.identity.account) or last.identity.account
-        gone = max(0, drawn_by(last) - last.credits("balance"))
-        spent[payer] = spent.get(payer, 0) + gone
+        consumed = max(0, drawn_by(last) - last.credits("balance"))
+        spent[payer] = spent.get(payer, 0) + consumed
     return spent
 
 
-def count_ends(grants: dict[str, Spending], ended: Iterable[Chain]) -> None:
+def add_exited_usage(grants: dict[str, GrantUsage], ended: Iterable[Chain]) -> None:
     """Adds the usage of exited processes to their grants."""
     for chain in ended:
         if grant := grant_of(chain.last.identity.account):
-            one = grants.setdefault(grant, Spending())
-            one.processes += drawn_by(chain.last)
-            one.is_late |= one.left is not None
+            usage = grants.setdefault(grant, GrantUsage())
+            usage.processes += drawn_by(chain.last)
+            usage.is_late |= usage.left is not None
 
 
-def count_event(grants: dict[str, Spending], event: Event) -> str:
+def apply_event(grants: dict[str, GrantUsage], event: Event) -> str:
     """Applies an event to `grants`; returns an error message, or an empty string if valid."""
     grant = grant_of(event.text("grant"))
     if not grant:
         return ""
-    one = grants.setdefault(grant, Spending())
+    usage = grants.setdefault(grant, GrantUsage())
     if event.name == "granted":
-        if one.granted is not None:
+        if usage.granted is not None:
             return f"{grant} is made a second time"
-        one.granted = event.integer("credits")
+        usage.granted = event.integer("credits")
     elif event.name == "grant_ended":
-        if one.left is not None:
+        if usage.left is not None:
             return f"{grant} ends a second time"
-        one.left = event.integer("credits")
+        usage.left = event.integer("credits")
     elif event.text("step") == "settled" and not event.fields.get("in_receipts"):
-        one.calls += event.integer("paid_credits")
-        one.is_late |= one.left is not None
+        usage.calls += event.integer("paid_credits")
+        usage.is_late |= usage.left is not None
     return ""
 
 
-class GrantTrail:
+class GrantAuditor:
     """Audits grant usage across segments, retaining state only for open grants.
 
     Attributes:
@@ -98,17 +98,17 @@ class GrantTrail:
     """
 
     def __init__(self) -> None:
-        self._open: dict[str, Spending] = {}
-        self._unsure: set[str] = set()
+        self._open: dict[str, GrantUsage] = {}
+        self._incomplete: set[str] = set()
         self.ended = 0
 
     @property
-    def living(self) -> int:
+    def open_count(self) -> int:
         """The number of open grants."""
-        return sum(one.granted is not None for one in self._open.values())
+        return sum(usage.granted is not None for usage in self._open.values())
 
-    def follow(
-        self, found: dict[str, Spending], living: dict[str, int], *, is_whole: bool, what: str
+    def add_segment(
+        self, found: dict[str, GrantUsage], living: dict[str, int], *, is_whole: bool, what: str
     ) -> None:
         """Accumulates and checks one segment's grant usage.
 
@@ -122,37 +122,42 @@ class GrantTrail:
             BadReceipt: MX1612 if a grant's usage is inconsistent.
         """
         if not is_whole:
-            self._unsure |= self._open.keys() | found.keys()
-        for grant, more in found.items():
-            one = self._open.setdefault(grant, Spending())
-            if more.granted is not None and one.granted is not None:
+            self._incomplete |= self._open.keys() | found.keys()
+        for grant, segment_usage in found.items():
+            usage = self._open.setdefault(grant, GrantUsage())
+            if segment_usage.granted is not None and usage.granted is not None:
                 raise BadReceipt(f"{what}: {grant} is made a second time", code=CODE)
-            one.granted = one.granted if more.granted is None else more.granted
-            one.processes += more.processes
-            one.calls += more.calls
-            self._check(grant, one, more, living.get(grant, 0), what)
-            if more.left is not None:
+            usage.granted = (
+                usage.granted if segment_usage.granted is None else segment_usage.granted
+            )
+            usage.processes += segment_usage.processes
+            usage.calls += segment_usage.calls
+            self._check(grant, usage, segment_usage, living.get(grant, 0), what)
+            if segment_usage.left is not None:
                 del self._open[grant]
-                self._unsure.discard(grant)
+                self._incomplete.discard(grant)
                 self.ended += 1
 
-    def _check(self, grant: str, one: Spending, more: Spending, held: int, what: str) -> None:
-        if more.is_late:
+    def _check(
+        self, grant: str, usage: GrantUsage, segment_usage: GrantUsage, held: int, what: str
+    ) -> None:
+        if segment_usage.is_late:
             raise BadReceipt(f"{what}: {grant} was spent after its end", code=CODE)
-        if one.granted is None:
+        if usage.granted is None:
             return  # the grant predates the oldest retained segment
-        spent = one.spent + held
-        if spent > one.granted:
+        spent = usage.spent + held
+        if spent > usage.granted:
             raise BadReceipt(
-                f"{what}: of {grant} {spent} credits were spent, granted were {one.granted}",
+                f"{what}: of {grant} {spent} credits were spent, granted were {usage.granted}",
                 code=CODE,
             )
-        if more.left is None:
+        if segment_usage.left is None:
             return
-        gone = one.granted - more.left
-        if gone < one.spent or (gone != one.spent and grant not in self._unsure):
+        consumed = usage.granted - segment_usage.left
+        if consumed < usage.spent or (consumed != usage.spent and grant not in self._incomplete):
             raise BadReceipt(
-                f"{what}: of {grant} {more.left} of {one.granted} credits came back, and "
-                f"{one.spent} were spent",
+                f"{what}: of {grant} {segment_usage.left} of {usage.granted} credits came back, "
+                f"and "
+                f"{usage.spent} were spent",
                 code=CODE,
             )

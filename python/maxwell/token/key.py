@@ -36,14 +36,14 @@ DATA_VARIABLE: Final = "MAXWELL_DATA_DIR"
 KEY_FILE: Final = "node.key"
 PREFIX: Final = "ed25519:"
 _FILE_BYTES_MAX: Final = 4_096
-_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_GROUP_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def key_path(environ: Mapping[str, str] | None = None) -> Path:
     """Returns the path of the node's key, which may not exist yet."""
     given = (os.environ if environ is None else environ).get(DATA_VARIABLE)
-    folder = Path(given) if given else platformdirs.user_data_path("maxwell")
-    return folder / KEY_FILE
+    directory = Path(given) if given else platformdirs.user_data_path("maxwell")
+    return directory / KEY_FILE
 
 
 def node_signer(path: Path | None = None) -> Signer:
@@ -87,14 +87,14 @@ def node_key(path: Path | None = None) -> Ed25519PrivateKey:
             install_key(Ed25519PrivateKey.generate(), path)
         return _read(path)
     except OSError as error:
-        raise _refused(
+        raise _key_error(
             path,
             f"cannot be read or made: {error.strerror}",
             f"set {DATA_VARIABLE} to a folder that you can write to",
         ) from error
 
 
-def text_of(public_key: bytes) -> str:
+def format_public_key(public_key: bytes) -> str:
     """Formats a public key as `ed25519:` followed by hex digits."""
     return PREFIX + public_key.hex()
 
@@ -132,7 +132,7 @@ def read_private_key(path: Path) -> Ed25519PrivateKey:
         with path.open("rb") as file:
             data = file.read(_FILE_BYTES_MAX)
     except OSError as error:
-        raise _refused(path, f"cannot be read: {error.strerror}", hint) from error
+        raise _key_error(path, f"cannot be read: {error.strerror}", hint) from error
     return _parse(data.removeprefix(codecs.BOM_UTF8), path, hint)
 
 
@@ -163,9 +163,9 @@ def _read(path: Path) -> Ed25519PrivateKey:
     try:
         mode = os.fstat(descriptor).st_mode
         if not stat.S_ISREG(mode):
-            raise _refused(path, "is not a file", "move it away; a new one is made")
-        if mode & _OTHERS:
-            raise _refused(path, "can be read by others than its owner", f"chmod 600 {path}")
+            raise _key_error(path, "is not a file", "move it away; a new one is made")
+        if mode & _GROUP_OTHER_BITS:
+            raise _key_error(path, "can be read by others than its owner", f"chmod 600 {path}")
         data = os.read(descriptor, _FILE_BYTES_MAX)
     finally:
         os.close(descriptor)
@@ -176,11 +176,11 @@ def _parse(data: bytes, path: Path, hint: str) -> Ed25519PrivateKey:
     try:
         key = load_pem_private_key(data, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise _refused(path, "is not a private key", hint) from error
+        raise _key_error(path, "is not a private key", hint) from error
     if not isinstance(key, Ed25519PrivateKey):
-        raise _refused(path, "is not an Ed25519 key", hint)
+        raise _key_error(path, "is not an Ed25519 key", hint)
     return key
 
 
-def _refused(path: Path, what: str, hint: str) -> ConfigError:
+def _key_error(path: Path, what: str, hint: str) -> ConfigError:
     return ConfigError(f"the node's key {what}: {path}", code="MX1601", hint=hint)

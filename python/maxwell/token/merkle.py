@@ -20,7 +20,7 @@ def leaf_hash(data: bytes) -> bytes:
     return sha256(_LEAF + data).digest()
 
 
-def root_of(leaves: Sequence[bytes]) -> bytes:
+def merkle_root(leaves: Sequence[bytes]) -> bytes:
     """Returns the Merkle root of the leaf hashes. An empty tree hashes the empty string."""
     if not leaves:
         return sha256().digest()
@@ -34,7 +34,7 @@ def root_of(leaves: Sequence[bytes]) -> bytes:
     return level[0]
 
 
-def path_of(leaves: Sequence[bytes], index: int) -> list[bytes]:
+def inclusion_path(leaves: Sequence[bytes], index: int) -> list[bytes]:
     """Returns the inclusion path of `leaves[index]`: its sibling hashes from the leaf up."""
     level, path = list(leaves), list[bytes]()
     while len(level) > 1:
@@ -56,7 +56,7 @@ def root_from_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) ->
         leaf: the leaf hash.
         index: the leaf's zero-based position.
         size: the number of leaves in the tree.
-        path: the inclusion path, as returned by `path_of`.
+        path: the inclusion path, as returned by `inclusion_path`.
     """
     if not 0 <= index < size:
         return None

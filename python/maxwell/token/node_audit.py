@@ -19,14 +19,14 @@ import msgspec
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.gateway.purse import Amount
 from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
-from maxwell.records.segments import CALENDAR_NS, segment_name, segments_in
+from maxwell.records.segments import UNIX_TIME_MIN_NS, list_segments, segment_name
 from maxwell.token.checkpoint import Checkpoint
 from maxwell.token.cose import check_sign1, read_sign1
-from maxwell.token.grant_audit import GrantTrail
-from maxwell.token.key import text_of
-from maxwell.token.node_segment import SUMS_CODE, Books, Read, read_segment
+from maxwell.token.grant_audit import GrantAuditor
+from maxwell.token.key import format_public_key
+from maxwell.token.node_segment import SUMS_CODE, LedgerSnapshot, SegmentResult, read_segment
 from maxwell.token.overrun_audit import add_overrun, overrun_warnings
-from maxwell.token.supply_audit import Count, SupplyTrail
+from maxwell.token.supply_audit import MintSnapshot, SupplyAuditor
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,12 +40,12 @@ SHARED_BYTES: Final = 8 << 20
 _NS: Final = 1_000_000_000
 
 
-class Trail(msgspec.Struct):
+class AuditState(msgspec.Struct):
     """Audit state accumulated over the segments read so far."""
 
-    first: Read | None = None
-    before: Read | None = None
-    books: Books | None = None
+    first: SegmentResult | None = None
+    before: SegmentResult | None = None
+    books: LedgerSnapshot | None = None
     segments: int = 0
     batches: int = 0
     receipts: int = 0
@@ -54,15 +54,15 @@ class Trail(msgspec.Struct):
     """Timestamp of the last batch."""
     gaps: list[str] = []
     overruns: dict[str, Amount] = {}
-    grants: GrantTrail = msgspec.field(default_factory=GrantTrail)
-    supply: SupplyTrail = msgspec.field(default_factory=SupplyTrail)
+    grants: GrantAuditor = msgspec.field(default_factory=GrantAuditor)
+    supply: SupplyAuditor = msgspec.field(default_factory=SupplyAuditor)
     has_checkpoint: bool = False
 
 
 def segment_files(folder: Path) -> list[Path]:
     """Returns the receipt files of a node's records, the newest first."""
     return [
-        folder / segment_name(number) / RECEIPTS_FILE for number in reversed(segments_in(folder))
+        folder / segment_name(number) / RECEIPTS_FILE for number in reversed(list_segments(folder))
     ]
 
 
@@ -80,82 +80,82 @@ def audit_records(
     Raises:
         BadReceipt: on the first violation.
     """
-    trail = Trail()
+    state = AuditState()
     try:
         for read in _read_all(folder, key, since):
-            _follow(trail, read)
+            _add_segment(state, read)
         if since is not None:
-            _check_since(trail, since)
+            _check_checkpoint(state, since)
     except BadReceipt:
-        _note(audit, trail)
+        _add_receipt_checks(audit, state)
         raise
-    if trail.first is None:
+    if state.first is None:
         raise BadReceipt(f"{folder.name}: nothing in it is signed yet", code="MX1610")
-    _note(audit, trail)
-    _note_whole(audit, trail)
+    _add_receipt_checks(audit, state)
+    _add_final_checks(audit, state)
 
 
-def _check_since(trail: Trail, since: Checkpoint) -> None:
+def _check_checkpoint(state: AuditState, since: Checkpoint) -> None:
     """Checks that the records contain the auditor's checkpoint.
 
     Raises:
         BadReceipt: MX1604 if this node did not sign it; MX1608 if no segment contains it.
     """
-    if trail.first is None or trail.before is None:
+    if state.first is None or state.before is None:
         return
     statement = read_sign1(since.statement, what="the checkpoint")
-    check_sign1(statement, trail.first.key, what="the checkpoint")
-    if trail.has_checkpoint:
+    check_sign1(statement, state.first.key, what="the checkpoint")
+    if state.has_checkpoint:
         return
     name = segment_name(since.segment)
-    if since.segment < trail.first.number:
+    if since.segment < state.first.number:
         why = f"segment {name} is gone by now: keep a newer one"
-    elif since.segment > trail.before.number:
+    elif since.segment > state.before.number:
         why = f"the records end before segment {name}, where it is from"
     else:
         why = f"segment {name} was cut or written anew since"
     raise BadReceipt(f"the checkpoint is not in the records: {why}", code="MX1608")
 
 
-def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iterator[Read]:
+def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iterator[SegmentResult]:
     """Verifies every segment and yields the results in order."""
     read = partial(_read_one, folder, key=key, since=since)
-    numbers = segments_in(folder)
+    numbers = list_segments(folder)
     cores = len(os.sched_getaffinity(0))
     size = sum(path.stat().st_size for path in segment_files(folder) if path.is_file())
     if cores == 1 or len(numbers) == 1 or size < SHARED_BYTES:
         yield from filter(None, map(read, numbers))
         return
     with ProcessPoolExecutor(min(cores, len(numbers))) as pool:
-        ahead: deque[Future[Read | None]] = deque()
+        pending: deque[Future[SegmentResult | None]] = deque()
         try:
             for number in numbers:
-                ahead.append(pool.submit(read, number))
-                if len(ahead) > 2 * cores:
-                    yield from filter(None, [ahead.popleft().result()])
-            while ahead:
-                yield from filter(None, [ahead.popleft().result()])
+                pending.append(pool.submit(read, number))
+                if len(pending) > 2 * cores:
+                    yield from filter(None, [pending.popleft().result()])
+            while pending:
+                yield from filter(None, [pending.popleft().result()])
         finally:
             pool.shutdown(cancel_futures=True)
 
 
 def _read_one(
     folder: Path, number: int, *, key: bytes | None, since: Checkpoint | None
-) -> Read | None:
+) -> SegmentResult | None:
     """Verifies a segment; returns None if the daemon just deleted it or is still creating it."""
     try:
         return read_segment(folder, number, key, since)
     except ConfigError:
-        there = segments_in(folder)
-        if not there or number < there[0] or (number == there[-1] and len(there) > 1):
+        numbers = list_segments(folder)
+        if not numbers or number < numbers[0] or (number == numbers[-1] and len(numbers) > 1):
             return None
         name = f"{folder.name}/{segment_name(number)}/{RECEIPTS_FILE}"
-        return Read(number, violation=(SUMS_CODE, f"{name} is missing"))
+        return SegmentResult(number, violation=(SUMS_CODE, f"{name} is missing"))
 
 
-def _follow(trail: Trail, read: Read) -> None:
-    """Checks that a segment is valid and continues the previous one, then adds it to `trail`."""
-    before, opening = trail.before, read.opening
+def _add_segment(state: AuditState, read: SegmentResult) -> None:
+    """Checks that a segment is valid and continues the previous one, then adds it to `state`."""
+    before, opening = state.before, read.opening
     if before is not None and read.number != before.number + 1:
         raise BadReceipt(
             f"segment {segment_name(before.number + 1)} is missing: {segment_name(read.number)} "
@@ -164,23 +164,23 @@ def _follow(trail: Trail, read: Read) -> None:
         )
     if opening is not None:
         if before is not None:
-            _check_border(before, read, opening.previous, gap=opening.gap)
+            _check_continuity(before, read, opening.previous, gap=opening.gap)
         if opening.gap:
-            trail.gaps.append(f"before segment {segment_name(read.number)}: {opening.gap}")
-            trail.books = None  # restoring a backup rolls the ledger totals back
-    trail.first = trail.first or read
-    trail.before = read
-    trail.segments += 1
-    trail.batches += read.batches
-    trail.receipts += read.receipts
-    trail.lines += read.lines
-    trail.t_ns = read.t_ns or trail.t_ns
-    trail.has_checkpoint |= read.has_checkpoint
+            state.gaps.append(f"before segment {segment_name(read.number)}: {opening.gap}")
+            state.books = None  # restoring a backup rolls the ledger totals back
+    state.first = state.first or read
+    state.before = read
+    state.segments += 1
+    state.batches += read.batches
+    state.receipts += read.receipts
+    state.lines += read.lines
+    state.t_ns = read.t_ns or state.t_ns
+    state.has_checkpoint |= read.has_checkpoint
     if read.violation is not None:
         code, message = read.violation
         raise BadReceipt(message, code=code)
     for process, overrun in read.overruns.items():
-        add_overrun(trail.overruns, process, overrun)
+        add_overrun(state.overruns, process, overrun)
     if read.first_books is not None:
         if read.number == 1 and read.first_books.apart:
             raise BadReceipt(
@@ -188,22 +188,24 @@ def _follow(trail: Trail, read: Read) -> None:
                 "burned that no receipt knows of",
                 code=SUMS_CODE,
             )
-        if trail.books is not None:
-            read.first_books.follow(trail.books)
-        trail.books = read.last_books
-    counts = [b and Count(b.minted, b.t_ns) for b in (read.first_books, read.last_books)]
+        if state.books is not None:
+            read.first_books.check_follows(state.books)
+        state.books = read.last_books
+    counts = [b and MintSnapshot(b.minted, b.t_ns) for b in (read.first_books, read.last_books)]
     what = f"segment {segment_name(read.number)}"
-    trail.supply.follow(read.allowed, *counts, is_first=read.number == 1, what=what)
-    is_whole = not (read.is_interrupted or (opening is not None and opening.gap))
-    trail.grants.follow(read.grants, read.held, is_whole=is_whole, what=what)
+    state.supply.add_segment(read.allowed, *counts, is_first=read.number == 1, what=what)
+    is_complete = not (read.is_interrupted or (opening is not None and opening.gap))
+    state.grants.add_segment(read.grants, read.held, is_whole=is_complete, what=what)
 
 
-def _check_border(before: Read, read: Read, previous: bytes, *, gap: str) -> None:
+def _check_continuity(
+    before: SegmentResult, read: SegmentResult, previous: bytes, *, gap: str
+) -> None:
     name, earlier = segment_name(read.number), segment_name(before.number)
     if read.key != before.key:
         raise BadReceipt(
-            f"segment {name} was signed with {text_of(read.key)}, those before it with "
-            f"{text_of(before.key)}",
+            f"segment {name} was signed with {format_public_key(read.key)}, those before it with "
+            f"{format_public_key(before.key)}",
             code="MX1605",
         )
     if not (before.is_sealed or gap):
@@ -217,9 +219,10 @@ def _check_border(before: Read, read: Read, previous: bytes, *, gap: str) -> Non
     ended, begun = before.end, read.begin
     for process in ended.heads.keys() | begun.heads.keys():
         if ended.heads.get(process) != begun.heads.get(process):
-            who = (ended.heads.get(process) or begun.heads[process])[0]
+            process_name = (ended.heads.get(process) or begun.heads[process])[0]
             raise BadReceipt(
-                f"segment {name} begins with another last receipt of {who!r} than {earlier} ends",
+                f"segment {name} begins with another last receipt of {process_name!r} than "
+                f"{earlier} ends",
                 code="MX1607",
             )
     if (ended.ended, ended.sums) != (begun.ended, begun.sums):
@@ -228,63 +231,63 @@ def _check_border(before: Read, read: Read, previous: bytes, *, gap: str) -> Non
         )
 
 
-def _note(audit: Audit, trail: Trail) -> None:
+def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
     """Adds the key and receipt checks passed so far to `audit`, in the format of a run audit."""
     from maxwell.token.audit import Check
 
-    if trail.first is None or trail.before is None or not trail.first.key:
+    if state.first is None or state.before is None or not state.first.key:
         return
-    audit.key = text_of(trail.first.key)
+    audit.key = format_public_key(state.first.key)
     trust = "the one that was given" if audit.pinned else "found in the folder; pin it with --key"
-    end = trail.before.end
-    processes = end.ended - trail.first.begin.ended + len(end.heads)
+    end = state.before.end
+    processes = end.ended - state.first.begin.ended + len(end.heads)
     audit.checks += [
         Check("key", f"{audit.key} ({trust})"),
         Check(
             "receipts",
-            f"{trail.receipts:,} receipts of {processes:,} processes in {trail.batches:,} batches, "
-            f"until {time_text(trail.t_ns)}: signatures, chains and sums hold",
+            f"{state.receipts:,} receipts of {processes:,} processes in {state.batches:,} batches, "
+            f"until {format_timestamp(state.t_ns)}: signatures, chains and sums hold",
         ),
     ]
 
 
-def _note_whole(audit: Audit, trail: Trail) -> None:
+def _add_final_checks(audit: Audit, state: AuditState) -> None:
     """Adds to `audit` the checks that are valid only once every segment has passed."""
     from maxwell.token.audit import Check
 
-    assert trail.first is not None, "something was read"
-    assert trail.before is not None, "likewise"
-    assert trail.before.opening is not None, "it holds"
-    segments = f"{trail.segments:,} that follow each other" if trail.segments > 1 else "1"
-    older = trail.first.number - 1
+    assert state.first is not None, "something was read"
+    assert state.before is not None, "likewise"
+    assert state.before.opening is not None, "it holds"
+    segments = f"{state.segments:,} that follow each other" if state.segments > 1 else "1"
+    older = state.first.number - 1
     if older:
-        ended = trail.first.begin.ended
+        ended = state.first.begin.ended
         segments += f"; {older:,} older ones are gone, with {ended:,} processes"
-    starts = _times(trail.before.opening.starts)
+    starts = _times(state.before.opening.starts)
     audit.checks.append(Check("segments", f"{segments}; the node was started {starts}"))
-    if trail.books is not None:
-        minted = trail.books.minted
+    if state.books is not None:
+        minted = state.books.minted
         audit.checks.append(Check("books", f"sums agree; {minted} credits minted are conserved"))
-    if trail.grants.living or trail.grants.ended:
-        grants = f"{trail.grants.living:,} stand and {trail.grants.ended:,} have ended"
+    if state.grants.open_count or state.grants.ended:
+        grants = f"{state.grants.open_count:,} stand and {state.grants.ended:,} have ended"
         audit.checks.append(Check("grants", f"{grants}: none was overspent"))
-    audit.checkpoint = str(Checkpoint(trail.before.number, trail.before.signed))
-    audit.checks.append(Check("events", f"{trail.lines:,} lines of {EVENTS_FILE} agree"))
-    audit.warnings = overrun_warnings(trail.overruns)
-    if trail.gaps:
-        audit.checks.append(Check("gaps", f"stated by the node: {'; '.join(trail.gaps)}"))
+    audit.checkpoint = str(Checkpoint(state.before.number, state.before.signed))
+    audit.checks.append(Check("events", f"{state.lines:,} lines of {EVENTS_FILE} agree"))
+    audit.warnings = overrun_warnings(state.overruns)
+    if state.gaps:
+        audit.checks.append(Check("gaps", f"stated by the node: {'; '.join(state.gaps)}"))
 
 
 def _times(count: int) -> str:
     return {1: "once", 2: "twice"}.get(count, f"{count:,} times")
 
 
-def time_text(t_ns: int) -> str:
+def format_timestamp(t_ns: int) -> str:
     """Formats a timestamp as elapsed seconds for a run, or as a UTC date for a daemon.
 
-    >>> time_text(2_500_000_000), time_text(1_700_000_000_000_000_000)
+    >>> format_timestamp(2_500_000_000), format_timestamp(1_700_000_000_000_000_000)
     ('2.5 s', '2023-11-14 22:13:20 UTC')
     """
-    if t_ns < CALENDAR_NS:
+    if t_ns < UNIX_TIME_MIN_NS:
         return f"{t_ns / _NS:g} s"
     return f"{datetime.fromtimestamp(t_ns // _NS, UTC):%Y-%m-%d %H:%M:%S} UTC"

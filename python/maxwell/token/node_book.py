@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import msgspec
 
-from maxwell.token.merkle import leaf_hash, root_of
+from maxwell.token.merkle import leaf_hash, merkle_root
 from maxwell.token.receipt import decode_receipt, encode_receipt
-from maxwell.token.segment import Seal, Segment, Standing, add_credits, no_sums
+from maxwell.token.segment import BatchState, Seal, SegmentHeader, add_credits, zero_totals
 from maxwell.token.statements import NONCE_BYTES, Batch, Opening
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ _K = TypeVar("_K", contravariant=True)
 _T = TypeVar("_T", contravariant=True)
 
 
-class Rows(Protocol[_K, _T]):
+class WritableTable(Protocol[_K, _T]):
     """A state database table. Changes are written by the next transaction."""
 
     def __setitem__(self, key: _K, value: _T, /) -> None: ...
@@ -36,7 +36,7 @@ class Rows(Protocol[_K, _T]):
     def __delitem__(self, key: _K, /) -> None: ...
 
 
-class Lives(msgspec.Struct):
+class ChainRow(msgspec.Struct):
     """The persisted receipt state of a process with an open lease."""
 
     identity: bytes
@@ -46,7 +46,7 @@ class Lives(msgspec.Struct):
     """The latest signed receipt; empty if there is none yet."""
 
 
-class Place(msgspec.Struct, kw_only=True):
+class LogPosition(msgspec.Struct, kw_only=True):
     """The audit log's persisted write position and running totals."""
 
     segment: int = 0
@@ -67,7 +67,7 @@ class Place(msgspec.Struct, kw_only=True):
     """Size of the receipt file's first item, the opening statement."""
     ended: int = 0
     """Total number of exited processes."""
-    sums: dict[int, int] = msgspec.field(default_factory=no_sums)
+    sums: dict[int, int] = msgspec.field(default_factory=zero_totals)
     """Credit totals over the final receipts of all exited processes."""
     is_sealed: bool = True
 
@@ -75,14 +75,14 @@ class Place(msgspec.Struct, kw_only=True):
 class _Chain(msgspec.Struct):
     """The head of a process's receipt chain, including unsigned receipts."""
 
-    row: Lives
+    row: ChainRow
     head: bytes = b""
     """Leaf hash of the latest receipt; empty if there is none yet."""
     count: int = 0
     to_ns: int = 0
 
 
-class _Made(msgspec.Struct, frozen=True):
+class _PendingReceipt(msgspec.Struct, frozen=True):
     """A receipt that is not signed yet."""
 
     process: int
@@ -92,13 +92,13 @@ class _Made(msgspec.Struct, frozen=True):
     """The receipt's values if it is the process's final receipt, otherwise None."""
 
 
-class NodeBook:
+class NodeReceiptWriter:
     """Creates a daemon's receipts and signs its opening, batch and seal statements.
 
     Args:
         signer: signs with the node's key.
-        place: the log position from the previous boot; updated in place.
-        lives: the receipt state of processes that were live in the previous boot.
+        position: the log position from the previous boot; updated in place.
+        chain_rows: the receipt state of processes that were live in the previous boot.
         rows: the table that persists per-process receipt state.
         engine: the name and version of the guest runtime.
         price_table: the version of the operator's price table.
@@ -108,27 +108,27 @@ class NodeBook:
     def __init__(
         self,
         signer: Signer,
-        place: Place,
-        lives: Mapping[int, Lives],
-        rows: Rows[int, Lives],
+        position: LogPosition,
+        chain_rows: Mapping[int, ChainRow],
+        rows: WritableTable[int, ChainRow],
         *,
         engine: str,
         price_table: int,
         version: str,
     ) -> None:
         self._signer = signer
-        self.place: Final = place
+        self.position: Final = position
         self._rows = rows
-        self._about = (engine, price_table, version)
-        self._chains = {process: _chain(row) for process, row in lives.items()}
-        self._made: list[_Made] = []
+        self._versions = (engine, price_table, version)
+        self._chains = {process: _chain(row) for process, row in chain_rows.items()}
+        self._pending: list[_PendingReceipt] = []
 
     @property
     def is_idle(self) -> bool:
         """Whether all receipts have been signed."""
-        return not self._made
+        return not self._pending
 
-    def knows(self, process: int) -> bool:
+    def has_chain(self, process: int) -> bool:
         """Returns whether the process has an open receipt chain."""
         return process in self._chains
 
@@ -145,10 +145,10 @@ class NodeBook:
         Returns:
             The signed opening statement and the latest receipt of each live process.
         """
-        place = self.place
+        position = self.position
         carried = [chain.row.receipt for chain in self._chains.values() if chain.row.receipt]
-        engine, price_table, version = self._about
-        place.segment += 1
+        engine, price_table, version = self._versions
+        position.segment += 1
         opening = Opening(
             public_key=self._signer.public_key,
             seed=0,
@@ -159,50 +159,50 @@ class NodeBook:
             deterministic=False,
             epoch_ns=epoch_ns,
             nonce=os.urandom(NONCE_BYTES),
-            segment=Segment(
-                number=place.segment,
-                starts=place.starts,
-                previous=place.last,
+            segment=SegmentHeader(
+                number=position.segment,
+                starts=position.starts,
+                previous=position.last,
                 carried=len(carried),
-                root=root_of([leaf_hash(raw) for raw in carried]),
-                ended=place.ended,
-                sums=place.sums,
+                root=merkle_root([leaf_hash(raw) for raw in carried]),
+                ended=position.ended,
+                sums=position.sums,
                 gap=gap,
             ),
         )
         statement = self._signer.sign(opening.encoded())
-        place.public_key = self._signer.public_key
-        place.run_id = place.last = sha256(statement).digest()
-        place.opened_ns = place.t_ns = t_ns
-        place.batches = place.receipts = place.events_bytes = 0
-        place.events_hash = sha256().digest()
-        place.is_sealed = False
+        position.public_key = self._signer.public_key
+        position.run_id = position.last = sha256(statement).digest()
+        position.opened_ns = position.t_ns = t_ns
+        position.batches = position.receipts = position.events_bytes = 0
+        position.events_hash = sha256().digest()
+        position.is_sealed = False
         return statement, carried
 
     def seal(self, t_ns: int, *, interrupted: bool) -> bytes:
         """Closes the current segment and returns its signed seal."""
-        place = self.place
+        position = self.position
         assert self.is_idle or interrupted, "BUG: receipts are left over; please report"
         seal = Seal(
-            run_id=place.run_id,
-            batches=place.batches,
-            last=place.last,
-            receipts=place.receipts,
-            events_bytes=place.events_bytes,
-            events_hash=place.events_hash,
+            run_id=position.run_id,
+            batches=position.batches,
+            last=position.last,
+            receipts=position.receipts,
+            events_bytes=position.events_bytes,
+            events_hash=position.events_hash,
             ended_ns=t_ns,
             interrupted=interrupted,
         )
         statement = self._signer.sign(seal.encoded())
-        place.last = sha256(statement).digest()
-        place.is_sealed = True
+        position.last = sha256(statement).digest()
+        position.is_sealed = True
         return statement
 
     # Receipts.
 
-    def introduce(self, process: int, identity: bytes, t_ns: int) -> None:
+    def start_chain(self, process: int, identity: bytes, t_ns: int) -> None:
         """Starts a process's receipt chain. Call when its lease opens."""
-        row = self._rows[process] = Lives(identity, t_ns)
+        row = self._rows[process] = ChainRow(identity, t_ns)
         self._chains[process] = _chain(row)
 
     def add(
@@ -216,7 +216,7 @@ class NodeBook:
         """Appends a receipt to a process's chain and returns it. The next `batch` signs it.
 
         Args:
-            process: a process registered with `introduce`.
+            process: a process registered with `start_chain`.
             t_ns: the current time.
             figures: values by component and field key, in ascending key order.
             ending: the process's outcome, if this is its final receipt.
@@ -226,7 +226,7 @@ class NodeBook:
         raw = encode_receipt(
             chain.row.identity,
             number=chain.count,
-            previous=chain.head or self.place.run_id,
+            previous=chain.head or self.position.run_id,
             from_ns=chain.to_ns,
             to_ns=to_ns,
             ending=ending,
@@ -235,41 +235,41 @@ class NodeBook:
         chain.head = leaf_hash(raw)
         chain.count += 1
         chain.to_ns = to_ns
-        self._made.append(_Made(process, raw, chain.head, figures if ending else None))
+        self._pending.append(_PendingReceipt(process, raw, chain.head, figures if ending else None))
         return raw
 
-    def batch(self, t_ns: int, standing: Standing) -> tuple[bytes, list[bytes]]:
+    def batch(self, t_ns: int, standing: BatchState) -> tuple[bytes, list[bytes]]:
         """Signs the pending receipts and events; returns the statement and the receipts."""
-        place, made = self.place, self._made
-        self._made = []
+        position, pending = self.position, self._pending
+        self._pending = []
         batch = Batch(
-            run_id=place.run_id,
-            number=place.batches,
-            previous=place.last,
+            run_id=position.run_id,
+            number=position.batches,
+            previous=position.last,
             t_ns=t_ns,
-            size=len(made),
-            root=root_of([one.leaf for one in made]),
+            size=len(pending),
+            root=merkle_root([receipt.leaf for receipt in pending]),
             standing=standing,
         )
         statement = self._signer.sign(batch.encoded())
-        place.last = sha256(statement).digest()
-        place.t_ns = t_ns
-        place.batches += 1
-        place.receipts += len(made)
-        place.events_bytes, place.events_hash = standing.events_bytes, standing.events_hash
-        for one in made:
-            if one.last is None:
-                row = self._chains[one.process].row
-                row.receipt = one.raw
-                self._rows[one.process] = row
+        position.last = sha256(statement).digest()
+        position.t_ns = t_ns
+        position.batches += 1
+        position.receipts += len(pending)
+        position.events_bytes, position.events_hash = standing.events_bytes, standing.events_hash
+        for receipt in pending:
+            if receipt.last is None:
+                row = self._chains[receipt.process].row
+                row.receipt = receipt.raw
+                self._rows[receipt.process] = row
             else:
-                place.ended += 1
-                add_credits(place.sums, one.last)
-                del self._chains[one.process], self._rows[one.process]
-        return statement, [one.raw for one in made]
+                position.ended += 1
+                add_credits(position.sums, receipt.last)
+                del self._chains[receipt.process], self._rows[receipt.process]
+        return statement, [receipt.raw for receipt in pending]
 
 
-def _chain(row: Lives) -> _Chain:
+def _chain(row: ChainRow) -> _Chain:
     if not row.receipt:
         return _Chain(row, to_ns=row.since_ns)
     last = decode_receipt(row.receipt, what="a receipt of the node's store")

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Final, Self
 from maxwell.errors import BadReceipt
 from maxwell.records.events import parse_event
 from maxwell.token.grant_audit import EVENTS
-from maxwell.token.report_audit import DERIVED, NAMES, account_of
+from maxwell.token.report_audit import DERIVED, NAMES, expected_values
 from maxwell.token.supply_audit import EVENT as ALLOWED_EVENT
-from maxwell.token.supply_audit import read_allowed
+from maxwell.token.supply_audit import read_mint_limits
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
     from maxwell.records.events import Event
-    from maxwell.token.segment import Standing
-    from maxwell.token.supply_audit import Allowed
+    from maxwell.token.segment import BatchState
+    from maxwell.token.supply_audit import MintLimits
     from maxwell.token.verify import Chain
 
 _PAID: Final = "paid_credits"
@@ -35,7 +35,7 @@ class SegmentEvents:
     Attributes:
         size: the number of bytes read.
         lines: the number of events read.
-        of_grants: the grant and model call events in the latest batch.
+        grant_events: the grant and model call events in the latest batch.
         allowed: the minting limits, if the daemon started in this segment.
     """
 
@@ -47,8 +47,8 @@ class SegmentEvents:
         self._ended: list[Chain] = []
         self.size = 0
         self.lines = 0
-        self.of_grants: list[Event] = []
-        self.allowed: Allowed | None = None
+        self.grant_events: list[Event] = []
+        self.allowed: MintLimits | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -57,17 +57,17 @@ class SegmentEvents:
         if self._file is not None:
             self._file.close()
 
-    def read_to(self, standing: Standing, ended: Sequence[Chain]) -> None:
+    def read_to(self, batch_state: BatchState, ended: Sequence[Chain]) -> None:
         """Reads and verifies the events covered by one batch.
 
         Args:
-            standing: the event log length and hash that the batch signs.
+            batch_state: the event log length and hash that the batch signs.
             ended: the processes whose final receipt is in the batch.
 
         Raises:
             BadReceipt: MX1614 at the first mismatch, with its line number if known.
         """
-        count = standing.events_bytes - self.size
+        count = batch_state.events_bytes - self.size
         if count < 0:
             raise BadReceipt(f"{self._what}: a batch signs less than the one before", code="MX1614")
         data = b"" if self._file is None or not count else self._file.read(count)
@@ -75,27 +75,27 @@ class SegmentEvents:
         known = [*self._ended, *ended]
         self._ended = [*ended]
         first = self.lines + 1
-        self.of_grants = []
+        self.grant_events = []
         for line in data.splitlines(keepends=True):
             self.lines += 1
             event = parse_event(line)
             if event is None:
                 raise BadReceipt(f"{self._what}, line {self.lines}: not an event", code="MX1614")
             if event.name == "died":
-                self._check_death(event, known)
+                self._check_exit(event, known)
             elif event.name in EVENTS:
-                self.of_grants.append(event)
+                self.grant_events.append(event)
             elif event.name == ALLOWED_EVENT:
-                self.allowed = read_allowed(event)
+                self.allowed = read_mint_limits(event)
         self._digest.update(data)
         self.size += len(data)
         if len(data) < count:
             raise BadReceipt(
                 f"{self._what}: it ends after {self.size:,} bytes, signed were "
-                f"{standing.events_bytes:,}",
+                f"{batch_state.events_bytes:,}",
                 code="MX1614",
             )
-        if self._digest.digest() != standing.events_hash:
+        if self._digest.digest() != batch_state.events_hash:
             raise BadReceipt(
                 f"{self._what}: lines {first} to {self.lines} are not those that were signed",
                 code="MX1614",
@@ -110,7 +110,7 @@ class SegmentEvents:
         if self._file is not None and self._file.read(1):
             raise BadReceipt(f"{self._what}: events follow that nobody signed", code="MX1614")
 
-    def _check_death(self, event: Event, ended: list[Chain]) -> None:
+    def _check_exit(self, event: Event, ended: list[Chain]) -> None:
         """Checks that an exit event matches one of the final receipts with its process name."""
         name, difference = event.text("process"), ""
         for chain in ended:
@@ -125,11 +125,11 @@ class SegmentEvents:
 
 def _difference(event: Event, chain: Chain) -> str:
     """Describes the first mismatch between an exit event and a final receipt; empty if none."""
-    last, figures = account_of([chain])
+    last, figures = expected_values([chain])
     assert last is not None, "of one chain"
     known = [key for key in (*NAMES, *DERIVED) if key in event.fields]
     pairs = [(key, event.integer(key), figures[key]) for key in known if key != _PAID]
-    for key, says, is_ in [("outcome", event.text("outcome"), last.ending), *pairs]:
-        if says != is_:
-            return f"{key} of {chain.name!r} is {says}, signed was {is_}"
+    for key, stated, expected in [("outcome", event.text("outcome"), last.ending), *pairs]:
+        if stated != expected:
+            return f"{key} of {chain.name!r} is {stated}, signed was {expected}"
     return ""

@@ -15,14 +15,21 @@ from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import SEAL_FILE, segment_name
 from maxwell.token.cose import check_sign1, read_sign1
 from maxwell.token.grant import grant_of
-from maxwell.token.grant_audit import Spending, count_ends, count_event, drawn_by
+from maxwell.token.grant_audit import GrantUsage, add_exited_usage, apply_event, drawn_by
 from maxwell.token.node_events import SegmentEvents
 from maxwell.token.overrun_audit import add_overrun
 from maxwell.token.registry import CREDITS
-from maxwell.token.segment import Seal, Segment, Sums, add_credits, no_sums, read_seal
+from maxwell.token.segment import (
+    CreditTotals,
+    Seal,
+    SegmentHeader,
+    add_credits,
+    read_seal,
+    zero_totals,
+)
 from maxwell.token.store import read_file
-from maxwell.token.supply_audit import Allowed
-from maxwell.token.verify import Verified, Verifier
+from maxwell.token.supply_audit import MintLimits
+from maxwell.token.verify import VerifiedState, Verifier
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -41,7 +48,7 @@ _INFLOW: Final = tuple(
 )
 
 
-class Books(msgspec.Struct, frozen=True):
+class LedgerSnapshot(msgspec.Struct, frozen=True):
     """Ledger totals at a batch that contains a receipt for every live process."""
 
     what: str
@@ -53,40 +60,42 @@ class Books(msgspec.Struct, frozen=True):
     calls: int
     """Credits that accounts paid directly to the commons for model calls, outside receipts."""
 
-    def follow(self, before: Books) -> None:
+    def check_follows(self, before: LedgerSnapshot) -> None:
         """Checks that credits were conserved since an earlier snapshot.
 
         Raises:
             BadReceipt: MX1612 if they were not.
         """
         if self.apart != before.apart:
-            fail_sums(self.what, "burned credits beyond the receipts", self.apart, before.apart)
-        for name, was, is_ in (
+            raise_not_conserved(
+                self.what, "burned credits beyond the receipts", self.apart, before.apart
+            )
+        for name, previous, actual in (
             ("minted credits", before.minted, self.minted),
             ("what accounts paid by themselves", before.calls, self.calls),
         ):
-            if is_ < was:
-                fail_sums(self.what, name, is_, was)
+            if actual < previous:
+                raise_not_conserved(self.what, name, actual, previous)
 
 
-class Ends(msgspec.Struct):
+class SegmentBoundary(msgspec.Struct):
     """The receipt chain heads and totals at the start or end of a segment."""
 
     heads: dict[int, tuple[str, bytes]] = {}
     """The name and latest receipt hash of each live process, by process ID."""
     ended: int = 0
-    sums: Sums = msgspec.field(default_factory=no_sums)
+    sums: CreditTotals = msgspec.field(default_factory=zero_totals)
 
 
-class Read(msgspec.Struct):
+class SegmentResult(msgspec.Struct):
     """The result of verifying a segment, up to its end or its first violation."""
 
     number: int
     key: bytes = b""
     """The public key that signed the segment."""
-    opening: Segment | None = None
-    begin: Ends = msgspec.field(default_factory=Ends)
-    end: Ends = msgspec.field(default_factory=Ends)
+    opening: SegmentHeader | None = None
+    begin: SegmentBoundary = msgspec.field(default_factory=SegmentBoundary)
+    end: SegmentBoundary = msgspec.field(default_factory=SegmentBoundary)
     last: bytes = b""
     """SHA-256 of the last statement."""
     signed: bytes = b""
@@ -96,14 +105,14 @@ class Read(msgspec.Struct):
     """Whether the daemon was killed while writing this segment."""
     has_checkpoint: bool = False
     """Whether the segment contains the auditor's checkpoint."""
-    grants: dict[str, Spending] = {}
+    grants: dict[str, GrantUsage] = {}
     held: dict[str, int] = {}
     """Credits drawn by processes still running at the end of the segment, by grant."""
     overruns: dict[str, Amount] = {}
     """Limit overruns by process name."""
-    allowed: Allowed | None = None
-    first_books: Books | None = None
-    last_books: Books | None = None
+    allowed: MintLimits | None = None
+    first_books: LedgerSnapshot | None = None
+    last_books: LedgerSnapshot | None = None
     batches: int = 0
     receipts: int = 0
     lines: int = 0
@@ -114,7 +123,7 @@ class Read(msgspec.Struct):
 
 def read_segment(
     folder: Path, number: int, key: bytes | None, since: Checkpoint | None = None
-) -> Read:
+) -> SegmentResult:
     """Verifies one segment of a node's records. Violations are returned, not raised.
 
     Args:
@@ -123,17 +132,17 @@ def read_segment(
         key: the expected public key; None trusts the key in the segment.
         since: a checkpoint from an earlier audit to look for.
     """
-    read = Read(number)
-    awaited = since.hash if since is not None and since.segment == number else b""
-    there = folder / segment_name(number)
-    what = f"{folder.name}/{there.name}"
+    result = SegmentResult(number)
+    checkpoint_hash = since.hash if since is not None and since.segment == number else b""
+    segment_dir = folder / segment_name(number)
+    what = f"{folder.name}/{segment_dir.name}"
     try:
         # Read in reverse write order, to get a consistent view of a segment being written.
-        seal = _read_seal(there / SEAL_FILE, f"{what}/{SEAL_FILE}")
-        data = read_file(there / RECEIPTS_FILE)
-        with SegmentEvents(there / EVENTS_FILE, f"{what}/{EVENTS_FILE}") as events:
-            reader = SegmentReader(
-                read, events, key=key, awaited=awaited, what=f"{what}/{RECEIPTS_FILE}"
+        seal = _read_seal(segment_dir / SEAL_FILE, f"{what}/{SEAL_FILE}")
+        data = read_file(segment_dir / RECEIPTS_FILE)
+        with SegmentEvents(segment_dir / EVENTS_FILE, f"{what}/{EVENTS_FILE}") as events:
+            reader = SegmentVerifier(
+                result, events, key=key, awaited=checkpoint_hash, what=f"{what}/{RECEIPTS_FILE}"
             )
             try:
                 reader.read(data)
@@ -143,19 +152,19 @@ def read_segment(
                 if error.code != "MX1610" or seal is not None or reader.state is None:
                     raise
             assert reader.state is not None, "BUG: a segment without an opening; please report"
-            read.last, read.end.heads = reader.state.last, _heads(reader.state)
-            read.signed = reader.state.signed
+            result.last, result.end.heads = reader.state.last, _heads(reader.state)
+            result.signed = reader.state.signed
             for chain in reader.state.chains.values():
                 if grant := grant_of(chain.last.identity.account):
-                    read.held[grant] = read.held.get(grant, 0) + drawn_by(chain.last)
+                    result.held[grant] = result.held.get(grant, 0) + drawn_by(chain.last)
             if seal is not None:
                 _check_seal(seal, reader.state, events, f"{what}/{SEAL_FILE}")
-                read.last, read.is_sealed = sha256(seal[0]).digest(), True
-                read.signed, read.is_interrupted = seal[0], seal[1].interrupted
-                read.has_checkpoint |= read.last == awaited
+                result.last, result.is_sealed = sha256(seal[0]).digest(), True
+                result.signed, result.is_interrupted = seal[0], seal[1].interrupted
+                result.has_checkpoint |= result.last == checkpoint_hash
     except BadReceipt as error:
-        read.violation = error.code, error.message
-    return read
+        result.violation = error.code, error.message
+    return result
 
 
 def _read_seal(path: Path, what: str) -> tuple[bytes, Seal] | None:
@@ -169,27 +178,29 @@ def _read_seal(path: Path, what: str) -> tuple[bytes, Seal] | None:
 
 
 def _check_seal(
-    signed: tuple[bytes, Seal], state: Verified, events: SegmentEvents, what: str
+    signed: tuple[bytes, Seal], state: VerifiedState, events: SegmentEvents, what: str
 ) -> None:
     data, seal = signed
     check_sign1(read_sign1(data, what=what), state.opening.public_key, what=what)
-    for name, says, is_ in (
+    for name, stated, actual in (
         ("segment", seal.run_id.hex()[:16], state.run_id.hex()[:16]),
         ("batches", seal.batches, state.batches),
         ("receipts", seal.receipts, state.receipts),
         ("the last statement", seal.last.hex()[:16], state.last.hex()[:16]),
         ("bytes of events", seal.events_bytes, events.size),
     ):
-        if says != is_:
-            raise BadReceipt(f"{what}: {name}: signed was {says}, here is {is_}", code=SUMS_CODE)
+        if stated != actual:
+            raise BadReceipt(
+                f"{what}: {name}: signed was {stated}, here is {actual}", code=SUMS_CODE
+            )
     events.check_end()
 
 
-class SegmentReader(Verifier):
+class SegmentVerifier(Verifier):
     """A receipt verifier for daemon segments that discards the state of exited processes.
 
     Args:
-        read: receives the results.
+        result: receives the results.
         events: the segment's event reader.
         key: see `Verifier`.
         awaited: the hash of a checkpoint statement to look for; empty if there is none.
@@ -197,82 +208,94 @@ class SegmentReader(Verifier):
     """
 
     def __init__(
-        self, read: Read, events: SegmentEvents, *, key: bytes | None, awaited: bytes, what: str
+        self,
+        result: SegmentResult,
+        events: SegmentEvents,
+        *,
+        key: bytes | None,
+        awaited: bytes,
+        what: str,
     ) -> None:
         super().__init__(key=key, what=what)
-        self._awaited = awaited
-        self._read = read
+        self._checkpoint_hash = awaited
+        self._result = result
         self._events = events
         self._ended: list[Chain] = []
         """Processes whose final receipt is in the current batch."""
 
-    def _open(self, item: Item) -> Verified:
+    def _open(self, item: Item) -> VerifiedState:
         state = super()._open(item)
-        read, segment = self._read, state.opening.segment
+        result, segment = self._result, state.opening.segment
         if segment is None:
             raise BadReceipt(f"{self._what}: of a run, not of a node", code="MX1602")
-        if segment.number != read.number:
+        if segment.number != result.number:
             raise BadReceipt(
                 f"{self._what}: this is segment {segment_name(segment.number)}", code="MX1608"
             )
-        read.opening, read.key = segment, state.opening.public_key
-        read.has_checkpoint = state.last == self._awaited
-        read.begin = Ends(_heads(state), segment.ended, dict(segment.sums))
-        read.end = Ends(read.begin.heads, segment.ended, dict(segment.sums))
+        result.opening, result.key = segment, state.opening.public_key
+        result.has_checkpoint = state.last == self._checkpoint_hash
+        result.begin = SegmentBoundary(_heads(state), segment.ended, dict(segment.sums))
+        result.end = SegmentBoundary(result.begin.heads, segment.ended, dict(segment.sums))
         return state
 
-    def _receipt(self, state: Verified, data: bytes, leaf: bytes, what: str) -> Chain:
+    def _receipt(self, state: VerifiedState, data: bytes, leaf: bytes, what: str) -> Chain:
         chain = super()._receipt(state, data, leaf, what)
         if chain.last.ending is not None:
             self._ended.append(chain)
         return chain
 
-    def _took(self, state: Verified, batch: Batch) -> None:
-        read, standing = self._read, batch.standing
+    def _on_batch(self, state: VerifiedState, batch: Batch) -> None:
+        result, batch_state = self._result, batch.standing
         what = f"{self._what}: batch {batch.number}"
-        if standing is None:
+        if batch_state is None:
             raise BadReceipt(f"{what}: it does not say how the node stood", code="MX1602")
         ended, self._ended = self._ended, []
-        self._events.read_to(standing, ended)
-        read.has_checkpoint |= state.last == self._awaited
-        read.allowed = self._events.allowed
-        count_ends(read.grants, ended)
-        for event in self._events.of_grants:
-            add_overrun(read.overruns, event.text("process"), overrun_of(event))
-            if why := count_event(read.grants, event):
+        self._events.read_to(batch_state, ended)
+        result.has_checkpoint |= state.last == self._checkpoint_hash
+        result.allowed = self._events.allowed
+        add_exited_usage(result.grants, ended)
+        for event in self._events.grant_events:
+            add_overrun(result.overruns, event.text("process"), overrun_of(event))
+            if why := apply_event(result.grants, event):
                 raise BadReceipt(f"{what}: {why}", code=SUMS_CODE)
         for chain in ended:
             del state.chains[chain.last.identity.process]
-            read.end.ended += 1
-            add_credits(read.end.sums, chain.last.figures)
-        if standing.books is not None:
-            books = _check_books(standing.books, read.end.sums, state.chains, batch.t_ns, what)
-            if read.last_books is not None:
-                books.follow(read.last_books)
-            read.first_books, read.last_books = read.first_books or books, books
-        read.batches, read.receipts = state.batches, state.receipts
-        read.lines, read.t_ns = self._events.lines, batch.t_ns
+            result.end.ended += 1
+            add_credits(result.end.sums, chain.last.figures)
+        if batch_state.books is not None:
+            books = _check_ledger_totals(
+                batch_state.books, result.end.sums, state.chains, batch.t_ns, what
+            )
+            if result.last_books is not None:
+                books.check_follows(result.last_books)
+            result.first_books, result.last_books = result.first_books or books, books
+        result.batches, result.receipts = state.batches, state.receipts
+        result.lines, result.t_ns = self._events.lines, batch.t_ns
 
 
-def _heads(state: Verified) -> dict[int, tuple[str, bytes]]:
+def _heads(state: VerifiedState) -> dict[int, tuple[str, bytes]]:
     return {process: (chain.name, chain.head) for process, chain in state.chains.items()}
 
 
-def _check_books(
-    books: Mapping[str, int], ended: Sums, living: Mapping[int, Chain], t_ns: int, what: str
-) -> Books:
+def _check_ledger_totals(
+    books: Mapping[str, int],
+    ended: CreditTotals,
+    live_chains: Mapping[int, Chain],
+    t_ns: int,
+    what: str,
+) -> LedgerSnapshot:
     """Compares the ledger totals with the receipts of all live and exited processes."""
     sums = dict(ended)
-    for chain in living.values():
+    for chain in live_chains.values():
         add_credits(sums, chain.last.figures)
     balances = sums[CREDITS.key_of("balance")]
     total = sum(books[part] for part in _PARTS)
     if books["minted"] != total:
-        fail_sums(what, "minted credits", books["minted"], total)
+        raise_not_conserved(what, "minted credits", books["minted"], total)
     # Credits reserved for requests count as balance in receipts, but as escrowed in the ledger.
     if not books["leased"] <= balances <= books["leased"] + books["escrowed"]:
-        fail_sums(what, "leased credits", books["leased"], balances)
-    return Books(
+        raise_not_conserved(what, "leased credits", books["leased"], balances)
+    return LedgerSnapshot(
         what=what,
         minted=books["minted"],
         t_ns=t_ns,
@@ -281,10 +304,10 @@ def _check_books(
     )
 
 
-def fail_sums(what: str, name: str, says: int, is_: int) -> None:
+def raise_not_conserved(what: str, name: str, stated: int, actual: int) -> None:
     """Raises a conservation error for a mismatched credit total.
 
     Raises:
         BadReceipt: MX1612, always.
     """
-    raise BadReceipt(f"{what}: not conserved: {name}: {says} is not {is_}", code=SUMS_CODE)
+    raise BadReceipt(f"{what}: not conserved: {name}: {stated} is not {actual}", code=SUMS_CODE)

@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
     from maxwell.records.run import RunRecord
 
-NAMED_MAX: Final = 100
+LISTED_PROCESSES_MAX: Final = 100
 """Maximum number of processes listed by name; the rest share one line."""
 
 
 def add_overrun(overruns: dict[str, Amount], process: str, overrun: Amount) -> None:
     """Adds an overrun to the sum of its process."""
     if overrun != NOTHING:
-        name = process if process in overruns or len(overruns) < NAMED_MAX else OTHERS
+        name = process if process in overruns or len(overruns) < LISTED_PROCESSES_MAX else OTHERS
         overruns[name] = overruns.get(name, NOTHING) + overrun
 
 

@@ -30,14 +30,14 @@ HASH_BYTES: Final = 32
 RECEIPT_BYTES_MAX: Final = 64 << 10
 """Maximum receipt size. A typical receipt is 350 bytes plus the process and account names."""
 
-_GROWING: Final = tuple(
+_COUNTERS: Final = tuple(
     (component.key, field.key, field.name)
     for component in COMPONENTS
     for field in component.fields
     if field.kind == "grows"
 )
 
-Figures = dict[int, dict[int, int | str]]
+ReceiptValues = dict[int, dict[int, int | str]]
 """Receipt values, indexed by component key and then field key."""
 
 
@@ -81,9 +81,9 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     """End of the receipt's interval on the run's clock; virtual time in deterministic mode."""
     ending: str | None
     """The outcome, set only in the final receipt; `moved` if it left its cell before starting."""
-    figures: Figures
+    figures: ReceiptValues
 
-    def figure(self, component: int, field: int) -> int:
+    def value(self, component: int, field: int) -> int:
         """Returns an integer field by its keys, or 0 if it is absent."""
         values = self.figures.get(component)
         value = 0 if values is None else values.get(field, 0)
@@ -91,11 +91,11 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
 
     def credits(self, name: str) -> int:
         """Returns a field of the `credits` component."""
-        return self.figure(CREDITS.key, CREDITS.key_of(name))
+        return self.value(CREDITS.key, CREDITS.key_of(name))
 
     def energy(self, name: str) -> int:
         """Returns a field of the `energy` component, in microjoules."""
-        return self.figure(ENERGY.key, ENERGY.key_of(name))
+        return self.value(ENERGY.key, ENERGY.key_of(name))
 
 
 def encode_receipt(
@@ -150,21 +150,21 @@ def decode_receipt(data: bytes, *, what: str) -> Receipt:
         from_ns=unsigned(fields, 9, what=what),
         to_ns=unsigned(fields, 10, what=what),
         ending=ending,
-        figures=_figures(fields, what),
+        figures=_decode_components(fields, what),
     )
 
 
-def _figures(fields: dict[int, Value], what: str) -> Figures:
+def _decode_components(fields: dict[int, Value], what: str) -> ReceiptValues:
     """Decodes the components. Unknown fields are kept if they are unsigned integers or strings."""
-    found: Figures = {}
+    found: ReceiptValues = {}
     for key, component in BY_KEY.items():
         values = fields.get(key)
         if not isinstance(values, dict):
             raise BadReceipt(f"{what}: it has no {component.name}", code="MX1602")
         for field in component.fields:
             value = values.get(field.key)
-            fits = isinstance(value, str) if field.kind == "text" else _is_unsigned(value)
-            if not fits:
+            is_valid = isinstance(value, str) if field.kind == "text" else _is_unsigned(value)
+            if not is_valid:
                 raise BadReceipt(
                     f"{what}: no {field.name} among its {component.name}", code="MX1602"
                 )
@@ -172,10 +172,10 @@ def _figures(fields: dict[int, Value], what: str) -> Figures:
             found[key] = cast("dict[int, int | str]", values)
             continue
         # Extra fields and components were written by a newer version.
-        found[key] = {k: cast("int | str", v) for k, v in values.items() if _is_figure(v)}
+        found[key] = {k: cast("int | str", v) for k, v in values.items() if _is_field_value(v)}
     for key, values in fields.items():
         if key >= FIRST_COMPONENT and key not in BY_KEY and isinstance(values, dict):
-            found[key] = {k: cast("int | str", v) for k, v in values.items() if _is_figure(v)}
+            found[key] = {k: cast("int | str", v) for k, v in values.items() if _is_field_value(v)}
     return found
 
 
@@ -203,7 +203,7 @@ def check_sums(receipt: Receipt, *, what: str) -> None:
         raise BadReceipt(f"{what}: it ended with {receipt.credits('balance')} credits left")
 
 
-def check_grows(before: Receipt, after: Receipt, *, what: str) -> None:
+def check_monotonic(before: Receipt, after: Receipt, *, what: str) -> None:
     """Checks that no cumulative counter decreased between a process's consecutive receipts.
 
     Raises:
@@ -214,8 +214,8 @@ def check_grows(before: Receipt, after: Receipt, *, what: str) -> None:
         raise BadReceipt(f"{what}: its module, account or engine is not that of the one before")
     if before.to_ns != after.from_ns:
         raise BadReceipt(f"{what}: it begins at {after.from_ns} ns, not at {before.to_ns}")
-    for component, key, name in _GROWING:
-        earlier, later = before.figure(component, key), after.figure(component, key)
+    for component, key, name in _COUNTERS:
+        earlier, later = before.value(component, key), after.value(component, key)
         if later < earlier:
             raise BadReceipt(f"{what}: {name} went from {earlier} to {later}")
 
@@ -240,7 +240,7 @@ def _is_unsigned(value: Value) -> bool:
     return type(value) is int and value >= 0
 
 
-def _is_figure(value: Value) -> bool:
+def _is_field_value(value: Value) -> bool:
     return isinstance(value, str) or _is_unsigned(value)
 
 

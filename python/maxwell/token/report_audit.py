@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.token.receipt import Receipt
     from maxwell.token.statements import Summary
-    from maxwell.token.verify import Chain, Verified
+    from maxwell.token.verify import Chain, VerifiedState
 
 NAMES: Final = {
     "energy_uj": "energy_uj",
@@ -58,22 +58,22 @@ REPORT_NAMES: Final = NAMES | {
 }
 DERIVED: Final = ("paid_credits", "erased_bits", "bits_q32")
 """Report fields that are computed from several receipt fields."""
-_PLACES: Final = {
+_FIELD_KEYS: Final = {
     field.name: (component.key, field.key) for component in COMPONENTS for field in component.fields
 }
 _PAID: Final = ("burned", "premium", "rent", "tax", "admission", "request_credits")
 _NS: Final = 1_000_000_000
 
 
-def figure_of(receipt: Receipt, name: str) -> int:
+def field_value(receipt: Receipt, name: str) -> int:
     """Returns a receipt field by its registered name."""
-    return receipt.figure(*_PLACES[name])
+    return receipt.value(*_FIELD_KEYS[name])
 
 
-class Accounts:
+class ReceiptIndex:
     """Indexes a run's verified receipts by process name."""
 
-    def __init__(self, verified: Verified) -> None:
+    def __init__(self, verified: VerifiedState) -> None:
         self._chains: dict[str, list[Chain]] = {}
         for chain in verified.chains.values():
             self._chains.setdefault(chain.name, []).append(chain)
@@ -83,7 +83,7 @@ class Accounts:
         """Whether a process has receipts."""
         return name in self._chains
 
-    def of(self, name: str) -> tuple[Receipt | None, dict[str, int]]:
+    def lookup(self, name: str) -> tuple[Receipt | None, dict[str, int]]:
         """Returns a process's latest receipt and the values expected in its report entry.
 
         A process that moved between cells before starting has several chains. The earlier chains
@@ -91,27 +91,27 @@ class Accounts:
         """
         chains = self._chains.get(name, [])
         if chains and name not in self._found:
-            self._found[name] = account_of(chains)
-        return self._found[name] if chains else account_of(chains)
+            self._found[name] = expected_values(chains)
+        return self._found[name] if chains else expected_values(chains)
 
 
-def account_of(chains: Sequence[Chain]) -> tuple[Receipt | None, dict[str, int]]:
+def expected_values(chains: Sequence[Chain]) -> tuple[Receipt | None, dict[str, int]]:
     """Returns a process's latest receipt and the values expected in reports and events."""
     if not chains:
         return None, dict.fromkeys((*REPORT_NAMES, *DERIVED), 0)
     last = chains[-1].last
-    figures = {key: figure_of(last, place) for key, place in REPORT_NAMES.items()}
+    values = {key: field_value(last, place) for key, place in REPORT_NAMES.items()}
     receipts = [chain.last for chain in chains]
-    figures["admission_credits"] = sum(figure_of(r, "admission") for r in receipts)
+    values["admission_credits"] = sum(field_value(r, "admission") for r in receipts)
     tiers = ("at_end_bits", "freed_bits", "discarded_bits")
-    figures["erased_bits"] = sum(figure_of(last, tier) for tier in tiers)
-    figures["bits_q32"] = figure_of(last, "gained_q32") - figure_of(last, "lost_q32")
-    figures["paid_credits"] = sum(figure_of(r, part) for r in receipts for part in _PAID)
-    return last, figures
+    values["erased_bits"] = sum(field_value(last, tier) for tier in tiers)
+    values["bits_q32"] = field_value(last, "gained_q32") - field_value(last, "lost_q32")
+    values["paid_credits"] = sum(field_value(r, part) for r in receipts for part in _PAID)
+    return last, values
 
 
 def check_report(
-    data: bytes, summary: Summary, verified: Verified, accounts: Accounts
+    data: bytes, summary: Summary, verified: VerifiedState, accounts: ReceiptIndex
 ) -> RunRecord:
     """Parses a report and compares it with the signed records.
 
@@ -125,7 +125,7 @@ def check_report(
     except (RecursionError, ValueError) as error:
         raise BadReceipt(f"report.json: not a report: {error}", code="MX1613") from error
     opening = verified.opening
-    for what, says, is_ in (
+    for what, stated, signed in (
         ("seed", record.seed, opening.seed),
         ("deterministic", record.deterministic, opening.deterministic),
         ("version", record.version, opening.maxwell),
@@ -136,7 +136,7 @@ def check_report(
         ("interval_uj", record.interval_uj, summary.energy["interval"]),
         ("uncollected_uj", record.uncollected_uj, summary.energy["uncollected"]),
     ):
-        _require(what, says, is_)
+        _require(what, stated, signed)
     for name in record.credits.__struct_fields__:
         if name in CREDIT_KEYS.values():
             _require(f"credits.{name}", getattr(record.credits, name), summary.credits[name])
@@ -151,30 +151,30 @@ def check_report(
     return record
 
 
-def _check_process(process: ProcessRecord, accounts: Accounts) -> None:
-    last, figures = accounts.of(process.name)
-    for key, expected in figures.items():
+def _check_process(process: ProcessRecord, accounts: ReceiptIndex) -> None:
+    last, values = accounts.lookup(process.name)
+    for key, expected in values.items():
         _require(f"process {process.name!r}: {key}", getattr(process, key), expected)
     if last is None:
         return
     digest = f"sha256:{last.identity.module_digest.hex()}"
     ending = process.outcome if last.ending != "moved" else "moved"
-    for what, says, is_ in (
+    for what, stated, signed in (
         ("account", process.account, last.identity.account),
         ("module_digest", process.module_digest, digest),
         ("outcome", ending, last.ending),
         (
             "memory_byte_ns",
             process.memory_byte_ns // _NS,
-            figure_of(last, "memory_byte_seconds"),
+            field_value(last, "memory_byte_seconds"),
         ),
     ):
-        _require(f"process {process.name!r}: {what}", says, is_)
+        _require(f"process {process.name!r}: {what}", stated, signed)
 
 
-def _require(what: str, says: object, is_: object) -> None:
-    if says != is_:
-        _fail(f"{what} is {says}, signed was {is_}")
+def _require(what: str, stated: object, signed: object) -> None:
+    if stated != signed:
+        _fail(f"{what} is {stated}, signed was {signed}")
 
 
 def _fail(why: str) -> None:

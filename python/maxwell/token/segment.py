@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 SEAL: Final = 4
 """The statement kind that closes a segment. Kinds 1 to 3 are opening, batch and summary."""
-BOOKS: Final = {
+LEDGER_TOTAL_KEYS: Final = {
     1: "minted",
     2: "held",
     3: "leased",
@@ -33,11 +33,11 @@ BOOKS: Final = {
 }
 """The CBOR keys of the ledger's credit totals, also used in a run's summary."""
 
-Sums = dict[int, int]
+CreditTotals = dict[int, int]
 """Credit totals over several processes' latest receipts, by `credits` field key."""
 
 
-class Segment(msgspec.Struct, frozen=True, kw_only=True):
+class SegmentHeader(msgspec.Struct, frozen=True, kw_only=True):
     """The header in a segment's opening statement, which summarizes all earlier segments."""
 
     number: int
@@ -52,12 +52,12 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
     """Merkle root of the carried-over receipts."""
     ended: int
     """Number of processes that exited before this segment."""
-    sums: Sums
+    sums: CreditTotals
     """Credit totals over the final receipts of exited processes."""
     gap: str = ""
     """The reason for missing records before this segment; empty if the log is continuous."""
 
-    def plain(self) -> Encodable:
+    def to_map(self) -> Encodable:
         """Returns the CBOR map to embed in the opening statement."""
         return {
             0: self.number,
@@ -71,7 +71,7 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
-class Standing(msgspec.Struct, frozen=True, kw_only=True):
+class BatchState(msgspec.Struct, frozen=True, kw_only=True):
     """The event log position and ledger totals that a daemon signs with a batch."""
 
     events_bytes: int
@@ -81,11 +81,11 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     books: dict[str, int] | None = None
     """The ledger's credit totals; set only if the batch has a receipt for every live process."""
 
-    def plain(self) -> Encodable:
+    def to_map(self) -> Encodable:
         """Returns the CBOR map to embed in the batch statement."""
         fields: dict[int, Encodable] = {0: self.events_bytes, 1: self.events_hash}
         if self.books is not None:
-            fields[2] = {key: self.books[name] for key, name in BOOKS.items()}
+            fields[2] = {key: self.books[name] for key, name in LEDGER_TOTAL_KEYS.items()}
         return fields
 
 
@@ -122,26 +122,26 @@ class Seal(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def read_segment(value: Value, *, what: str) -> Segment:
+def read_segment_header(value: Value, *, what: str) -> SegmentHeader:
     """Parses the segment header of an opening statement.
 
     Raises:
         BadReceipt: MX1602 if it is malformed.
     """
     fields = _map(value, what)
-    return Segment(
+    return SegmentHeader(
         number=unsigned(fields, 0, what=what),
         starts=unsigned(fields, 1, what=what),
         previous=byte_string(fields, 2, what=what, size=HASH_BYTES),
         carried=unsigned(fields, 3, what=what),
         root=byte_string(fields, 4, what=what, size=HASH_BYTES),
         ended=unsigned(fields, 5, what=what),
-        sums=_figures(fields.get(6), (field.key for field in CREDITS.fields), what),
+        sums=_read_totals(fields.get(6), (field.key for field in CREDITS.fields), what),
         gap=text(fields, 7, what=what),
     )
 
 
-def read_standing(value: Value, *, what: str) -> Standing:
+def read_batch_state(value: Value, *, what: str) -> BatchState:
     """Parses the event log position and ledger totals of a batch.
 
     Raises:
@@ -150,9 +150,9 @@ def read_standing(value: Value, *, what: str) -> Standing:
     fields = _map(value, what)
     books = None
     if 2 in fields:
-        found = _figures(fields[2], BOOKS, what)
-        books = {name: found[key] for key, name in BOOKS.items()}
-    return Standing(
+        found = _read_totals(fields[2], LEDGER_TOTAL_KEYS, what)
+        books = {name: found[key] for key, name in LEDGER_TOTAL_KEYS.items()}
+    return BatchState(
         events_bytes=unsigned(fields, 0, what=what),
         events_hash=byte_string(fields, 1, what=what, size=HASH_BYTES),
         books=books,
@@ -181,12 +181,12 @@ def read_seal(payload: bytes, *, what: str) -> Seal:
     )
 
 
-def no_sums() -> Sums:
+def zero_totals() -> CreditTotals:
     """Returns credit totals initialized to zero."""
     return {field.key: 0 for field in CREDITS.fields}
 
 
-def add_credits(sums: Sums, figures: Mapping[int, Mapping[int, int | str]]) -> None:
+def add_credits(sums: CreditTotals, figures: Mapping[int, Mapping[int, int | str]]) -> None:
     """Adds a receipt's credit fields to `sums` in place."""
     credits = figures[CREDITS.key]
     for key in sums:
@@ -200,7 +200,7 @@ def _map(value: Value, what: str) -> dict[int, Value]:
     return value
 
 
-def _figures(value: Value, keys: Iterable[int], what: str) -> dict[int, int]:
+def _read_totals(value: Value, keys: Iterable[int], what: str) -> dict[int, int]:
     fields = _map(value, what)
     found = {key: fields.get(key) for key in keys}
     for key, figure in found.items():

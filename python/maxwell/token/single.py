@@ -13,7 +13,7 @@ import msgspec
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.token.cbor import Value, decode, encode
 from maxwell.token.cose import check_sign1, read_sign1
-from maxwell.token.merkle import leaf_hash, path_of, root_from_path
+from maxwell.token.merkle import inclusion_path, leaf_hash, root_from_path
 from maxwell.token.receipt import HASH_BYTES, Receipt, check_sums, decode_receipt
 from maxwell.token.statements import Batch, Opening, read_batch
 from maxwell.token.store import Item, read_items
@@ -22,12 +22,12 @@ from maxwell.token.verify import verify_opening
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-MARK: Final = "maxwell.receipt"
+MAGIC: Final = "maxwell.receipt"
 PATH_MAX: Final = 32
 """Maximum inclusion path length, enough for 2^32 receipts in a batch."""
 
 
-class Single(msgspec.Struct, frozen=True, kw_only=True):
+class StandaloneReceipt(msgspec.Struct, frozen=True, kw_only=True):
     """A verified standalone receipt, with its opening and batch statements."""
 
     opening: Opening
@@ -35,7 +35,7 @@ class Single(msgspec.Struct, frozen=True, kw_only=True):
     receipt: Receipt
 
 
-class Placed(NamedTuple):
+class LocatedReceipt(NamedTuple):
     """A receipt and its location in a receipt file."""
 
     receipt: Receipt
@@ -43,15 +43,15 @@ class Placed(NamedTuple):
     item: Item
     place: int
 
-    def exported(self) -> bytes:
+    def export(self) -> bytes:
         """Encodes the receipt in standalone form. This hashes every receipt in its batch."""
         leaves = [leaf_hash(raw) for raw in self.item.receipts]
-        path = path_of(leaves, self.place)
+        path = inclusion_path(leaves, self.place)
         raw = self.item.receipts[self.place]
-        return encode([MARK, self.opening, self.item.statement, self.place, path, raw])
+        return encode([MAGIC, self.opening, self.item.statement, self.place, path, raw])
 
 
-def receipts_in(data: bytes | memoryview, *, what: str) -> Iterator[Placed]:
+def iter_receipts(data: bytes | memoryview, *, what: str) -> Iterator[LocatedReceipt]:
     """Yields a file's receipts without verifying them.
 
     Raises:
@@ -64,7 +64,7 @@ def receipts_in(data: bytes | memoryview, *, what: str) -> Iterator[Placed]:
             continue  # receipts in an opening are copies from the previous segment
         for index, raw in enumerate(item.receipts):
             receipt = decode_receipt(raw, what=f"{what}: receipt {index} at byte {item.offset}")
-            yield Placed(receipt, opening, item, index)
+            yield LocatedReceipt(receipt, opening, item, index)
 
 
 def find_receipt(
@@ -82,11 +82,11 @@ def find_receipt(
         ConfigError: MX1001 if there is no such receipt.
         BadReceipt: the file is malformed.
     """
-    found: Placed | None = None
-    for placed in receipts_in(data, what=what):
-        receipt = placed.receipt
+    found: LocatedReceipt | None = None
+    for located in iter_receipts(data, what=what):
+        receipt = located.receipt
         if receipt.identity.name == process and number in (None, receipt.number):
-            found = placed
+            found = located
     if found is None:
         which = "receipt" if number is None else f"receipt {number}"
         raise ConfigError(
@@ -94,10 +94,10 @@ def find_receipt(
             code="MX1001",
             hint="`maxwell receipt show FILE` lists the processes",
         )
-    return found.receipt, found.exported()
+    return found.receipt, found.export()
 
 
-def read_single(data: bytes, *, what: str) -> Receipt:
+def read_standalone(data: bytes, *, what: str) -> Receipt:
     """Decodes a standalone receipt without verifying it.
 
     Raises:
@@ -110,12 +110,12 @@ def read_single(data: bytes, *, what: str) -> Receipt:
     return decode_receipt(raw, what=what)
 
 
-def is_single(data: bytes) -> bool:
+def is_standalone(data: bytes) -> bool:
     """Returns whether `data` is a standalone receipt rather than a full receipt file."""
-    return data[:17].endswith(MARK.encode())
+    return data[:17].endswith(MAGIC.encode())
 
 
-def verify_single(data: bytes, *, key: bytes | None, what: str) -> Single:
+def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> StandaloneReceipt:
     """Verifies a standalone receipt's signatures, inclusion path and totals.
 
     Raises:
@@ -123,7 +123,7 @@ def verify_single(data: bytes, *, key: bytes | None, what: str) -> Single:
     """
     value = decode(data, what=what)
     fields: list[Value] = value if isinstance(value, list) else []
-    if len(fields) != 6 or fields[0] != MARK:
+    if len(fields) != 6 or fields[0] != MAGIC:
         raise BadReceipt(f"{what}: not a receipt", code="MX1602")
     _, opening_, batch_, index, path_, raw = fields
     path = [entry for entry in path_ if _is_hash(entry)] if isinstance(path_, list) else None
@@ -152,7 +152,7 @@ def verify_single(data: bytes, *, key: bytes | None, what: str) -> Single:
         )
     receipt = decode_receipt(raw, what=what)
     check_sums(receipt, what=what)
-    return Single(opening=opening, batch=batch, receipt=receipt)
+    return StandaloneReceipt(opening=opening, batch=batch, receipt=receipt)
 
 
 def _is_hash(value: Value) -> bool:

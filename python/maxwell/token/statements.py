@@ -21,7 +21,13 @@ from maxwell.token.receipt import (
     text,
     unsigned,
 )
-from maxwell.token.segment import BOOKS, Segment, Standing, read_segment, read_standing
+from maxwell.token.segment import (
+    LEDGER_TOTAL_KEYS,
+    BatchState,
+    SegmentHeader,
+    read_batch_state,
+    read_segment_header,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,7 +37,7 @@ BATCH: Final = 2
 SUMMARY: Final = 3
 _KINDS: Final = {OPENING: "opening", BATCH: "batch", SUMMARY: "summary"}
 
-CREDIT_KEYS: Final = BOOKS
+CREDIT_KEYS: Final = LEDGER_TOTAL_KEYS
 """The CBOR keys of a summary's credit totals. `income` is basic income paid from the commons."""
 ENERGY_KEYS: Final = {
     1: "metered",
@@ -60,7 +66,7 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
     """Minimum length of a settlement epoch."""
     nonce: bytes
     """Random bytes that make the run ID unique; zeros in deterministic mode."""
-    segment: Segment | None = None
+    segment: SegmentHeader | None = None
     """The segment header; set only by a daemon."""
 
     def encoded(self) -> bytes:
@@ -79,7 +85,7 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
             10: self.nonce,
         }
         if self.segment is not None:
-            fields[11] = self.segment.plain()
+            fields[11] = self.segment.to_map()
         return encode(fields)
 
 
@@ -95,7 +101,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     size: int
     """Number of receipts."""
     root: bytes
-    standing: Standing | None = None
+    standing: BatchState | None = None
     """The event log position and ledger totals; set only by a daemon."""
 
     def encoded(self) -> bytes:
@@ -111,11 +117,11 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
             7: self.root,
         }
         if self.standing is not None:
-            fields[8] = self.standing.plain()
+            fields[8] = self.standing.to_map()
         return encode(fields)
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class ChainHead(msgspec.Struct, frozen=True, array_like=True):
     """The length and latest hash of one process's receipt chain."""
 
     process: int
@@ -136,7 +142,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     last: bytes
     """SHA-256 of the last statement of the receipt file."""
     receipts: int
-    heads: tuple[Head, ...]
+    heads: tuple[ChainHead, ...]
     """The head of each receipt chain, sorted by process ID."""
     credits: dict[str, int]
     energy: dict[str, int]
@@ -198,7 +204,7 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
         deterministic=_flag(fields, 8, what),
         epoch_ns=unsigned(fields, 9, what=what),
         nonce=byte_string(fields, 10, what=what, size=NONCE_BYTES),
-        segment=read_segment(fields[11], what=what) if 11 in fields else None,
+        segment=read_segment_header(fields[11], what=what) if 11 in fields else None,
     )
 
 
@@ -216,7 +222,7 @@ def read_batch(payload: bytes, *, what: str) -> Batch:
         t_ns=unsigned(fields, 5, what=what),
         size=unsigned(fields, 6, what=what),
         root=byte_string(fields, 7, what=what, size=HASH_BYTES),
-        standing=read_standing(fields[8], what=what) if 8 in fields else None,
+        standing=read_batch_state(fields[8], what=what) if 8 in fields else None,
     )
 
 
@@ -271,11 +277,11 @@ def _flag(fields: Mapping[int, Value], key: int, what: str) -> bool:
     return value
 
 
-def _heads(value: Value, what: str) -> tuple[Head, ...]:
-    found: list[Head] = []
+def _heads(value: Value, what: str) -> tuple[ChainHead, ...]:
+    found: list[ChainHead] = []
     for entry in value if isinstance(value, list) else [None]:
         try:
-            found.append(msgspec.convert(entry, Head))
+            found.append(msgspec.convert(entry, ChainHead))
         except msgspec.ValidationError as error:
             raise BadReceipt(f"{what}: key 9 is no list of heads", code="MX1602") from error
     return tuple(found)

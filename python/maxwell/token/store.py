@@ -16,7 +16,7 @@ import msgspec
 
 from maxwell import files
 from maxwell.errors import BadReceipt, ConfigError
-from maxwell.token.cbor import TornError, decode_first, encode
+from maxwell.token.cbor import TruncatedError, decode_first, encode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -145,7 +145,7 @@ def read_items(data: bytes | memoryview, *, what: str) -> Iterator[Item]:
     while at < len(data):
         try:
             value, end = decode_first(data, at, what=what)
-        except TornError as error:
+        except TruncatedError as error:
             raise BadReceipt(
                 f"{what}: torn after {at:,} whole bytes of {len(data):,}: {error}", code="MX1610"
             ) from error

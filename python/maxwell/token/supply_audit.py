@@ -25,7 +25,7 @@ _SLACK_DIVISOR: Final = 100
 """Allows 1% drift between the wall clock and the clock used for minting."""
 
 
-class Allowed(msgspec.Struct, frozen=True):
+class MintLimits(msgspec.Struct, frozen=True):
     """The minting limits that a daemon logs at startup."""
 
     credits: int
@@ -35,31 +35,31 @@ class Allowed(msgspec.Struct, frozen=True):
     t_ns: int
 
 
-class Count(msgspec.Struct, frozen=True):
+class MintSnapshot(msgspec.Struct, frozen=True):
     """The total credits minted as of a timestamp."""
 
     minted: int
     t_ns: int
 
 
-def read_allowed(event: Event) -> Allowed:
+def read_mint_limits(event: Event) -> MintLimits:
     """Parses the minting limits from an `allowed` event."""
     credits = event.integer("opening_credits") + event.integer("budget_credits")
-    return Allowed(credits, event.integer("power_mw"), event.t_ns)
+    return MintLimits(credits, event.integer("power_mw"), event.t_ns)
 
 
-class SupplyTrail:
+class SupplyAuditor:
     """Checks the minted total against the operator's limits across a node's segments."""
 
     def __init__(self) -> None:
-        self._allowed: Allowed | None = None
-        self._last: Count | None = None
+        self._allowed: MintLimits | None = None
+        self._last: MintSnapshot | None = None
 
-    def follow(
+    def add_segment(
         self,
-        allowed: Allowed | None,
-        first: Count | None,
-        last: Count | None,
+        allowed: MintLimits | None,
+        first: MintSnapshot | None,
+        last: MintSnapshot | None,
         *,
         is_first: bool,
         what: str,
@@ -77,7 +77,10 @@ class SupplyTrail:
             BadReceipt: MX1612 if too many credits were minted.
         """
         if is_first and allowed is not None:
-            self._allowed, self._last = Allowed(0, 0, allowed.t_ns), Count(0, allowed.t_ns)
+            self._allowed, self._last = (
+                MintLimits(0, 0, allowed.t_ns),
+                MintSnapshot(0, allowed.t_ns),
+            )
         before = self._allowed
         self._allowed = allowed = allowed or before
         if first is None or last is None:
@@ -87,17 +90,17 @@ class SupplyTrail:
             return  # the limits are in a deleted segment, or that version did not log them
         before = before or allowed
         # No snapshot covers the previous boot's last minute, and its power cap may have differed.
-        turn_ns = min(max(start.t_ns, allowed.t_ns), last.t_ns)
-        power_pj = before.power_mw * _at_most(turn_ns - start.t_ns)
-        power_pj += allowed.power_mw * _at_most(last.t_ns - turn_ns)
-        most = start.minted + allowed.credits - before.credits + power_pj // _PJ_PER_UJ
-        if last.minted > most:
+        restart_ns = min(max(start.t_ns, allowed.t_ns), last.t_ns)
+        power_pj = before.power_mw * _with_tolerance(restart_ns - start.t_ns)
+        power_pj += allowed.power_mw * _with_tolerance(last.t_ns - restart_ns)
+        minted_max = start.minted + allowed.credits - before.credits + power_pj // _PJ_PER_UJ
+        if last.minted > minted_max:
             raise BadReceipt(
-                f"{what}: {last.minted} credits were minted, and at most {most} were allowed",
+                f"{what}: {last.minted} credits were minted, and at most {minted_max} were allowed",
                 code=CODE,
             )
 
 
-def _at_most(passed_ns: int) -> int:
+def _with_tolerance(elapsed_ns: int) -> int:
     """Returns an upper bound on the minting time, allowing for clock drift and epoch timing."""
-    return passed_ns + passed_ns // _SLACK_DIVISOR + _SLACK_NS
+    return elapsed_ns + elapsed_ns // _SLACK_DIVISOR + _SLACK_NS

@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def last_statement(folder: Path, segment: int) -> bytes:
+def last_statement_hash(folder: Path, segment: int) -> bytes:
     """Returns the SHA-256 of a segment's last complete statement, or zeros if there is none."""
-    there = folder / segment_name(segment)
+    segment_dir = folder / segment_name(segment)
     try:
-        return sha256((there / SEAL_FILE).read_bytes()).digest()
+        return sha256((segment_dir / SEAL_FILE).read_bytes()).digest()
     except OSError:
         pass
     last = NO_HASH
     try:
-        for item in read_items(read_file(there / RECEIPTS_FILE), what=RECEIPTS_FILE):
+        for item in read_items(read_file(segment_dir / RECEIPTS_FILE), what=RECEIPTS_FILE):
             last = sha256(item.statement).digest()
     except MaxwellError:
         pass  # the file is truncated, missing or invalid

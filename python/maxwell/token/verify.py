@@ -14,18 +14,18 @@ import msgspec
 
 from maxwell.errors import BadReceipt
 from maxwell.token.cose import check_sign1, read_sign1
-from maxwell.token.key import text_of
-from maxwell.token.merkle import leaf_hash, root_of
-from maxwell.token.receipt import Receipt, check_grows, check_sums, decode_receipt
+from maxwell.token.key import format_public_key
+from maxwell.token.merkle import leaf_hash, merkle_root
+from maxwell.token.receipt import Receipt, check_monotonic, check_sums, decode_receipt
 from maxwell.token.statements import Batch, Opening, read_batch, read_opening
 from maxwell.token.store import Item, read_items
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.token.segment import Segment
+    from maxwell.token.segment import SegmentHeader
 
-WHAT: Final = "receipts.cbor"
+DEFAULT_FILE_NAME: Final = "receipts.cbor"
 _NS: Final = 1_000_000_000
 
 
@@ -41,7 +41,7 @@ class Chain(msgspec.Struct, kw_only=True):
         return self.last.identity.name
 
 
-class Verified(msgspec.Struct, kw_only=True):
+class VerifiedState(msgspec.Struct, kw_only=True):
     """The state accumulated from the verified portion of a receipt file."""
 
     opening: Opening
@@ -71,15 +71,15 @@ class Verifier:
         *,
         key: bytes | None = None,
         heads: Mapping[int, bytes] | None = None,
-        what: str = WHAT,
+        what: str = DEFAULT_FILE_NAME,
     ) -> None:
         self._key = key
         self._heads = heads or {}
         self._what = what
-        self.state: Verified | None = None
+        self.state: VerifiedState | None = None
         """The state verified so far; None until the opening has been read."""
 
-    def read(self, data: bytes | memoryview) -> Verified:
+    def read(self, data: bytes | memoryview) -> VerifiedState:
         """Verifies an entire file. After an error, `state` holds the verified portion.
 
         Raises:
@@ -93,34 +93,34 @@ class Verifier:
         assert self.state is not None, "BUG: an item opens the file; please report"
         return self.state
 
-    def _open(self, item: Item) -> Verified:
+    def _open(self, item: Item) -> VerifiedState:
         what = f"{self._what}: the opening"
         opening, run_id = verify_opening(item.statement, key=self._key, what=what)
-        state = Verified(opening=opening, run_id=run_id, last=run_id, signed=item.statement)
+        state = VerifiedState(opening=opening, run_id=run_id, last=run_id, signed=item.statement)
         segment = opening.segment
         if segment is None and item.receipts:
             raise BadReceipt(f"{what} holds receipts", code="MX1602")
         if segment is not None:
-            self._carry(state, segment, item.receipts, what)
+            self._load_carried_receipts(state, segment, item.receipts, what)
         return state
 
-    def _carry(
-        self, state: Verified, segment: Segment, receipts: Sequence[bytes], what: str
+    def _load_carried_receipts(
+        self, state: VerifiedState, segment: SegmentHeader, receipts: Sequence[bytes], what: str
     ) -> None:
         """Initializes the chains from receipts carried over from the previous segment."""
         leaves = [leaf_hash(raw) for raw in receipts]
-        if len(leaves) != segment.carried or root_of(leaves) != segment.root:
+        if len(leaves) != segment.carried or merkle_root(leaves) != segment.root:
             raise BadReceipt(
                 f"{what}: the receipts in it are not the {segment.carried} that were signed",
                 code="MX1606",
             )
         for raw, leaf in zip(receipts, leaves, strict=True):
             receipt = decode_receipt(raw, what=what)
-            check_sums(receipt, what=f"{what}: {name_of(receipt)}")
+            check_sums(receipt, what=f"{what}: {describe_receipt(receipt)}")
             chain = Chain(last=receipt, count=receipt.number + 1, head=leaf)
             state.chains[receipt.identity.process] = chain
 
-    def _batch(self, state: Verified, item: Item, data: bytes | memoryview) -> None:
+    def _batch(self, state: VerifiedState, item: Item, data: bytes | memoryview) -> None:
         what = f"{self._what}: batch {state.batches}"
         statement = read_sign1(item.statement, what=what)
         batch = _read_batch(statement.payload, what, state)
@@ -142,44 +142,44 @@ class Verifier:
             raise BadReceipt(f"{what}: it was signed before the one before it")
         what = f"{what} (until {batch.t_ns / _NS:g} s)"
         leaves = [leaf_hash(receipt) for receipt in item.receipts]
-        if len(leaves) != batch.size or root_of(leaves) != batch.root:
-            why = self._find_change(state, batch, item, leaves, data)
-            raise BadReceipt(f"{what}: {why}", code="MX1606")
+        if len(leaves) != batch.size or merkle_root(leaves) != batch.root:
+            reason = self._describe_mismatch(state, batch, item, leaves, data)
+            raise BadReceipt(f"{what}: {reason}", code="MX1606")
         for index, (receipt, leaf) in enumerate(zip(item.receipts, leaves, strict=True)):
             self._receipt(state, receipt, leaf, f"{what}: receipt {index}")
         state.last, state.signed = sha256(item.statement).digest(), item.statement
         state.batches += 1
         state.receipts += batch.size
         state.t_ns = batch.t_ns
-        self._took(state, batch)
+        self._on_batch(state, batch)
 
-    def _took(self, state: Verified, batch: Batch) -> None:
+    def _on_batch(self, state: VerifiedState, batch: Batch) -> None:
         """Hook for subclasses, called after each batch is verified."""
 
-    def _receipt(self, state: Verified, data: bytes, leaf: bytes, what: str) -> Chain:
+    def _receipt(self, state: VerifiedState, data: bytes, leaf: bytes, what: str) -> Chain:
         """Verifies a process's next receipt and returns its updated chain."""
         receipt = decode_receipt(data, what=what)
         identity = receipt.identity
-        what = name_of(receipt)
+        what = describe_receipt(receipt)
         chain = state.chains.get(identity.process)
-        why = _break_in(chain, receipt, state.run_id)
-        if why is not None:
-            raise BadReceipt(f"{self._what}: {what}: {why}", code="MX1607")
+        reason = _chain_error(chain, receipt, state.run_id)
+        if reason is not None:
+            raise BadReceipt(f"{self._what}: {what}: {reason}", code="MX1607")
         check_sums(receipt, what=what)
         opening = state.opening
-        about = (identity.engine, identity.price_table)
+        versions = (identity.engine, identity.price_table)
         # In a daemon's log, a process may predate the segment and the current Maxwell version.
-        if opening.segment is None and about != (opening.engine, opening.price_table):
+        if opening.segment is None and versions != (opening.engine, opening.price_table):
             raise BadReceipt(f"{what}: its engine or price table is not the run's")
         if chain is not None:
-            check_grows(chain.last, receipt, what=what)
+            check_monotonic(chain.last, receipt, what=what)
         chain = Chain(last=receipt, count=receipt.number + 1, head=leaf)
         state.chains[identity.process] = chain
         return chain
 
-    def _find_change(
+    def _describe_mismatch(
         self,
-        state: Verified,
+        state: VerifiedState,
         batch: Batch,
         item: Item,
         leaves: Sequence[bytes],
@@ -192,20 +192,22 @@ class Verifier:
         for index, (raw, leaf) in enumerate(zip(item.receipts, leaves, strict=True)):
             try:
                 receipt = decode_receipt(raw, what=f"receipt {index}")
-                check_sums(receipt, what=name_of(receipt))
+                check_sums(receipt, what=describe_receipt(receipt))
             except BadReceipt as error:
                 return f"not what was signed: {error.message}"
             process = receipt.identity.process
             count, head = known.get(process, (0, state.run_id))
             if receipt.number != count or receipt.previous != head:
-                why = f"{name_of(receipt)} does not follow number {count - 1} of its process"
+                reason = (
+                    f"{describe_receipt(receipt)} does not follow number {count - 1} of its process"
+                )
                 if receipt.number < count:
-                    why = f"{name_of(receipt)} is there twice"
-                return f"not what was signed: {why}" + (
+                    reason = f"{describe_receipt(receipt)} is there twice"
+                return f"not what was signed: {reason}" + (
                     f" ({counted})" if len(leaves) != batch.size else ""
                 )
             known[process] = (count + 1, leaf)
-            found[process] = (name_of(receipt), leaf)
+            found[process] = (describe_receipt(receipt), leaf)
         if len(leaves) != batch.size:
             absent = sorted(
                 chain.name
@@ -214,7 +216,7 @@ class Verifier:
             )
             listed = f"; none of {', '.join(map(repr, absent[:5]))}" if absent else ""
             return f"{counted}{listed}"
-        following = self._following(item, data)
+        following = self._expected_hashes(item, data)
         for process, (name, leaf) in found.items():
             expected = following.get(process)
             if expected is not None and expected != leaf:
@@ -224,7 +226,7 @@ class Verifier:
             return "its receipts are in another order than was signed"
         return f"one of its receipts was changed or moved: {', '.join(unknown[:5])}"
 
-    def _following(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
+    def _expected_hashes(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
         """Returns each process's expected hash at `item`, from its next receipt or the summary."""
         following: dict[int, bytes] = {}
         try:
@@ -242,7 +244,7 @@ class Verifier:
         return following
 
 
-def _read_batch(payload: bytes, what: str, state: Verified) -> Batch:
+def _read_batch(payload: bytes, what: str, state: VerifiedState) -> Batch:
     try:
         return read_batch(payload, what=what)
     except BadReceipt as error:
@@ -251,7 +253,7 @@ def _read_batch(payload: bytes, what: str, state: Verified) -> Batch:
         raise
 
 
-def _break_in(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | None:
+def _chain_error(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | None:
     """Returns why a receipt does not continue its chain, or None if it does."""
     count = 0 if chain is None else chain.count
     if receipt.number > count:
@@ -265,7 +267,7 @@ def _break_in(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | Non
     return None
 
 
-def name_of(receipt: Receipt) -> str:
+def describe_receipt(receipt: Receipt) -> str:
     """Describes a receipt for use in error messages."""
     return f"receipt {receipt.number} of {receipt.identity.name!r}"
 
@@ -281,7 +283,8 @@ def verify_opening(statement: bytes, *, key: bytes | None, what: str) -> tuple[O
     opening = read_opening(signed.payload, what=what)
     if key is not None and opening.public_key != key:
         raise BadReceipt(
-            f"the run was signed with {text_of(opening.public_key)}, not {text_of(key)}",
+            f"the run was signed with {format_public_key(opening.public_key)}, not "
+            f"{format_public_key(key)}",
             code="MX1605",
             hint="`maxwell explain MX1605` says what that can mean",
         )

@@ -125,8 +125,8 @@ def section(identifier: int, content: bytes) -> bytes:
 
 def body(code: bytes, local_groups: Iterable[bytes] = ()) -> bytes:
     """Encodes one function body; `code` has no final `end`."""
-    whole = vector(local_groups) + code + END
-    return unsigned(len(whole)) + whole
+    encoded = vector(local_groups) + code + END
+    return unsigned(len(encoded)) + encoded
 
 
 def module(

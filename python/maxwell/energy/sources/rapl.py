@@ -35,7 +35,7 @@ RAPL_INTERVAL_PPM: Final = 100_000
 """±10 %, an assumption of ours; see the module."""
 TICK_NS: Final = 2_000_000
 """Maximum lag of a counter, which updates about once per millisecond."""
-STILL_NS: Final = 50_000_000
+STUCK_TIMEOUT_NS: Final = 50_000_000
 """Counters that do not advance for 50 ticks are considered stuck."""
 WINDOW_NS: Final = 1_000_000_000
 """Window for comparing `psys` with the packages: 1,000 ticks."""
@@ -63,7 +63,7 @@ class _Counter:
         self.past_uj = 0
         """Energy in this hour's completed windows that were metered by package counters."""
 
-    def shows(self, sample: Sample | None, late_ns: int) -> str | None:
+    def record_sample(self, sample: Sample | None, late_ns: int) -> str | None:
         """Records a sample; returns the gap reason if the delta is unknown."""
         previous, self.last = self.last, sample
         if previous is None or sample is None:
@@ -104,15 +104,15 @@ class RaplSource:
                 code="MX1402",
                 hint="run as root on bare metal for measured energy; modelled energy needs nothing",
             )
-        self._twins: set[str] = set()
+        self._duplicates: set[str] = set()
         self._moved_ns = self._window_ns = self._hour_ns = clock_ns()
         self._shown_uj = 0
         self._cover: _Cover | None = None
         samples, late_ns = self._samples()
         for counter, sample in zip(self._counters, samples, strict=True):
             counter.last = sample
-            if self._is_twin(counter, late_ns):
-                self._twins.add(counter.owner)
+            if self._is_duplicate(counter, late_ns):
+                self._duplicates.add(counter.owner)
 
     @property
     def zones(self) -> tuple[Zone, ...]:
@@ -128,15 +128,15 @@ class RaplSource:
         now_ns = self._clock_ns()
         gaps: dict[_Cover, list[str]] = {"psys": [], "package": []}
         for counter, sample in zip(self._counters, samples, strict=True):
-            reason = counter.shows(sample, late_ns)
-            if reason is not None and counter.owner not in self._twins:
+            reason = counter.record_sample(sample, late_ns)
+            if reason is not None and counter.owner not in self._duplicates:
                 gaps[counter.cover].append(f"{counter.zone.domain}: {reason}")
         usable: list[_Cover] = [cover for cover in _COVERS if self._of(cover) and not gaps[cover]]
         if not usable or (self._cover and gaps[self._cover]):
             self._open_window(now_ns)
             self._cover = None
             return RaplReading(None, tuple(gaps["psys"] + gaps["package"]))
-        owed_uj = self._part_twins(late_ns)
+        owed_uj = self._split_duplicates(late_ns)
         drawn_uj = {cover: sum(c.window_uj for c in self._of(cover)) for cover in usable}
         cover: _Cover = max(usable, key=lambda cover: drawn_uj[cover])
         energy_uj = drawn_uj[cover] - self._shown_uj + owed_uj
@@ -144,14 +144,14 @@ class RaplSource:
         self._shown_uj = drawn_uj[cover]
         if energy_uj:
             self._cover, self._moved_ns = cover, now_ns
-        elif now_ns - self._moved_ns >= STILL_NS:
+        elif now_ns - self._moved_ns >= STUCK_TIMEOUT_NS:
             return RaplReading(None, tuple(f"{zone.domain}: still" for zone in self.zones))
         if now_ns - self._window_ns >= WINDOW_NS:
             self._open_window(now_ns)
         return RaplReading(energy_uj)
 
     def _of(self, cover: _Cover) -> list[_Counter]:
-        return [c for c in self._counters if c.cover == cover and c.owner not in self._twins]
+        return [c for c in self._counters if c.cover == cover and c.owner not in self._duplicates]
 
     def _open_window(self, now_ns: int) -> None:
         if now_ns - self._hour_ns >= HOUR_NS:
@@ -164,23 +164,25 @@ class RaplSource:
             counter.window_uj = 0
         self._shown_uj, self._window_ns = 0, now_ns
 
-    def _is_twin(self, counter: _Counter, late_ns: int) -> bool:
+    def _is_duplicate(self, counter: _Counter, late_ns: int) -> bool:
         """Whether the counter duplicates that of an earlier package."""
         if counter.zone.kind == "dram":
             return False
         earlier = self._counters[: self._counters.index(counter)]
         return any(
-            counter.mirrors(other, late_ns) for other in earlier if other.owner not in self._twins
+            counter.mirrors(other, late_ns)
+            for other in earlier
+            if other.owner not in self._duplicates
         )
 
-    def _part_twins(self, late_ns: int) -> int:
+    def _split_duplicates(self, late_ns: int) -> int:
         """Separates diverged duplicates; returns their omitted µJ from earlier windows."""
         owed_uj = 0
         if any(counter.last is None for counter in self._counters):
             return owed_uj
         for counter in self._counters:
-            if counter.zone.domain in self._twins and not self._is_twin(counter, late_ns):
-                self._twins.remove(counter.owner)
+            if counter.zone.domain in self._duplicates and not self._is_duplicate(counter, late_ns):
+                self._duplicates.remove(counter.owner)
                 owed_uj += sum(c.past_uj for c in self._counters if c.owner == counter.owner)
         return owed_uj
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.asked import UNBOUNDED_TOKENS, Asked, Attempt
+from maxwell.gateway.asked import UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.json_values import as_count, as_object, as_objects, as_text, texts_of
 from maxwell.gateway.protocols.base import (
     Api,
@@ -38,7 +38,7 @@ class Messages(Api):
     history_key = "messages"
     counts_references = False
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Also accounts for threads, compaction and fallback models."""
         body = asked.body
         if body.get("mcp_servers"):
@@ -69,7 +69,7 @@ class Messages(Api):
             for attempt in (body, *fallbacks)
         )
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Lowers `max_tokens` of the request and of each fallback."""
         stated = asked.output_tokens
         body = asked.body | {"max_tokens": tokens if stated is None else min(stated, tokens)}
@@ -80,7 +80,7 @@ class Messages(Api):
             ]
         return body
 
-    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
         """Counts the new turn only: the count endpoint does not accept threads."""
         return "/messages/count_tokens", {k: asked.body[k] for k in _COUNT_KEYS if k in asked.body}
 
@@ -110,7 +110,7 @@ class Messages(Api):
             case _:
                 pass
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Top-level counts omit compaction and declined attempts; `iterations` lists them."""
         top = _counts(asked, as_object(answer.get("usage")))
         if top is None:
@@ -146,7 +146,7 @@ class Messages(Api):
         return usage
 
 
-def _counts(asked: Asked, reported: Json) -> dict[str, int] | None:
+def _counts(asked: ModelRequest, reported: Json) -> dict[str, int] | None:
     counts = read_usage("anthropic", "default", {"usage": reported})
     if counts and "cache_write_1h_mtok" in asked.input_kinds and not reported.get("cache_creation"):
         counts["cache_write_1h_tokens"] = counts.get("cache_write_tokens", 0)

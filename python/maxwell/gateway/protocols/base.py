@@ -14,7 +14,7 @@ from maxwell.gateway.refusal import Refusal
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
 
 CHOICES_MAX: Final = 128
 IMAGE_TOKENS: Final = 12_000
@@ -103,7 +103,7 @@ class Api(ABC):
     counts_references: ClassVar[bool] = True
 
     @abstractmethod
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Fills in the bounds of a request.
 
         Raises:
@@ -111,14 +111,14 @@ class Api(ABC):
         """
 
     @abstractmethod
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Extracts the usage from a response; returns None if it has none that is valid."""
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Returns the body with an output maximum; `chat_keys` name it in chat completions."""
         return asked.body
 
-    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
         """Returns the endpoint and body of a free request that counts the input tokens."""
         return None
 
@@ -152,7 +152,7 @@ def hosted(feature: str) -> Refusal:
     )
 
 
-def inspect_tools(asked: Asked, tools: object) -> None:
+def inspect_tools(asked: ModelRequest, tools: object) -> None:
     """Adds the hidden prompts of client-side tools to the input bound.
 
     Raises:
@@ -172,7 +172,7 @@ def inspect_tools(asked: Asked, tools: object) -> None:
         pending += as_objects(tool.get("tools"))
 
 
-def inspect_content(asked: Asked, content: object) -> None:
+def inspect_content(asked: ModelRequest, content: object) -> None:
     """Adjusts the input bound for the images and files in OpenAI or Anthropic content."""
     for block in _blocks(content, 0):
         kind, source = as_text(block.get("type")), as_object(block.get("source"))
@@ -189,13 +189,13 @@ def inspect_content(asked: Asked, content: object) -> None:
             asked.input_kinds += ("input_audio_mtok",)
 
 
-def add_image(asked: Asked, encoded: object) -> None:
+def add_image(asked: ModelRequest, encoded: object) -> None:
     """Counts an image as the model's maximum per image instead of its encoded length."""
     sizes = (tokens for name, tokens in _IMAGE_TOKENS_BY_MODEL.items() if name in asked.model)
     asked.input_tokens += next(sizes, IMAGE_TOKENS) - len(as_text(encoded))
 
 
-def add_compaction(asked: Asked, trigger_tokens: int) -> None:
+def add_compaction(asked: ModelRequest, trigger_tokens: int) -> None:
     """Reserves a pass in which the provider summarizes the input."""
     may_trigger = asked.references or asked.input_tokens >= trigger_tokens
     asked.attempts.append(Attempt(asked.model, output_floor=_SUMMARY_TOKENS if may_trigger else 0))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Asked
+from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, ModelRequest
 from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
@@ -33,7 +33,7 @@ class Generate(Api):
     has_limit = True
     history_key = "contents"
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """`maxOutputTokens` includes thinking tokens."""
         body = asked.body = _camel(asked.body)
         for tool in map(_camel, as_objects(body.get("tools"))):
@@ -55,12 +55,12 @@ class Generate(Api):
             if medium in modalities or medium in asked.model:
                 asked.output_kinds += (f"output_{medium}_mtok",)
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `generationConfig.maxOutputTokens`."""
         config = _camel(asked.body.get("generationConfig")) | {"maxOutputTokens": tokens}
         return asked.body | {"generationConfig": config}
 
-    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
         """Wraps the whole request, so that tools and cached content are counted too."""
         model = f"models/{asked.model}"
         return f"/{model}:countTokens", {"generateContentRequest": asked.body | {"model": model}}
@@ -74,7 +74,7 @@ class Generate(Api):
             if candidate.get("finishReason") == "MAX_TOKENS":
                 state.answer["candidates"] = [candidate]
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Thinking tokens are billed as output."""
         return _read_usage(answer)
 
@@ -82,14 +82,14 @@ class Generate(Api):
 class Embed(Api):
     """`embedContent` and `batchEmbedContents`."""
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Bounds the total of all inputs."""
         asked.is_batch = True
         asked.input_tokens -= HIDDEN_TOKENS
         for request in (asked.body, *as_objects(asked.body.get("requests"))):
             _inspect_contents(asked, request.get("content"), _EMBEDDED_FILE_TOKENS)
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Reads `usageMetadata`, which older embedding models omit."""
         return _read_usage(answer)
 
@@ -103,7 +103,7 @@ def _read_usage(answer: Json) -> Usage | None:
     return Usage([("", counts)], model, tier, hit_limit="MAX_TOKENS" in reasons)
 
 
-def _inspect_contents(asked: Asked, contents: object, file_tokens: int) -> None:
+def _inspect_contents(asked: ModelRequest, contents: object, file_tokens: int) -> None:
     pending = as_objects(contents)
     while pending:
         for part in map(_camel, as_objects(pending.pop().get("parts"))):

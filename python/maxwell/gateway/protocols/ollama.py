@@ -8,7 +8,7 @@ from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
 from maxwell.gateway.protocols.base import Api, StreamState, Usage, add_image, read_whole
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import Asked
+    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.json_values import Json
 
 
@@ -17,7 +17,7 @@ class Generate(Api):
 
     has_limit = True
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """A `num_predict` of 0, -1 or -2 means no limit."""
         stated = read_whole(as_object(asked.body.get("options")), "num_predict", least=-2)
         asked.output_tokens = as_count(stated) or None
@@ -25,7 +25,7 @@ class Generate(Api):
             for image in as_list(message.get("images")):
                 add_image(asked, image)
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `options.num_predict`."""
         options = as_object(asked.body.get("options")) | {"num_predict": tokens}
         return asked.body | {"options": options}
@@ -36,7 +36,7 @@ class Generate(Api):
             state.answer = event
             state.finished = state.complete = True
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Ollama omits counts that are zero, so a request that only loads a model has none."""
         return _read_usage(answer, allow_empty=answer.get("done_reason") in ("load", "unload"))
 
@@ -44,11 +44,11 @@ class Generate(Api):
 class Embed(Api):
     """`POST /api/embed`, and the older `POST /api/embeddings`, which reports no usage."""
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Bounds the total of all inputs."""
         asked.is_batch = True
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Reads `prompt_eval_count`."""
         return _read_usage(answer, allow_empty=False)
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Asked, Attempt
+from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text, texts_of
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
@@ -46,7 +46,7 @@ class Chat(Api):
     has_limit = True
     history_key = "messages"
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Also asks for usage at the end of a stream."""
         body = asked.body
         _inspect_generation(asked, body.get("messages"))
@@ -60,7 +60,7 @@ class Chat(Api):
             asked.hides_usage = True
             asked.added.append("stream_options")
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Leaves the choice of key to a client that sends `max_tokens`."""
         body = dict(asked.body)
         stated = {key: value for key in _CHAT_LIMITS if (value := body.pop(key, None))}
@@ -70,7 +70,7 @@ class Chat(Api):
             key: value if 0 < value < tokens else tokens for key, value in stated.items()
         }
 
-    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
         """Counts the same content as Responses input; chat has no count endpoint of its own."""
         if "input_audio_mtok" in asked.input_kinds:
             return None
@@ -100,7 +100,7 @@ class Chat(Api):
             if state.finished and not event.get("choices"):
                 state.complete = True
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Also reads the fields in which compatible providers deviate from OpenAI."""
         usage = _read_usage(asked, answer, "chat", "prompt_tokens_details")
         if usage is None:
@@ -122,7 +122,7 @@ class Responses(Api):
     has_limit = True
     history_key = "input"
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Also collects references to stored input."""
         body = asked.body
         _inspect_generation(asked, body.get("input"))
@@ -142,11 +142,11 @@ class Responses(Api):
         for entry in as_objects(body.get("context_management"))[:1]:
             add_compaction(asked, as_count(entry.get("compact_threshold")))
 
-    def with_limit(self, asked: Asked, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `max_output_tokens`."""
         return asked.body | {"max_output_tokens": tokens}
 
-    def count_request(self, asked: Asked) -> tuple[str, Json] | None:
+    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
         """The count endpoint does not accept stored prompts."""
         if asked.body.get("prompt"):
             return None
@@ -165,7 +165,7 @@ class Responses(Api):
             state.finished = state.complete = True
             state.failed |= kind == "response.failed"
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Also reports the sizes of the response, its items and its conversation."""
         usage = _read_usage(asked, answer, "responses", "input_tokens_details")
         if usage is None:
@@ -186,7 +186,7 @@ class Compaction(Responses):
 
     has_limit = False
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Assumes that the summary is no longer than the input."""
         super().inspect(asked)
         longest = UNBOUNDED_TOKENS if asked.references else asked.input_tokens
@@ -196,7 +196,7 @@ class Compaction(Responses):
 class Embeddings(Api):
     """`POST /embeddings`."""
 
-    def inspect(self, asked: Asked) -> None:
+    def inspect(self, asked: ModelRequest) -> None:
         """Bounds the total of all inputs; arrays of token IDs are counted exactly."""
         if asked.body.get("stream"):
             raise Refusal("request", "embeddings cannot be streamed")
@@ -209,12 +209,12 @@ class Embeddings(Api):
         if asked.model.startswith(("text-embedding-3", "text-embedding-ada")):
             asked.input_tokens = min(asked.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
 
-    def read_usage(self, asked: Asked, answer: Json) -> Usage | None:
+    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
         """Reads `usage.prompt_tokens`."""
         return _read_usage(asked, answer, "embeddings", "prompt_tokens_details")
 
 
-def _inspect_generation(asked: Asked, content: object) -> None:
+def _inspect_generation(asked: ModelRequest, content: object) -> None:
     body = asked.body
     if body.get("background") is True:
         raise Refusal("request", "background responses are not served: their usage is not reported")
@@ -247,7 +247,7 @@ def _inspect_generation(asked: Asked, content: object) -> None:
     asked.attempts += [Attempt(model) for model in fallbacks if model != asked.model]
 
 
-def _read_usage(asked: Asked, answer: Json, flavor: str, details_key: str) -> Usage | None:
+def _read_usage(asked: ModelRequest, answer: Json, flavor: str, details_key: str) -> Usage | None:
     counts = read_usage("openai", flavor, answer)
     if counts is None:
         return None

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.host import Host
-from maxwell.heat.gossip import HeatPlane
-from maxwell.heat.trust import OutletWitness, Quarantine
+from maxwell.heat.control.host import HostStateLayer
+from maxwell.heat.gossip import GossipView
+from maxwell.heat.trust import PowerReportChecker, Quarantine
 from maxwell.heat.wire import WITNESS, Kind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.heat.control.voice import Setup
+    from maxwell.heat.control.voice import HeatNodeParams
 
 ACCUSATIONS_MAX: Final = 64
-ACCUSING: Final = 2
+ACCUSATION_FAN_OUT: Final = 2
 """Number of peers that receive an accusation per second."""
-ACCUSING_BURST: Final = 32
+ACCUSATION_BURST: Final = 32
 """Token bucket size for accusation packets.
 
 The bucket refills at one packet per second (0.17 kB/s), which bounds the traffic regardless of how
@@ -25,22 +25,22 @@ many nodes make false accusations.
 """
 
 
-class Accuser(Host):
+class AccusationLayer(HostStateLayer):
     """Checks peers' power reports and gossips accusations against dishonest peers."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
-        self.plane = HeatPlane(
+        self.plane = GossipView(
             self.node, self.zone, setup.near, self._verifier, self._rng, self.counters
         )
         self.quarantine = Quarantine()
-        self.witness = OutletWitness()
+        self.witness = PowerReportChecker()
         self.outlets: Callable[[int], float | None] | None = None
         """Reads a neighbour's power from its metered outlet, if available."""
         self._accusations: list[bytes] = []
-        self._accusing_credit = ACCUSING_BURST
+        self._accusation_tokens = ACCUSATION_BURST
 
-    def _watch_outlets(self, now_ms: int, outlets: Callable[[int], float | None]) -> None:
+    def _check_outlets(self, now_ms: int, outlets: Callable[[int], float | None]) -> None:
         """Accuses neighbours whose reported power contradicts their metered outlet."""
         for node in self.plane.near:
             known = self.plane.table.get(node)
@@ -51,27 +51,29 @@ class Accuser(Host):
                 excess = min(65_535, int(abs(outlet_w - known.entry.meter_w)))
                 # First-hand evidence justifies quarantine. Peers that receive the accusation only
                 # distrust the node's prices.
-                self.counters.quarantined += self.quarantine.convict(now_ms, node)
-                self._tell_accusation(WITNESS.pack(node, excess))
+                self.counters.quarantined += self.quarantine.add(now_ms, node)
+                self._queue_accusation(WITNESS.pack(node, excess))
 
-    def _tell_accusation(self, payload: bytes) -> None:
+    def _queue_accusation(self, payload: bytes) -> None:
         """Signs and queues an accusation. The queue drains at one per second."""
         data = self.packet(Kind.WITNESS, payload, 1)
-        self._pass_on(data + self._signer.sign(data))
+        self._relay_accusation(data + self._signer.sign(data))
 
-    def _pass_on(self, data: bytes) -> None:
+    def _relay_accusation(self, data: bytes) -> None:
         if len(self._accusations) < ACCUSATIONS_MAX:
             self._accusations.append(data)
 
     def _spread_accusation(self) -> None:
         """Sends the next accusation with its original signature, so relays cannot forge one."""
-        self._accusing_credit = min(self._accusing_credit + 1, ACCUSING_BURST)
+        self._accusation_tokens = min(self._accusation_tokens + 1, ACCUSATION_BURST)
         if not self._accusations or not self.plane.table:
             return
         data = self._accusations.pop(0)
         peers = list(self.plane.table)
-        chosen = self._rng.sample(peers, min(ACCUSING, self._accusing_credit, len(peers)))
-        self._accusing_credit -= len(chosen)
+        chosen = self._rng.sample(
+            peers, min(ACCUSATION_FAN_OUT, self._accusation_tokens, len(peers))
+        )
+        self._accusation_tokens -= len(chosen)
         for to in chosen:
             self.counters.packets_out += 1
             self.counters.bytes_out += len(data)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.moving import Mover
-from maxwell.heat.distress import DistressPlane, Rumour
+from maxwell.heat.control.moving import MigrationLayer
+from maxwell.heat.distress import DistressGossip, Rumour
 from maxwell.heat.entry import Entry, State
 from maxwell.heat.offers import offered_w
 from maxwell.heat.records import Alarm, Timer, TimerKind
@@ -13,18 +13,18 @@ from maxwell.heat.settings import DISTRESS_TICK_MS
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.voice import Setup
+    from maxwell.heat.control.voice import HeatNodeParams
 
 ALARM_TTL_MS: Final = 60_000
 OFFER_DELAY_MS: Final = 400
 
 
-class Helper(Mover):
+class DistressResponseLayer(MigrationLayer):
     """Relays distress messages and reserves capacity for the affected processes."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
-        self.rumours = DistressPlane(
+        self.rumours = DistressGossip(
             self.node,
             self._verifier,
             self._rng,
@@ -33,7 +33,7 @@ class Helper(Mover):
         )
         self.rumours.nodes = self.nodes
         self._offers_due: set[int] = set()
-        self._asking: dict[int, Entry] = {}
+        self._offer_requests: dict[int, Entry] = {}
         self._distressed: dict[int, int] = {}
         self._distress_ticking = False
 
@@ -51,12 +51,12 @@ class Helper(Mover):
             self._distress_ticking = True
             self.out.timers.append(Timer(now_ms + DISTRESS_TICK_MS, TimerKind.DISTRESS))
 
-    def _tick_soon(self, now_ms: int) -> None:
+    def _schedule_distress_tick(self, now_ms: int) -> None:
         if self.rumours.busy and not self._distress_ticking:
             self._distress_ticking = True
             self.out.timers.append(Timer(now_ms + DISTRESS_TICK_MS, TimerKind.DISTRESS))
 
-    def _heard(self, now_ms: int, rumour: Rumour) -> None:
+    def _on_rumour(self, now_ms: int, rumour: Rumour) -> None:
         """Handles a new distress message or zone alarm."""
         entry = rumour.entry
         if rumour.alarm:
@@ -64,7 +64,7 @@ class Helper(Mover):
         else:
             known = self.plane.table.get(entry.node)
             if known is not None and (entry.boot, entry.seq) > (known.boot, known.seq):
-                self.plane.keep(rumour.birth_ms, rumour.wire, entry, known)
+                self.plane.upsert(rumour.birth_ms, rumour.wire, entry, known)
             if entry.zone == self.zone:
                 self._distressed[entry.node] = now_ms
                 self._maybe_alarm(now_ms)
@@ -82,8 +82,8 @@ class Helper(Mover):
             return
         share = self._offer_delay(self._rng.random())
         delay_ms = int(OFFER_DELAY_MS * share + 50 * self._rng.random())
-        if len(self._asking) < 64:
-            self._asking[entry.node] = entry
+        if len(self._offer_requests) < 64:
+            self._offer_requests[entry.node] = entry
             self._offers_due.add(entry.node)
             self.out.timers.append(Timer(now_ms + delay_ms, TimerKind.OFFER, entry.node))
 
@@ -125,19 +125,21 @@ class Helper(Mover):
     def _offer(self, now_ms: int, node: int) -> None:
         """Reserves capacity for a node in distress and sends it the offer."""
         self._offers_due.discard(node)
-        self._asking.pop(node, None)
+        self._offer_requests.pop(node, None)
         settings = self.settings
-        if self.admission.closed or self.quarantine.holds(now_ms, node):
+        if self.admission.closed or self.quarantine.is_quarantined(now_ms, node):
             return
         watts = self._offerable_w()
         if watts < settings.suspend_load_w:
             return
         ttl_ms = int(settings.offer_ttl_s * 1_000)
-        deal = self.admission.promise(node, watts, now_ms + ttl_ms)
+        deal = self.admission.reserve(node, watts, now_ms + ttl_ms)
         if deal is None:
             return
         self.counters.offers_made += 1
-        self._deal(Kind.OFFER, node, 0, watts, self._ticket_ln_price(now_ms), deal)
+        self._send_reservation_packet(
+            Kind.OFFER, node, 0, watts, self._ticket_ln_price(now_ms), deal
+        )
 
     def _ticket_ln_price(self, now_ms: int) -> float:
         """Returns the discounted log price offered only to evacuating processes."""

@@ -5,33 +5,33 @@ from __future__ import annotations
 from math import inf, isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.admission import Admission
-from maxwell.heat.control.voice import Voice
+from maxwell.heat.admission import AdmissionControl
+from maxwell.heat.control.voice import MessagingLayer
 from maxwell.heat.entry import State, entry_hash, make_entry
 from maxwell.heat.guard import Guard
-from maxwell.heat.machine import DistressMachine
+from maxwell.heat.machine import DistressStateMachine
 from maxwell.heat.price import PriceLaw, mean_share, relative_heat
 from maxwell.heat.sensor import ThermalEstimate
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.voice import Setup
+    from maxwell.heat.control.voice import HeatNodeParams
     from maxwell.heat.records import Hosted, Reading
 
 LOCKOUT_MS: Final = 2_000
 PROCESSES_MAX: Final = 4_096
 
 
-class Host(Voice):
+class HostStateLayer(MessagingLayer):
     """Tracks the local machine's thermal state and hosted processes."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
         self.zone = setup.zone
         self.estimate = ThermalEstimate(self.settings, self.counters)
         self.law = PriceLaw(self.settings)
         self.guard = Guard(self.settings.trip_c, self.settings.dynamic_w_max)
-        self.admission = Admission(self.settings)
-        self.machine = DistressMachine(self.settings)
+        self.admission = AdmissionControl(self.settings)
+        self.machine = DistressStateMachine(self.settings)
         self.hosted: dict[int, Hosted] = {}
         self.asleep = False
         self.limit_w = inf
@@ -78,7 +78,7 @@ class Host(Voice):
             return False
         if len(self.hosted) >= PROCESSES_MAX:
             return False
-        if not self.admission.arrive(source, deal, watts):
+        if not self.admission.redeem(source, deal, watts):
             return False
         self.counters.offers_taken += 1
         return True

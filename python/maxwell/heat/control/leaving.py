@@ -5,24 +5,24 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING
 
-from maxwell.heat.control.helping import Helper
+from maxwell.heat.control.helping import DistressResponseLayer
 from maxwell.heat.entry import State
-from maxwell.heat.offers import Offer, OfferBook, by_value, freeze_count, leaving_now
+from maxwell.heat.offers import Offer, OfferBook, by_value, freeze_count, refill_evacuation_budget
 from maxwell.heat.records import Distress, Freeze, Hosted, Move, Suspend, Wake
-from maxwell.heat.wire import Deal, Kind
+from maxwell.heat.wire import Kind, ReservationMessage
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.voice import Setup
+    from maxwell.heat.control.voice import HeatNodeParams
 
 
-class Leaver(Helper):
+class EvacuationLayer(DistressResponseLayer):
     """Evacuates the node when its cooling or power feed cannot sustain the load."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
         self.book = OfferBook()
-        self._leave_budget = 0.0
-        self._leaving = 0
+        self._evacuation_budget = 0.0
+        self._evacuation_size = 0
 
     # --- states -----------------------------------------------------------------------------
 
@@ -35,12 +35,12 @@ class Leaver(Helper):
         if self._excess_w() > 0:
             self._enter(now_ms, State.DRAINING, "feed")
 
-    def _states(self, now_ms: int, dt_s: float, h: float, load_w: float) -> None:
+    def _update_state(self, now_ms: int, dt_s: float, h: float, load_w: float) -> None:
         """Advances the distress state machine."""
         machine, estimate = self.machine, self.estimate
         state = machine.state
         if state in (State.OK, State.WARM):
-            reason = self._why_distress()
+            reason = self._distress_reason()
             if reason:
                 self._enter(now_ms, State.DISTRESS, reason)
                 return
@@ -48,7 +48,7 @@ class Leaver(Helper):
             if self.admission.ramp < 1.0:
                 self.admission.ramp = machine.ramp(now_ms)
         elif state == State.DRAINING:
-            reason = machine.why_distress(estimate)
+            reason = machine.distress_reason(estimate)
             if reason and reason != "feed":
                 self._enter(now_ms, State.DISTRESS, reason)
             elif self._excess_w() <= 0:
@@ -61,16 +61,16 @@ class Leaver(Helper):
             self._evacuate(now_ms, dt_s)
             self._maybe_suspend(now_ms, load_w)
         elif machine.cooled(now_ms, estimate):
-            machine.come_back(now_ms)
+            machine.recover(now_ms)
             self.admission.closed = False
             self.admission.ramp = machine.ramp(now_ms)
             self.asleep = False
             self.guard.cap_w = self.settings.dynamic_w_max
             self.out.decisions.append(Wake())
 
-    def _why_distress(self) -> str:
+    def _distress_reason(self) -> str:
         """Returns the reason to enter distress, or an empty string if there is none."""
-        return self.machine.why_distress(self.estimate)
+        return self.machine.distress_reason(self.estimate)
 
     def _enter(self, now_ms: int, state: State, reason: str) -> None:
         """Enters distress or draining, closes admission and notifies peers."""
@@ -78,13 +78,13 @@ class Leaver(Helper):
             self.estimate.learn_fault()
         self.machine.enter(now_ms, state, reason)
         self.admission.closed = True
-        self._leave_budget = 1.0
-        self._leaving = sum(not p.frozen for p in self.hosted.values())
+        self._evacuation_budget = 1.0
+        self._evacuation_size = sum(not p.frozen for p in self.hosted.values())
         wanted_w = self.load_w() if state == State.DISTRESS else self._excess_w()
         self.out.decisions.append(Distress(reason, wanted_w))
-        self._cry(now_ms)
+        self._broadcast_distress(now_ms)
 
-    def _cry(self, now_ms: int) -> None:
+    def _broadcast_distress(self, now_ms: int) -> None:
         """Broadcasts this node's distress to its peers."""
         wire = self._own_entry(now_ms)
         if self.rumours.start(now_ms, wire, self.estimate.time_to_trip_s()):
@@ -111,16 +111,18 @@ class Leaver(Helper):
         since_s = (now_ms - self.machine.entered_ms) / 1_000
         placed = 0
         self.book.expire(now_ms)
-        self._leave_budget = leaving_now(self._leave_budget, self._leaving, dt_s, self.settings)
+        self._evacuation_budget = refill_evacuation_budget(
+            self._evacuation_budget, self._evacuation_size, dt_s, self.settings
+        )
         for process in running if not partial else reversed(running):
-            if self._leave_budget < 1 or excess_w <= 0:
+            if self._evacuation_budget < 1 or excess_w <= 0:
                 break
             offer = self._take_offer(now_ms, process)
             if offer is None:
                 if since_s > 2.0 and process.asked_ms <= now_ms:
-                    self._ask_best(now_ms, process)
+                    self._request_best_target(now_ms, process)
                 continue
-            self._leave_budget -= 1
+            self._evacuation_budget -= 1
             placed += 1
             excess_w -= process.watts
             process.moving = True
@@ -171,7 +173,9 @@ class Leaver(Helper):
     def _release_offers(self) -> None:
         for offer in self.book.release():
             if offer.left_w >= 1:
-                self._deal(Kind.REFUSE, offer.node, 0, offer.left_w, 0.0, offer.deal)
+                self._send_reservation_packet(
+                    Kind.REFUSE, offer.node, 0, offer.left_w, 0.0, offer.deal
+                )
 
     def _price_out(self, now_ms: int) -> None:
         """Freezes the lowest-value process that has bid below the price for `unpaid_s`."""
@@ -193,18 +197,18 @@ class Leaver(Helper):
         if worst is not None:
             self._freeze(worst, "price")
 
-    def _on_offer(self, now_ms: int, sender: int, deal: Deal) -> None:
+    def _on_offer(self, now_ms: int, sender: int, deal: ReservationMessage) -> None:
         evacuating = self.machine.state in (State.DISTRESS, State.DRAINING)
-        if not evacuating or self.quarantine.holds(now_ms, sender):
-            self._deal(Kind.REFUSE, sender, 0, deal.watts, 0.0, deal.deal)
+        if not evacuating or self.quarantine.is_quarantined(now_ms, sender):
+            self._send_reservation_packet(Kind.REFUSE, sender, 0, deal.watts, 0.0, deal.deal)
             return
         ttl_ms = int(self.settings.offer_ttl_s * 1_000) - 1_000
         ln_price = self._offered_ln_price(now_ms, sender, deal)
         self.book.add(Offer(sender, deal.deal, deal.watts, ln_price, now_ms + ttl_ms))
 
-    def _offered_ln_price(self, now_ms: int, sender: int, deal: Deal) -> float:
+    def _offered_ln_price(self, now_ms: int, sender: int, deal: ReservationMessage) -> float:
         """Returns an offer's log price, floored at the average if the sender is distrusted."""
         ln_price = deal.ln_price_milli / 1_000
-        if self.quarantine.doubts(now_ms, sender):
+        if self.quarantine.is_distrusted(now_ms, sender):
             ln_price = max(ln_price, self._average_ln_price())
         return ln_price

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.gossiping import Gossip
+from maxwell.heat.control.gossiping import GossipLayer
 from maxwell.heat.control.host import LOCKOUT_MS
 from maxwell.heat.entry import LN_PRICE_CLOSED, Entry, State
 from maxwell.heat.offers import by_value
-from maxwell.heat.price import own_effect_ln, redecide_s, relative_heat, target_ln_price
+from maxwell.heat.price import price_impact_ln, redecide_s, relative_heat, target_ln_price
 from maxwell.heat.records import Hosted, Move, Thaw, Timer, TimerKind
-from maxwell.heat.wire import Deal, Kind
+from maxwell.heat.wire import Kind, ReservationMessage
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.voice import Setup
-    from maxwell.heat.gossip import Known
+    from maxwell.heat.control.voice import HeatNodeParams
+    from maxwell.heat.gossip import PeerEntry
 
-ASK_TIMEOUT_MS: Final = 2_000
-REBIDS_PER_TURN: Final = 4
+RESERVE_TIMEOUT_MS: Final = 2_000
+REBIDS_PER_TICK: Final = 4
 
 
-class Mover(Gossip):
+class MigrationLayer(GossipLayer):
     """Migrates processes to cheaper nodes and handles peers' reservation requests."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
         self._alarms: dict[int, int] = {}
         """Expiry time in milliseconds of each zone's alarm."""
@@ -46,31 +46,33 @@ class Mover(Gossip):
         ready = [p for p in free if p.asked_ms <= now_ms and p.since_ms <= oldest_ms]
         if not ready:
             return
-        self._let_go(now_ms, ready)
+        self._try_migration(now_ms, ready)
 
-    def _let_go(self, now_ms: int, ready: list[Hosted]) -> None:
+    def _try_migration(self, now_ms: int, ready: list[Hosted]) -> None:
         """Requests the best migration, with probability proportional to its gain."""
         found = self._best_move(now_ms, ready)
         if found is not None and self._rng.random() < found[0] / self.settings.softness_ln:
-            self._ask(now_ms, found[1], found[2].entry.node)
+            self._request_reservation(now_ms, found[1], found[2].entry.node)
 
-    def _gain(self, now_ms: int, process: Hosted, target: Known) -> float:
+    def _gain(self, now_ms: int, process: Hosted, target: PeerEntry) -> float:
         """Returns the local log price minus the target's, including penalties."""
         gain = self.law.ln_price - self._price_at(now_ms, process, target)
         if process.avoid.get(self.node, 0) > now_ms:
             gain += self.settings.penalty_ln
         return gain
 
-    def _best_move(self, now_ms: int, ready: list[Hosted]) -> tuple[float, Hosted, Known] | None:
+    def _best_move(
+        self, now_ms: int, ready: list[Hosted]
+    ) -> tuple[float, Hosted, PeerEntry] | None:
         """Returns (gain, process, target) for the best migration to one of two random peers.
 
         The gain is net of hysteresis, migration energy and the process's effect on the target's
         price. Candidates are ranked by gain times power.
         """
-        least_w = min([p.watts for p in ready])
-        candidates = self._drawn(self._candidates(now_ms, least_w))
-        settings, most = self.settings, 0.0
-        found: tuple[float, Hosted, Known] | None = None
+        min_w = min([p.watts for p in ready])
+        candidates = self._sample_candidates(self._candidates(now_ms, min_w))
+        settings, best_saving = self.settings, 0.0
+        found: tuple[float, Hosted, PeerEntry] | None = None
         for target in candidates:
             for process in ready:
                 watts = process.watts
@@ -80,20 +82,20 @@ class Mover(Gossip):
                 gain -= settings.hysteresis_ln + settings.migration_j / (max(watts, 1.0) * 60)
                 if gain <= 0:
                     continue
-                gain -= self._own_effect(watts, target.entry)
-                if gain * watts > most:
-                    most = gain * watts
+                gain -= self._price_impact(watts, target.entry)
+                if gain * watts > best_saving:
+                    best_saving = gain * watts
                     found = gain, process, target
         return found
 
-    def _price_at(self, now_ms: int, process: Hosted, known: Known) -> float:
+    def _price_at(self, now_ms: int, process: Hosted, known: PeerEntry) -> float:
         ln_price = known.entry.ln_price
-        if self.counters.doubted and self.quarantine.doubts(now_ms, known.node):
+        if self.counters.doubted and self.quarantine.is_distrusted(now_ms, known.node):
             ln_price = max(ln_price, self._average_ln_price())
         penalty = process.avoid.get(known.node, 0) > now_ms
         return ln_price + (self.settings.penalty_ln if penalty else 0.0)
 
-    def _own_effect(self, watts: float, entry: Entry) -> float:
+    def _price_impact(self, watts: float, entry: Entry) -> float:
         """Returns the increase in the target's log price that the process would cause.
 
         Ignoring this makes large processes overshoot: the source becomes cheaper and load migrates
@@ -103,14 +105,14 @@ class Mover(Gossip):
         span_k = settings.trip_c - settings.reference_c
         resistance = max(entry.resistance / 10_000, self.estimate.resistance_k_per_w / 2)
         h = relative_heat(settings, entry.t_hat_cc / 100)
-        return own_effect_ln(settings, h, resistance * watts / span_k)
+        return price_impact_ln(settings, h, resistance * watts / span_k)
 
     def _average_ln_price(self) -> float:
         """Returns the log price at the peers' mean heat, the floor for distrusted peers."""
         h_mean = self.h_mean or 0.0
         return target_ln_price(self.settings, h_mean, self.reference_heat(h_mean))
 
-    def _candidates(self, now_ms: int, watts: float) -> list[Known]:
+    def _candidates(self, now_ms: int, watts: float) -> list[PeerEntry]:
         """Returns peers that can accept `watts` and are not quarantined or in a zone alarm."""
         alarms, quarantine = self._alarms, self.quarantine
         candidates = [
@@ -122,48 +124,56 @@ class Mover(Gossip):
         ]
         if alarms:
             candidates = [k for k in candidates if alarms.get(k.entry.zone, 0) <= now_ms]
-        return [k for k in candidates if not quarantine.holds(now_ms, k.node)]
+        return [k for k in candidates if not quarantine.is_quarantined(now_ms, k.node)]
 
-    def _drawn(self, candidates: list[Known]) -> list[Known]:
+    def _sample_candidates(self, candidates: list[PeerEntry]) -> list[PeerEntry]:
         """Samples two candidates. Choosing the better of two avoids a thundering herd."""
         return candidates if len(candidates) <= 2 else self._rng.sample(candidates, 2)
 
-    def _pays(self, process: Hosted, ln_price: float) -> bool:
+    def _can_afford(self, process: Hosted, ln_price: float) -> bool:
         """Returns whether the process is willing to pay the price."""
         return process.ln_value >= ln_price
 
-    def _choose(self, now_ms: int, process: Hosted) -> Known | None:
+    def _choose(self, now_ms: int, process: Hosted) -> PeerEntry | None:
         """Returns the cheaper of two random peers with enough headroom."""
         candidates = self._candidates(now_ms, process.watts)
-        return self._cheapest(now_ms, process, self._drawn(candidates)) if candidates else None
+        return (
+            self._cheapest(now_ms, process, self._sample_candidates(candidates))
+            if candidates
+            else None
+        )
 
-    def _cheapest(self, now_ms: int, process: Hosted, candidates: list[Known]) -> Known:
+    def _cheapest(self, now_ms: int, process: Hosted, candidates: list[PeerEntry]) -> PeerEntry:
         return min(candidates, key=lambda k: (self._price_at(now_ms, process, k), k.entry.node))
 
-    def _ask_best(self, now_ms: int, process: Hosted) -> None:
+    def _request_best_target(self, now_ms: int, process: Hosted) -> None:
         """Requests capacity from the cheaper of two peers, regardless of the local price."""
         if process.pinned:
             return
         target = self._choose(now_ms, process)
-        if target is not None and self._pays(process, self._price_at(now_ms, process, target)):
-            self._ask(now_ms, process, target.entry.node)
+        if target is not None and self._can_afford(
+            process, self._price_at(now_ms, process, target)
+        ):
+            self._request_reservation(now_ms, process, target.entry.node)
 
-    def _ask(self, now_ms: int, process: Hosted, target: int) -> None:
-        process.asked_ms = now_ms + ASK_TIMEOUT_MS
+    def _request_reservation(self, now_ms: int, process: Hosted, target: int) -> None:
+        process.asked_ms = now_ms + RESERVE_TIMEOUT_MS
         self.counters.reserves += 1
-        self._deal(Kind.RESERVE, target, process.process, process.watts, process.ln_value, 0)
+        self._send_reservation_packet(
+            Kind.RESERVE, target, process.process, process.watts, process.ln_value, 0
+        )
 
-    def _on_grant(self, now_ms: int, sender: int, deal: Deal) -> None:
+    def _on_grant(self, now_ms: int, sender: int, deal: ReservationMessage) -> None:
         process = self.hosted.get(deal.process)
-        if process is None or process.moving or process.asked_ms < now_ms - ASK_TIMEOUT_MS:
-            self._deal(Kind.REFUSE, sender, 0, deal.watts, 0.0, deal.deal)
+        if process is None or process.moving or process.asked_ms < now_ms - RESERVE_TIMEOUT_MS:
+            self._send_reservation_packet(Kind.REFUSE, sender, 0, deal.watts, 0.0, deal.deal)
             return
         process.moving = True
         process.asked_ms = 0
         forced = process.frozen or self.machine.state in (State.DISTRESS, State.DRAINING)
         self.out.decisions.append(Move(process.process, sender, deal.deal, forced=forced))
 
-    def _on_refuse(self, now_ms: int, sender: int, deal: Deal) -> None:
+    def _on_refuse(self, now_ms: int, sender: int, deal: ReservationMessage) -> None:
         if deal.process == 0:
             self.admission.release(sender, deal.deal, deal.watts)
             return
@@ -181,8 +191,8 @@ class Mover(Gossip):
             return
         here = self.machine.state in (State.OK, State.WARM) and not self.guard.braking
         free_w = self._headroom_w - self.admission.reserved_w()
-        for process in by_value(frozen)[:REBIDS_PER_TURN]:
-            affordable = self._pays(process, self.law.ln_price + 0.1)
+        for process in by_value(frozen)[:REBIDS_PER_TICK]:
+            affordable = self._can_afford(process, self.law.ln_price + 0.1)
             if here and affordable and process.watts <= free_w:
                 free_w -= process.watts
                 process.frozen = False
@@ -190,15 +200,17 @@ class Mover(Gossip):
                 process.unpaid_ms = 0
                 self.out.decisions.append(Thaw(process.process))
             else:
-                self._ask_best(now_ms, process)
+                self._request_best_target(now_ms, process)
 
     # Incoming migrations.
 
-    def _on_reserve(self, now_ms: int, sender: int, deal: Deal) -> None:
+    def _on_reserve(self, now_ms: int, sender: int, deal: ReservationMessage) -> None:
         free_w = self._headroom_w - self.admission.reserved_w()
         number = self._grant(now_ms, sender, deal.watts, free_w)
         kind = Kind.REFUSE if number is None else Kind.GRANT
-        self._deal(kind, sender, deal.process, deal.watts, self.law.ln_price, number or 0)
+        self._send_reservation_packet(
+            kind, sender, deal.process, deal.watts, self.law.ln_price, number or 0
+        )
 
     def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
         """Returns a reservation ID or None. Simulated dishonest nodes override this."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.heat.signing import Signer, Verifier
 
 
-class Setup(NamedTuple):
+class HeatNodeParams(NamedTuple):
     """Constructor arguments shared by the layers of `HeatNode`, which documents them."""
 
     signer: Signer
@@ -44,10 +44,10 @@ class Setup(NamedTuple):
     membership: Membership | None
 
 
-class Voice:
+class MessagingLayer:
     """Builds, signs and queues a node's outgoing packets."""
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: HeatNodeParams) -> None:
         self.settings = setup.settings
         self.node = setup.signer.node
         self.boot = setup.boot
@@ -80,7 +80,7 @@ class Voice:
         counters.bytes_out += len(data)
         self.out.packets.append((to, data))
 
-    def _deal(
+    def _send_reservation_packet(
         self, kind: Kind, to: int, process: int, watts: float, ln_price: float, deal: int
     ) -> None:
         milli = max(-32_768, min(32_766, round(ln_price * 1_000)))

@@ -24,8 +24,8 @@ from maxwell.heat.records import Distress as DistressSaid
 from maxwell.heat.records import Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
-from maxwell.heat.sim.experiment import maker
-from maxwell.heat.sim.liar import LyingNode
+from maxwell.heat.sim.experiment import node_factory
+from maxwell.heat.sim.liar import ByzantineNode
 from maxwell.heat.sim.metrics import Metrics
 from maxwell.heat.sim.network import Network
 from maxwell.heat.sim.policy import Policy
@@ -99,7 +99,7 @@ class Simulation:
         self.trace: list[str] = []
         self._digest = hashlib.sha256()
         self._link_free_ms = [0] * count
-        self._where: dict[int, tuple[str, int]] = {}
+        self._locations: dict[int, tuple[str, int]] = {}
         self._square: list[int] = []
         self._square_high = False
         self._place()
@@ -123,7 +123,11 @@ class Simulation:
         for i, number in enumerate(self._numbers):
             rng = Random(f"{seed}/node/{i}")  # noqa: S311
             seeds = [self._numbers[j] for j in rng.sample(range(count), min(8, count)) if j != i]
-            make = partial(LyingNode, config.policy) if i in self.liars else maker(config.policy)
+            make = (
+                partial(ByzantineNode, config.policy)
+                if i in self.liars
+                else node_factory(config.policy)
+            )
             node = make(
                 StandInSigner(keys, number),
                 keys,
@@ -138,7 +142,7 @@ class Simulation:
             node.plane.good = good
             if config.scenario.liars:
                 node.outlets = self._outlet
-            if isinstance(node, LyingNode):
+            if isinstance(node, ByzantineNode):
                 node.victim = self._numbers[min(set(range(count)) - self.liars)]
             nodes.append(node)
         return nodes
@@ -159,19 +163,19 @@ class Simulation:
     def _run_on(self, process: Hosted, node: int) -> None:
         self.plant.load_w[node] += process.watts
         self.value_w[node] += self.workload.value_rate(process.process)
-        self._where[process.process] = ("running", node)
+        self._locations[process.process] = ("running", node)
 
     def _stop_on(self, process: Hosted, node: int, state: str) -> None:
-        assert self._where[process.process] == ("running", node), "a process runs in one place"
+        assert self._locations[process.process] == ("running", node), "a process runs in one place"
         self.plant.load_w[node] -= process.watts
         self.value_w[node] -= self.workload.value_rate(process.process)
-        self._where[process.process] = (state, node)
+        self._locations[process.process] = (state, node)
 
     def check_conservation(self) -> None:
         """Asserts that each process is in exactly one place, and that the sums agree."""
         loads = [0.0] * self.config.nodes
         for process in self.workload.processes:
-            state, node = self._where[process.process]
+            state, node = self._locations[process.process]
             assert state in ("running", "frozen", "moving"), state
             assert process.process in self.nodes[node].hosted, "a process has one home"
             if state == "running":
@@ -222,9 +226,9 @@ class Simulation:
             decisions = list(out.decisions)
             out.decisions.clear()
             for decision in decisions:
-                self._carry_out(i, decision)
+                self._apply_decision(i, decision)
 
-    def _carry_out(self, i: int, decision: Decision) -> None:
+    def _apply_decision(self, i: int, decision: Decision) -> None:
         node = self.nodes[i]
         if isinstance(decision, Move):
             self._start_move(i, decision)
@@ -254,10 +258,10 @@ class Simulation:
     def _start_move(self, i: int, move: Move) -> None:
         """Stops a process and queues its snapshot for transfer on the node's network link."""
         process = self.nodes[i].hosted[move.process]
-        if self._where[move.process][0] == "running":
+        if self._locations[move.process][0] == "running":
             self._stop_on(process, i, "moving")
         else:
-            self._where[move.process] = ("moving", i)
+            self._locations[move.process] = ("moving", i)
         start = max(self.now_ms, self._link_free_ms[i])
         mib = self.workload.memory_mib[move.process - 1]
         done = start + MOVE_MIN_MS + int(mib / LINK_MIB_PER_S * 1_000)
@@ -278,7 +282,7 @@ class Simulation:
             self._run_on(process, target)
             self.log(target, f"arrive {move.process} {i}")
         else:
-            self._where[move.process] = ("frozen", i)
+            self._locations[move.process] = ("frozen", i)
             source_node.bounced(self.now_ms, move.process)
             self.metrics.bounced += 1
             self.log(i, f"bounce {move.process} {target}")
@@ -293,7 +297,7 @@ class Simulation:
                 data: bytes = payload  # type: ignore[assignment]
                 node.on_packet(at, data)
                 if data[1] == Kind.DISTRESS:
-                    self.metrics.heard(i, node)
+                    self.metrics.on_distress_packet(i, node)
             elif kind == TIMER:
                 node.on_timer(at, payload.kind, payload.argument)  # type: ignore[attr-defined]
             else:
@@ -324,12 +328,12 @@ class Simulation:
         self.check_conservation()
         self.metrics.finish()
         if not self.network.off:
-            self.metrics.drill()
+            self.metrics.measure_alarm_spread()
 
     def _tick(self, tick: int) -> None:
         start = tick * TICK_MS
         self.now_ms = start
-        self._happens(start)
+        self._inject_events(start)
         self._events_until(start + 1)
         self.now_ms = start
         plant = self.plant
@@ -368,7 +372,7 @@ class Simulation:
                 if not process.frozen and not process.moving:
                     node.delivered(now_ms, process.process, float(ratio[i]))
 
-    def _happens(self, now_ms: int) -> None:
+    def _inject_events(self, now_ms: int) -> None:
         """Injects the scenario's faults and load changes that are due."""
         scenario = self.config.scenario
         fault_ms = scenario.settle_s * 1_000
@@ -417,7 +421,7 @@ class Simulation:
     def _scale(self, i: int, ratio: float) -> None:
         """Changes the power of the processes that run on a node."""
         for process in self.nodes[i].hosted.values():
-            if self._where[process.process] == ("running", i):
+            if self._locations[process.process] == ("running", i):
                 self._set_watts(process, i, round(process.watts * ratio))
 
     def _set_watts(self, process: Hosted, i: int, watts: float) -> None:
@@ -438,7 +442,7 @@ class Simulation:
         self._square_high = ratio > 1
         for number in self._square:
             process = self.workload.processes[number - 1]
-            state, i = self._where[number]
+            state, i = self._locations[number]
             watts = max(1.0, float(round(process.watts * ratio)))
             if state == "running":
                 self._set_watts(process, i, watts)

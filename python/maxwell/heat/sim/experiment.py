@@ -19,20 +19,20 @@ if TYPE_CHECKING:
     from random import Random
 
     from maxwell.heat.distress import Rumour
-    from maxwell.heat.gossip import Known
+    from maxwell.heat.gossip import PeerEntry
     from maxwell.heat.offers import Offer
     from maxwell.heat.records import Hosted
     from maxwell.heat.settings import HeatSettings
     from maxwell.heat.signing import Signer, Verifier
     from maxwell.heat.sim.policy import Policy
-    from maxwell.heat.wire import Deal
+    from maxwell.heat.wire import ReservationMessage
 
-SHIPPED: Final = frozenset({"ours", "ticketed"})
+PRODUCTION_POLICIES: Final = frozenset({"ours", "ticketed"})
 
 
-def maker(policy: Policy) -> Callable[..., HeatNode]:
+def node_factory(policy: Policy) -> Callable[..., HeatNode]:
     """Returns a node factory for `policy` that takes the arguments of `HeatNode`."""
-    return HeatNode if policy.name in SHIPPED else partial(PolicyNode, policy)
+    return HeatNode if policy.name in PRODUCTION_POLICIES else partial(PolicyNode, policy)
 
 
 class PolicyNode(HeatNode):
@@ -78,16 +78,16 @@ class PolicyNode(HeatNode):
         else:
             self.limit_w = limit_w
 
-    def _why_distress(self) -> str:
-        reason = super()._why_distress()
+    def _distress_reason(self) -> str:
+        reason = super()._distress_reason()
         if self.policy.distress:
             return reason
         # Only local overheating protection remains.
         return reason if self.policy.guard and reason == "hot" else ""
 
-    def _cry(self, now_ms: int) -> None:
+    def _broadcast_distress(self, now_ms: int) -> None:
         if self.policy.distress:
-            super()._cry(now_ms)
+            super()._broadcast_distress(now_ms)
 
     def _place(self, now_ms: int, dt_s: float, running: list[Hosted]) -> int:
         return super()._place(now_ms, dt_s, running) if self.policy.distress else 0
@@ -102,24 +102,24 @@ class PolicyNode(HeatNode):
         if self.policy.market:
             super()._decide(now_ms)
 
-    def _let_go(self, now_ms: int, ready: list[Hosted]) -> None:
+    def _try_migration(self, now_ms: int, ready: list[Hosted]) -> None:
         if not self.policy.herd:
-            super()._let_go(now_ms, ready)
+            super()._try_migration(now_ms, ready)
             return
         process = ready[int(self._rng.random() * len(ready))]
         target = self._choose(now_ms, process)
         if target is not None and self._gain(now_ms, process, target) > 0:
-            self._ask(now_ms, process, target.entry.node)
+            self._request_reservation(now_ms, process, target.entry.node)
 
-    def _ask_best(self, now_ms: int, process: Hosted) -> None:
+    def _request_best_target(self, now_ms: int, process: Hosted) -> None:
         if self.policy.market or self.policy.distress:
-            super()._ask_best(now_ms, process)
+            super()._request_best_target(now_ms, process)
 
-    def _candidates(self, now_ms: int, watts: float) -> list[Known]:
+    def _candidates(self, now_ms: int, watts: float) -> list[PeerEntry]:
         return super()._candidates(now_ms, 0 if self.policy.herd else watts)
 
-    def _drawn(self, candidates: list[Known]) -> list[Known]:
-        return candidates if self.policy.herd else super()._drawn(candidates)
+    def _sample_candidates(self, candidates: list[PeerEntry]) -> list[PeerEntry]:
+        return candidates if self.policy.herd else super()._sample_candidates(candidates)
 
     # Pricing overrides: temperature source, mean and discount.
 
@@ -133,10 +133,10 @@ class PolicyNode(HeatNode):
             self.h_mean = self.push_sum.mean()
         return h
 
-    def _pays(self, process: Hosted, ln_price: float) -> bool:
-        return not self.policy.priced or super()._pays(process, ln_price)
+    def _can_afford(self, process: Hosted, ln_price: float) -> bool:
+        return not self.policy.priced or super()._can_afford(process, ln_price)
 
-    def _cheapest(self, now_ms: int, process: Hosted, candidates: list[Known]) -> Known:
+    def _cheapest(self, now_ms: int, process: Hosted, candidates: list[PeerEntry]) -> PeerEntry:
         if not self.policy.priced:
             return candidates[0]
         return super()._cheapest(now_ms, process, candidates)
@@ -144,7 +144,7 @@ class PolicyNode(HeatNode):
     def _take_offer(self, now_ms: int, process: Hosted) -> Offer | None:
         return self.book.take(process, priced=self.policy.priced, now_ms=now_ms)
 
-    def _offered_ln_price(self, now_ms: int, sender: int, deal: Deal) -> float:
+    def _offered_ln_price(self, now_ms: int, sender: int, deal: ReservationMessage) -> float:
         return super()._offered_ln_price(now_ms, sender, deal) if self.policy.priced else 0.0
 
     def _offer_delay(self, chance: float) -> float:

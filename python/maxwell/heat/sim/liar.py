@@ -19,7 +19,7 @@ HEADROOM_W: Final = 250.0
 ACCUSE_TURNS: Final = 10
 
 
-class LyingNode(PolicyNode):
+class ByzantineNode(PolicyNode):
     """A node that always reports itself as cool and idle."""
 
     victim: int | None = None
@@ -30,7 +30,7 @@ class LyingNode(PolicyNode):
         """Periodically sends a false accusation against the victim."""
         self._turn += 1
         if self.victim is not None and self._turn % ACCUSE_TURNS == 1:
-            self._tell_accusation(WITNESS.pack(self.victim, 200))
+            self._queue_accusation(WITNESS.pack(self.victim, 200))
         super()._spread_accusation()
 
     def figures(self, now_ms: int) -> dict[str, float]:
@@ -66,7 +66,7 @@ class LyingNode(PolicyNode):
     def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
         """Grants every reservation request."""
         del free_w
-        return self.admission.promise(sender, watts, now_ms + 10_000) or 1
+        return self.admission.reserve(sender, watts, now_ms + 10_000) or 1
 
     def _offerable_w(self) -> float:
         return LIE_W

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.heat.control.gossiping import MEAN_TURNS
+from maxwell.heat.control.gossiping import MEAN_WINDOW_ROUNDS
 from maxwell.heat.entry import State
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.price import mean_share
@@ -180,11 +180,11 @@ class Metrics:
             self._first = (self._sim.nodes[i].node, boot, seq)
             self._first_ms = now
 
-    def heard(self, i: int, node: HeatNode) -> None:
+    def on_distress_packet(self, i: int, node: HeatNode) -> None:
         """Records that node `i` received a distress packet."""
         if self._first is None or self._informed16_ms is not None:
             return
-        if node.rumours.knows(*self._first):
+        if node.rumours.has_seen(*self._first):
             self._informed.add(i)
             wanted = min(ABSORBERS, self._sim.config.nodes - 1 - len(self._sim.network.dead))
             if len(self._informed) >= wanted:
@@ -256,7 +256,9 @@ class Metrics:
             if i in sim.liars or i in sim.network.dead:
                 continue
             small = len(node.plane.table) < FRESH_MIN
-            self._lie_turns[i] = 1 if small else min(self._lie_turns.get(i, 0) + 1, MEAN_TURNS)
+            self._lie_turns[i] = (
+                1 if small else min(self._lie_turns.get(i, 0) + 1, MEAN_WINDOW_ROUNDS)
+            )
             before = self._lies.get(i, 0.0)
             self._lies[i] = before + (self._lie_effect(node) - before) / self._lie_turns[i]
             if now_ms >= self._settled_ms:
@@ -268,19 +270,19 @@ class Metrics:
         """Returns a view's reported mean heat minus its true mean heat."""
         sim, settings = self._sim, node.settings
         span = settings.trip_c - settings.reference_c
-        told: list[float] = []
+        reported: list[float] = []
         true: list[float] = []
         for number, known in node.plane.table.items():
-            if node.quarantine.holds(sim.now_ms, number):
+            if node.quarantine.is_quarantined(sim.now_ms, number):
                 continue
             h = min(max((known.entry.t_hat_cc / 100 - settings.reference_c) / span, 0.0), 2.0)
-            told.append(h)
+            reported.append(h)
             i = sim.index[number]
             if i in sim.liars:
                 estimate = sim.nodes[i].estimate
                 h = min(max((estimate.t_hat_c - settings.reference_c) / span, 0.0), 2.0)
             true.append(h)
-        a, b = trimmed_mean(told, settings.trim), trimmed_mean(true, settings.trim)
+        a, b = trimmed_mean(reported, settings.trim), trimmed_mean(true, settings.trim)
         return 0.0 if a is None or b is None else a - b
 
     # Reporting.
@@ -289,7 +291,7 @@ class Metrics:
         """Captures the traffic total before the test alarm adds to it."""
         self._total_bytes = self._sim.network.bytes_sent
 
-    def drill(self) -> None:
+    def measure_alarm_spread(self) -> None:
         """Raises a test alarm and counts 200 ms rounds until it reaches 99 % of nodes."""
         sim = self._sim
         start_ms = sim.config.scenario.duration_s * 1_000
@@ -306,7 +308,7 @@ class Metrics:
         wanted = 0.99 * len(alive)
         for done in range(1, DRILL_ROUNDS_MAX + 1):
             sim._events_until(start_ms + done * DISTRESS_TICK_MS)  # pyright: ignore[reportPrivateUsage]
-            informed = 1 + sum(sim.nodes[i].rumours.knows(*key) for i in alive)
+            informed = 1 + sum(sim.nodes[i].rumours.has_seen(*key) for i in alive)
             if informed >= wanted:
                 self.informed_rounds = done
                 return
@@ -448,7 +450,9 @@ class Metrics:
         now = sim.config.scenario.duration_s * 1_000
         return sum(
             any(
-                (other.quarantine.doubts if doubt else other.quarantine.holds)(now, node.node)
+                (other.quarantine.is_distrusted if doubt else other.quarantine.is_quarantined)(
+                    now, node.node
+                )
                 for j, other in enumerate(sim.nodes)
                 if j not in sim.liars
             )

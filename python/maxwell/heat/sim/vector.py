@@ -13,24 +13,24 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from maxwell.errors import ConfigError
-from maxwell.heat.admission import refilled_w, room_w
-from maxwell.heat.bounded import at_least, filtered
-from maxwell.heat.control.gossiping import ACTING_DELAY_S
+from maxwell.heat.admission import power_headroom_w, refilled_w
+from maxwell.heat.bounded import at_least, low_pass
+from maxwell.heat.control.gossiping import ACTUATION_DELAY_S
 from maxwell.heat.control.host import LOCKOUT_MS
 from maxwell.heat.guard import (
     FILTER_S,
     RELEASE_K,
     SLOPE_FILTER_S,
-    braked_w,
-    over_brake_k,
-    released_w,
+    over_threshold_k,
+    recovered_cap_w,
+    throttled_cap_w,
 )
 from maxwell.heat.machine import is_hot, is_warming
-from maxwell.heat.offers import FREEZE_REST_S, leaving_now, offered_w
+from maxwell.heat.offers import FREEZE_DEADLINE_S, offered_w, refill_evacuation_budget
 from maxwell.heat.price import (
     mean_share,
     next_ln_price,
-    own_effect_ln,
+    price_impact_ln,
     redecide_s,
     relative_heat,
     target_ln_price,
@@ -63,7 +63,7 @@ ASK_AFTER_S: Final = 2.0
 """Time in distress after which a process that fits no offer requests capacity directly."""
 HISTORY: Final = 11
 """Number of 500 ms history steps, covering data ages from 0.5 to 5.5 s."""
-DELAY_S: Final = ACTING_DELAY_S + 2.5
+DELAY_S: Final = ACTUATION_DELAY_S + 2.5
 """Price loop delay: the actuation delay plus about half the maximum data age."""
 SPREAD_CORES_MAX: Final = 10_000
 OK, DISTRESS, ASLEEP = 0, 1, 2
@@ -149,11 +149,11 @@ class VectorModel:
         """Advances every node's controller by 500 ms."""
         s, plant = self.config.settings, self.plant
         die, power, inlet = plant.read()
-        self.power_f = filtered(self.power_f, power, DT, POWER_FILTER_S)
-        self.t_f = filtered(self.t_f, die, DT, s.filter_s)
+        self.power_f = low_pass(self.power_f, power, DT, POWER_FILTER_S)
+        self.t_f = low_pass(self.t_f, die, DT, s.filter_s)
         sink = die - s.die_resistance_k_per_w * self.power_f
-        before, self.sink = self.sink, filtered(self.sink, sink, DT, s.filter_s)
-        self.slope = filtered(self.slope, (self.sink - before) / DT, DT, s.slope_filter_s)
+        before, self.sink = self.sink, low_pass(self.sink, sink, DT, s.filter_s)
+        self.slope = low_pass(self.slope, (self.sink - before) / DT, DT, s.slope_filter_s)
         self.h = h = relative_heat(s, self.t_f + s.lead_s * self.slope)
         self.h_mean = float(np.mean(np.sort(h)[len(h) // 4 : len(h) - len(h) // 4]))
         share = mean_share(s, self.config.nodes)
@@ -161,7 +161,7 @@ class VectorModel:
         target = target_ln_price(s, h, reference)
         self.ln_price = next_ln_price(s, self.ln_price, target, DT)
         self._learn(inlet)
-        self.headroom = room_w(
+        self.headroom = power_headroom_w(
             s,
             inlet_c=plant.inlet_c,
             resistance_k_per_w=self.resistance,
@@ -174,7 +174,7 @@ class VectorModel:
         self.rooms = np.roll(self.rooms, 1, axis=0)
         self.prices[0] = self.ln_price
         self.rooms[0] = self.headroom - self.reserved
-        self._machines()
+        self._update_states()
         self._arrive()
         if self.config.policy.market and not self.config.scenario.gossip_off:
             self._market()
@@ -193,7 +193,7 @@ class VectorModel:
         failing = cooling_fails(s, self.momentary, self.resistance, inlet, self.power_f)
         self.fault_s = np.where(failing, self.fault_s + DT, 0)
 
-    def _machines(self) -> None:
+    def _update_states(self) -> None:
         s = self.config.settings
         ok = self.state == OK
         fan = self.fault_s >= s.fault_confirm_s
@@ -203,9 +203,9 @@ class VectorModel:
             self.state[i] = DISTRESS
             self.entered_s[i] = self.now_s
             self.resistance[i] = max(self.resistance[i], self.momentary[i])
-            self._ask_offers(int(i))
+            self._collect_offers(int(i))
 
-    def _ask_offers(self, i: int) -> None:
+    def _collect_offers(self, i: int) -> None:
         """Collects offers from about 16 of the 120 notified peers, cheapest first."""
         s, policy = self.config.settings, self.config.policy
         if self.config.scenario.gossip_off or not policy.distress:
@@ -239,7 +239,7 @@ class VectorModel:
             else:
                 self.cold[p] = True
 
-    def _leave(self, p: int, j: int) -> None:
+    def _start_migration(self, p: int, j: int) -> None:
         self.running[p] = False
         self.target[p] = j
 
@@ -300,7 +300,7 @@ class VectorModel:
         base -= self.config.settings.migration_j / (self.watts[own] * 60)
         gain = np.empty((2, len(own)))
         for k in (0, 1):
-            gain[k] = base - price[k, at] - self._own_effect(own, pick[k, at])
+            gain[k] = base - price[k, at] - self._price_impact(own, pick[k, at])
             gain[k, closed[k, at] | (room[k, at] < self.watts[own])] = -np.inf
         side = np.argmax(gain, axis=0)
         columns = np.arange(len(own))
@@ -311,14 +311,16 @@ class VectorModel:
         go = best[self.rng.random(len(best)) < gained[best] / s.softness_ln]
         for p, j in zip(own[go], pick[side[go], at[go]], strict=True):
             if self._admit(int(p), int(j)):
-                self._leave(int(p), int(j))
+                self._start_migration(int(p), int(j))
                 self.moves += self.now_s >= self.config.scenario.settle_s / 2
 
-    def _own_effect(self, movers: NDArray[np.int64], to: NDArray[np.int64]) -> NDArray[np.float64]:
-        """Returns each process's effect on its target's price; see `HeatNode._own_effect`."""
+    def _price_impact(
+        self, movers: NDArray[np.int64], to: NDArray[np.int64]
+    ) -> NDArray[np.float64]:
+        """Returns each process's effect on its target's price; see `HeatNode._price_impact`."""
         s = self.config.settings
         rise = self.resistance[to] * self.watts[movers] / (s.trip_c - s.reference_c)
-        return own_effect_ln(s, self.h[to], rise)
+        return price_impact_ln(s, self.h[to], rise)
 
     def _evacuate(self) -> None:
         s, policy = self.config.settings, self.config.policy
@@ -326,7 +328,7 @@ class VectorModel:
             own = np.flatnonzero((self.home == i) & self.running)
             own = own[np.argsort(-self.ln_value[own], kind="stable")]
             since = self.now_s - self.entered_s[i]
-            budget = max(1, int(leaving_now(0.0, len(own), DT, s)))
+            budget = max(1, int(refill_evacuation_budget(0.0, len(own), DT, s)))
             if since >= 0.5:
                 for p in own:
                     if budget == 0:
@@ -339,15 +341,15 @@ class VectorModel:
                         ):
                             offer[1] -= float(self.watts[p])
                             self.reserved[int(offer[0])] -= self.watts[p]
-                            self._leave(int(p), int(offer[0]))
+                            self._start_migration(int(p), int(offer[0]))
                             self.forced += 1
                             budget -= 1
                             break
             left = own[self.running[own]]
             if since > ASK_AFTER_S and policy.distress and not self.config.scenario.gossip_off:
-                self._ask_others(left)
+                self._request_capacity(left)
                 left = left[self.running[left]]
-            if since >= FREEZE_REST_S or self.t_f[i] > s.trip_c - 1.5:
+            if since >= FREEZE_DEADLINE_S or self.t_f[i] > s.trip_c - 1.5:
                 self.running[left] = False
                 self.cold[left] = True
                 self.frozen += len(left)
@@ -358,7 +360,7 @@ class VectorModel:
                 for j, room in self.offers.pop(int(i), []):
                     self.reserved[int(j)] = max(0.0, self.reserved[int(j)] - room)
 
-    def _ask_others(self, left: NDArray[np.int64]) -> None:
+    def _request_capacity(self, left: NDArray[np.int64]) -> None:
         """Requests capacity every two seconds for processes that fit no offer.
 
         Resamples pairs of peers until one has headroom, to approximate filtering a view.
@@ -373,7 +375,7 @@ class VectorModel:
             pays = (self.ln_value[asking] >= self._seen) | (not self.config.policy.priced)
             for p, j in zip(asking[found & pays], to[found & pays], strict=True):
                 if self._admit(int(p), int(j)):
-                    self._leave(int(p), int(j))
+                    self._start_migration(int(p), int(j))
                     self.forced += 1
             asking = asking[~found]
 
@@ -394,12 +396,12 @@ class VectorModel:
         plant, s = self.plant, self.config.settings
         if not self.config.policy.guard:
             return
-        before, self.guard_t = self.guard_t, filtered(self.guard_t, plant.t_die_c, TICK_S, FILTER_S)
+        before, self.guard_t = self.guard_t, low_pass(self.guard_t, plant.t_die_c, TICK_S, FILTER_S)
         slope = (self.guard_t - before) / TICK_S
-        self.guard_slope = filtered(self.guard_slope, slope, TICK_S, SLOPE_FILTER_S)
-        over = over_brake_k(self.guard_t, self.guard_slope, s.trip_c)
-        braked = braked_w(np.minimum(plant.cap_w, plant.load_w), over, TICK_S)
-        released = released_w(plant.cap_w, s.dynamic_w_max, TICK_S)
+        self.guard_slope = low_pass(self.guard_slope, slope, TICK_S, SLOPE_FILTER_S)
+        over = over_threshold_k(self.guard_t, self.guard_slope, s.trip_c)
+        braked = throttled_cap_w(np.minimum(plant.cap_w, plant.load_w), over, TICK_S)
+        released = recovered_cap_w(plant.cap_w, s.dynamic_w_max, TICK_S)
         cool = self.guard_t < s.trip_c - RELEASE_K
         plant.cap_w = np.where(over > 0, braked, np.where(cool, released, plant.cap_w))
 

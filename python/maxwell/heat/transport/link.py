@@ -8,24 +8,24 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.directory import RECORD, RECORDS_MAX, WHO, Directory, pack_address
-from maxwell.heat.wire import HEADER_BYTES, Kind, header_of
+from maxwell.heat.directory import KEY_REQUEST, RECORD, RECORDS_MAX, PeerDirectory, pack_address
+from maxwell.heat.wire import HEADER_BYTES, Kind, parse_header
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.heat.directory import Address
     from maxwell.heat.node import HeatNode
-    from maxwell.heat.seal import Seal
+    from maxwell.heat.seal import PacketCipher
 
 HELLO_MS: Final = 1_000
 HELLO_VIEW: Final = 3
 """A node keeps announcing itself to its seeds until it knows this many peers."""
-WHO_INTERVAL_MS: Final = 500
+KEY_REQUEST_INTERVAL_MS: Final = 500
 SEEDS_MAX: Final = 16
 
 
-class Link:
+class DatagramLink:
     """Connects a `HeatNode` to an encrypted datagram transport.
 
     Args:
@@ -35,7 +35,7 @@ class Link:
         rng: selects the peers to share with a joining node.
 
     Attributes:
-        own: the local listen address.
+        local_address: the local listen address.
         send: sends a datagram; None while no socket is open.
     """
 
@@ -43,8 +43,8 @@ class Link:
         self,
         node: HeatNode,
         public_key: bytes,
-        seal: Seal,
-        directory: Directory,
+        seal: PacketCipher,
+        directory: PeerDirectory,
         *,
         seeds: tuple[Address, ...] = (),
         on_other: Callable[[int, int, bytes], None] | None = None,
@@ -52,7 +52,7 @@ class Link:
     ) -> None:
         self.node = node
         self.directory = directory
-        self.own: Address = ("0.0.0.0", 0)  # noqa: S104 - not bound yet
+        self.local_address: Address = ("0.0.0.0", 0)  # noqa: S104 - not bound yet
         self.send: Callable[[bytes, Address], None] | None = None
         self.no_address = 0
         self._public_key = public_key
@@ -61,8 +61,8 @@ class Link:
         self._on_other = on_other
         self._rng = rng or random.Random(node.node)  # noqa: S311
         self._now_ms = 0
-        self._asked_ms = -WHO_INTERVAL_MS
-        node.on_unknown = self._ask_who
+        self._key_request_ms = -KEY_REQUEST_INTERVAL_MS
+        node.on_unknown = self._request_keys
 
     def receive(self, now_ms: int, data: bytes, address: Address) -> None:
         """Decrypts and dispatches a datagram."""
@@ -70,18 +70,18 @@ class Link:
         opened = self._seal.open(data)
         if opened is None:
             return
-        header = header_of(opened.data)
+        header = parse_header(opened.data)
         # Accusations are relayed verbatim. Every other packet must come from its author.
         foreign = header is not None and header.sender != opened.sender
         if header is None or (foreign and header.kind != Kind.WITNESS):
             self.node.counters.malformed += 1
             return
         sender = opened.sender
-        self.directory.seen_at(sender, address)
+        self.directory.set_address(sender, address)
         if header.kind == Kind.WHO:
-            self._answer_who(sender, opened.data)
+            self._handle_key_request(sender, opened.data)
         elif header.kind == Kind.KEY:
-            self._learn(sender, opened.data, header.flags)
+            self._handle_records(sender, opened.data, header.flags)
         elif header.kind in (Kind.HANDOVER, Kind.TAKEN):
             if self._on_other is not None and self.node.verify_signed(header, opened.data):
                 self._on_other(header.kind, sender, opened.data)
@@ -103,10 +103,10 @@ class Link:
 
     # Peer discovery.
 
-    def meet(self, addresses: tuple[Address, ...]) -> None:
+    def add_seeds(self, addresses: tuple[Address, ...]) -> None:
         """Adds seed addresses, keeping the latest `SEEDS_MAX`."""
-        news = [address for address in addresses if address not in self._seeds]
-        self._seeds = (*self._seeds, *news)[-SEEDS_MAX:]
+        new_seeds = [address for address in addresses if address not in self._seeds]
+        self._seeds = (*self._seeds, *new_seeds)[-SEEDS_MAX:]
 
     def hello(self) -> None:
         """Announces this node to its seeds if it has few peers. Call every `HELLO_MS`."""
@@ -117,12 +117,12 @@ class Link:
             self._post(address, data)
 
     def _own_record(self) -> bytes:
-        packed, port = pack_address(self.own)
+        packed, port = pack_address(self.local_address)
         return RECORD.pack(self._public_key, packed, port)
 
-    def _learn(self, sender: int, data: bytes, wants_answer: int) -> None:
+    def _handle_records(self, sender: int, data: bytes, wants_answer: int) -> None:
         """Stores peer records and, on request, replies with this node's and a random sample."""
-        nodes = self.directory.learn(data[HEADER_BYTES:])
+        nodes = self.directory.add_records(data[HEADER_BYTES:])
         if nodes is None:
             self.node.counters.malformed += 1
             return
@@ -137,23 +137,27 @@ class Link:
                     records.append(record)
             self._post(address, self.node.packet(Kind.KEY, b"".join(records), len(records)))
 
-    def _ask_who(self, sender: int, nodes: list[int]) -> None:
+    def _request_keys(self, sender: int, nodes: list[int]) -> None:
         """Requests the public keys of `nodes` from the peer that relayed their entries."""
         address = self.directory.address(sender)
-        if address is None or self._now_ms - self._asked_ms < WHO_INTERVAL_MS:
+        if address is None or self._now_ms - self._key_request_ms < KEY_REQUEST_INTERVAL_MS:
             return
-        self._asked_ms = self._now_ms
-        payload = b"".join(WHO.pack(node) for node in nodes[:RECORDS_MAX])
-        self._post(address, self.node.packet(Kind.WHO, payload, len(payload) // WHO.size))
+        self._key_request_ms = self._now_ms
+        payload = b"".join(KEY_REQUEST.pack(node) for node in nodes[:RECORDS_MAX])
+        self._post(address, self.node.packet(Kind.WHO, payload, len(payload) // KEY_REQUEST.size))
 
-    def _answer_who(self, sender: int, data: bytes) -> None:
+    def _handle_key_request(self, sender: int, data: bytes) -> None:
         payload = data[HEADER_BYTES:]
-        if not payload or len(payload) % WHO.size or len(payload) > RECORDS_MAX * WHO.size:
+        if (
+            not payload
+            or len(payload) % KEY_REQUEST.size
+            or len(payload) > RECORDS_MAX * KEY_REQUEST.size
+        ):
             self.node.counters.malformed += 1
             return
         records: list[bytes] = []
-        for at in range(0, len(payload), WHO.size):
-            (wanted,) = WHO.unpack_from(payload, at)
+        for at in range(0, len(payload), KEY_REQUEST.size):
+            (wanted,) = KEY_REQUEST.unpack_from(payload, at)
             record = self._own_record() if wanted == self.node.node else None
             record = record or self.directory.record(wanted)
             if record is not None:

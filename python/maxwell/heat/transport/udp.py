@@ -10,20 +10,20 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, cast
 
-from maxwell.heat.transport.link import HELLO_MS, Link
+from maxwell.heat.transport.link import HELLO_MS, DatagramLink
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from maxwell.heat.directory import Address, Directory
+    from maxwell.heat.directory import Address, PeerDirectory
     from maxwell.heat.node import HeatNode
     from maxwell.heat.records import Decision, Timer
-    from maxwell.heat.seal import Seal
+    from maxwell.heat.seal import PacketCipher
 
 
-class UdpHeat(Link, asyncio.DatagramProtocol):
-    """Runs a heat node on a UDP socket. See `Link` for the shared arguments.
+class UdpTransport(DatagramLink, asyncio.DatagramProtocol):
+    """Runs a heat node on a UDP socket. See `DatagramLink` for the shared arguments.
 
     Args:
         loss: fraction of incoming packets to drop, for experiments on loopback.
@@ -33,8 +33,8 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         self,
         node: HeatNode,
         public_key: bytes,
-        seal: Seal,
-        directory: Directory,
+        seal: PacketCipher,
+        directory: PeerDirectory,
         *,
         seeds: tuple[Address, ...] = (),
         on_decision: Callable[[Decision], None] | None = None,
@@ -60,10 +60,10 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         # asyncio's datagram transport does not inherit from `DatagramTransport`.
         self.send = cast("asyncio.DatagramTransport", transport).sendto
         host, port = transport.get_extra_info("sockname")[:2]
-        self.own = (host, port)
+        self.local_address = (host, port)
         self.node.start(self.now_ms())
         self.drain()
-        self._greet()
+        self._announce()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancels all timers when the socket closes."""
@@ -93,28 +93,28 @@ class UdpHeat(Link, asyncio.DatagramProtocol):
         out.clear()
         self.post(packets)
         for timer in timers:
-            self._set(timer)
+            self._schedule_timer(timer)
         for decision in decisions:
             if self._on_decision is not None:
                 self._on_decision(decision)
 
-    def _set(self, timer: Timer) -> None:
+    def _schedule_timer(self, timer: Timer) -> None:
         def due() -> None:
             self.node.on_timer(self.now_ms(), timer.kind, timer.argument)
             self.drain()
 
-        self._later(max(0.0, (timer.due_ms - self.now_ms()) / 1_000), due)
+        self._call_later(max(0.0, (timer.due_ms - self.now_ms()) / 1_000), due)
 
-    def _greet(self) -> None:
+    def _announce(self) -> None:
         """Runs peer discovery once per second while the socket is open."""
         if self.send is not None:
             self.hello()
-            self._later(HELLO_MS / 1_000, self._greet)
+            self._call_later(HELLO_MS / 1_000, self._announce)
 
-    def _later(self, delay_s: float, what: Callable[[], None]) -> None:
+    def _call_later(self, delay_s: float, callback: Callable[[], None]) -> None:
         def due() -> None:
             self._tasks.discard(handle)
-            what()
+            callback()
 
         handle = asyncio.get_running_loop().call_later(delay_s, due)
         self._tasks.add(handle)

@@ -25,25 +25,27 @@ _STATUS: Final = {
     "MX2004": 401,
     "MX2005": 409,
 }
-_MISTAKES: Final = ("MX10", "MX11", "MX12", "MX15")
+_CLIENT_ERROR_PREFIXES: Final = ("MX10", "MX11", "MX12", "MX15")
 """Code prefixes of client errors: an invalid configuration, module, guest or bid."""
 
 encode: Final = msgspec.json.Encoder().encode
 
 
-def json_answer(record: object, status: int = 200) -> Response:
+def json_response(record: object, status: int = 200) -> Response:
     return Response(encode(record), status, media_type=JSON_TYPE)
 
 
-def refusal(error: Exception, status: int | None = None) -> Response:
+def error_response(error: Exception, status: int | None = None) -> Response:
     """Converts an exception to a response. Unexpected exceptions become internal errors."""
     if not isinstance(error, MaxwellError):
         place = traceback.extract_tb(error.__traceback__)[-1:]
         where = "".join(f" ({os.path.basename(at.filename)}:{at.lineno})" for at in place)
         error = InternalError(f"{type(error).__name__}: {error}{where}")
     if status is None:
-        status = _STATUS.get(error.code, 400 if error.code.startswith(_MISTAKES) else 500)
-    return json_answer(_record(error), status)
+        status = _STATUS.get(
+            error.code, 400 if error.code.startswith(_CLIENT_ERROR_PREFIXES) else 500
+        )
+    return json_response(_record(error), status)
 
 
 def _record(error: MaxwellError) -> Error:
@@ -55,7 +57,7 @@ def _record(error: MaxwellError) -> Error:
     )
 
 
-class Stream(StreamingResponse):
+class ClosingStreamingResponse(StreamingResponse):
     """A streaming response that always calls `release` when it ends, even on disconnect."""
 
     def __init__(

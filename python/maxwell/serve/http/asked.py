@@ -15,9 +15,9 @@ import msgspec
 from maxwell.config.records import AccountConfig
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
-from maxwell.serve.http.holders import SHOWN
+from maxwell.serve.http.holders import REQUEST_GRANT
 from maxwell.serve.packing import FILE_KEYS, process_tables
-from maxwell.serve.verbs import DEFAULT_ACCOUNT, Give, Offer, OpenAccount, Rebid, Submit
+from maxwell.serve.verbs import DEFAULT_ACCOUNT, Give, OpenAccount, Rebid, Submit, SubmittedReward
 from maxwell.units import parse_energy_uj
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.serve.api import Bid, Fund, NewAccount, Submission
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 BODY_BYTES_MAX: Final = 4 << 20
 """Maximum request body size, equal to the size limit of a fleet file."""
@@ -46,7 +46,7 @@ class TooLarge(ConfigError):
     """The request body exceeds `BODY_BYTES_MAX`."""
 
 
-async def read_record(request: Request, kind: type[R]) -> R:
+async def read_json_body(request: Request, kind: type[R]) -> R:
     """Decodes a JSON request body as `kind`.
 
     Raises:
@@ -80,78 +80,78 @@ def load_parser() -> None:
     import maxwell.config.parse as _  # noqa: F401
 
 
-async def read_submission(asked: Submission, uploads: Uploads) -> Submit:
+async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     """Parses a submission and resolves its uploaded files.
 
     Raises:
         ConfigError: see `maxwell.config.load_fleet`.
     """
-    if len(asked.id) > ID_LENGTH_MAX:
+    if len(body.id) > ID_LENGTH_MAX:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
-    if not asked.folder.startswith("/"):
+    if not body.folder.startswith("/"):
         raise ConfigError(
-            f"folder: not an absolute path: {asked.folder[:80]!r}",
+            f"folder: not an absolute path: {body.folder[:80]!r}",
             code="MX1006",
             hint="it is where relative paths start from",
         )
-    if (asked.process is None) == (asked.fleet is None):
+    if (body.process is None) == (body.fleet is None):
         raise ConfigError(
             "a submission is either a process or a fleet",
             code="MX1003",
             hint='such as {"process": {"module": "x.wasm"}}',
         )
-    if asked.process is not None and not (asked.files or asked.process.keys() & {"dirs", "stdin"}):
-        return _read_processes(asked, {})
+    if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
+        return _read_processes(body, {})
     # Keep disk I/O off the event loop.
-    return await asyncio.to_thread(_read_with_files, asked, uploads)
+    return await asyncio.to_thread(_read_with_files, body, uploads)
 
 
-def _read_with_files(asked: Submission, uploads: Uploads) -> Submit:
-    if max(len(asked.files), len(asked.inputs)) > FILES_MAX:
+def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
+    if max(len(body.files), len(body.inputs)) > FILES_MAX:
         raise ConfigError(f"files: more than {FILES_MAX:,}", code="MX1006")
-    files = {name: uploads.place(digest, name) for name, digest in asked.files.items()}
+    files = {name: uploads.link_as(digest, name) for name, digest in body.files.items()}
     folders: dict[str, dict[str, str]] = {}
-    for guest, name in asked.inputs.items():
-        if name not in asked.files:
+    for guest, name in body.inputs.items():
+        if name not in body.files:
             raise ConfigError(
                 f"inputs: {name[:80]!r} is not in files",
                 code="MX1008",
                 hint="upload it, and say its SHA-256 there",
             )
         folder, _, file = guest.rpartition("/")
-        folders.setdefault(folder or "/", {})[file] = asked.files[name]
-    if folders and asked.process is not None:
-        given = asked.process.get("dirs", [])
+        folders.setdefault(folder or "/", {})[file] = body.files[name]
+    if folders and body.process is not None:
+        given = body.process.get("dirs", [])
         if not isinstance(given, list):
             raise ConfigError("dirs: with inputs it is a list", code="MX1004")
-        dirs = [f"{uploads.gather(names)}:{guest}:ro" for guest, names in folders.items()]
-        process = {**asked.process, "dirs": [*cast("list[object]", given), *dirs]}
-        asked = msgspec.structs.replace(asked, process=process)
-    return _read_processes(asked, files)
+        dirs = [f"{uploads.link_directory(names)}:{guest}:ro" for guest, names in folders.items()]
+        process = {**body.process, "dirs": [*cast("list[object]", given), *dirs]}
+        body = msgspec.structs.replace(body, process=process)
+    return _read_processes(body, files)
 
 
-def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
+def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     from maxwell.config.node import process_name
     from maxwell.config.parse import parse_fleet, read_fleet
     from maxwell.config.table import Source
 
-    folder = Path(asked.folder)
-    if asked.fleet is not None:
-        is_uploaded = asked.fleet in files
-        path = files[asked.fleet] if is_uploaded else folder / asked.fleet
+    folder = Path(body.folder)
+    if body.fleet is not None:
+        is_uploaded = body.fleet in files
+        path = files[body.fleet] if is_uploaded else folder / body.fleet
         tables, text = read_fleet(path)
         for table in process_tables(tables):
             _replace_files(table, files)
-        source = Source(asked.fleet if is_uploaded else str(path), text)
+        source = Source(body.fleet if is_uploaded else str(path), text)
         base = path.parent if is_uploaded else path.resolve().parent
         fleet = parse_fleet(tables, base, source=source, use="submission")
         warnings = _ignored_keys(tables)
-        _refuse_parts(asked.fleet, fleet)
+        _reject_unsupported_sections(body.fleet, fleet)
         fleet = _with_default_account(_priced(fleet))
         is_named, accounts = True, fleet.accounts
     else:
-        assert asked.process is not None
-        keys = {"account": DEFAULT_ACCOUNT, **asked.process}
+        assert body.process is not None
+        keys = {"account": DEFAULT_ACCOUNT, **body.process}
         is_named = "name" in keys
         if not is_named:
             keys["name"] = process_name(_program(keys))
@@ -162,23 +162,23 @@ def _read_processes(asked: Submission, files: Mapping[str, Path]) -> Submit:
         fleet = parse_fleet(data, folder, source=Source("submission"), use="submission")
         accounts = ()
         warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
-    if asked.attach and len(fleet.processes) != 1:
+    if body.attach and len(fleet.processes) != 1:
         raise ConfigError(
             f"attach: {len(fleet.processes)} processes cannot share one input",
             code="MX1009",
             hint="submit them without it, or one alone",
         )
     return Submit(
-        id=asked.id,
-        processes=tuple(_with_masks(p, asked.masked_files) for p in fleet.processes),
+        id=body.id,
+        processes=tuple(_with_masks(p, body.masked_files) for p in fleet.processes),
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
-            Offer(msgspec.structs.replace(reward, options={}), json.dumps(reward.options))
+            SubmittedReward(msgspec.structs.replace(reward, options={}), json.dumps(reward.options))
             for reward in fleet.rewards
         ),
         folder=str(fleet.base_dir),
-        attach=asked.attach,
+        attach=body.attach,
         is_named=is_named,
         warnings=warnings,
     )
@@ -206,7 +206,7 @@ def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
 
 def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
     """Returns a warning if a command's funds could be mistaken for a limit on its model calls."""
-    if not process.command or process.energy_max_uj is not None or SHOWN.get():
+    if not process.command or process.energy_max_uj is not None or REQUEST_GRANT.get():
         return ()
     if not is_set_up({**({} if process.env_only else os.environ), **dict(process.env)}):
         return ()
@@ -229,11 +229,11 @@ def _program(keys: Mapping[str, object]) -> str:
     command = keys.get("command")
     if not isinstance(command, list) or not command:
         return str(keys.get("module", ""))
-    words = [str(word) for word in cast("list[object]", command[:2])]
-    return words[-1] if keys.get("confine") and words[-1].endswith(".py") else words[0]
+    argv = [str(word) for word in cast("list[object]", command[:2])]
+    return argv[-1] if keys.get("confine") and argv[-1].endswith(".py") else argv[0]
 
 
-def _refuse_parts(name: str, fleet: FleetConfig) -> None:
+def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
     """Rejects fleet sections that submissions do not support, rather than ignoring them."""
     parts = {"[request]": fleet.requests, "[model]": fleet.models, "[heat]": fleet.heat}
     given = [part for part, records in parts.items() if records]
@@ -283,39 +283,39 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
     )
 
 
-def read_gift(asked: Fund, name: str, *, is_account: bool = False) -> Give:
+def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give:
     """Validates a funding request; raises `ConfigError` (MX1004 to MX1006) if invalid."""
-    credits = parse_energy_uj(asked.energy, what="energy")
+    credits = parse_energy_uj(body.energy, what="energy")
     if not credits:
         raise ConfigError("energy: must be above zero", code="MX1006", hint='such as "5 J"')
     return Give(name, credits, is_account=is_account)
 
 
-def read_bid(asked: Bid, name: str) -> Rebid:
+def read_bid(body: Bid, name: str) -> Rebid:
     """Validates a bid change; raises `ConfigError` (MX1003 to MX1009) if invalid."""
-    if (asked.price is None) == (asked.urgency is None):
+    if (body.price is None) == (body.urgency is None):
         raise ConfigError(
             "a bid is either a price or an urgency",
             code="MX1009",
             hint='such as {"price": 1.5} in credits a microjoule',
         )
-    if asked.urgency is not None:
-        return Rebid(name, urgency_millis=_scaled("urgency", asked.urgency, 1_000, most=1_000))
-    assert asked.price is not None
-    return Rebid(name, bid_ppm=_scaled("price", asked.price, _PPM, most=_BID_PPM_MAX, least=1))
+    if body.urgency is not None:
+        return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, most=1_000))
+    assert body.price is not None
+    return Rebid(name, bid_ppm=_scaled("price", body.price, _PPM, most=_BID_PPM_MAX, least=1))
 
 
-def read_account(asked: NewAccount) -> OpenAccount:
+def read_account(body: NewAccount) -> OpenAccount:
     """Validates a new account; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     from maxwell.config.table import NAME_PATTERN
 
-    if NAME_PATTERN.fullmatch(asked.name) is None:
+    if NAME_PATTERN.fullmatch(body.name) is None:
         raise ConfigError(
-            f"name: not a name: {asked.name[:80]!r}",
+            f"name: not a name: {body.name[:80]!r}",
             code="MX1006",
             hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
         )
-    text = asked.share.strip()
+    text = body.share.strip()
     try:
         share = Decimal(text.removesuffix("%").strip())
     except InvalidOperation:
@@ -328,8 +328,8 @@ def read_account(asked: NewAccount) -> OpenAccount:
         share /= 100
     return OpenAccount(
         AccountConfig(
-            name=asked.name,
-            funds_uj=parse_energy_uj(asked.funds, what="funds"),
+            name=body.name,
+            funds_uj=parse_energy_uj(body.funds, what="funds"),
             income_share_ppm=_scaled("share", share, _PPM, most=_PPM),
         )
     )

@@ -11,39 +11,39 @@ from typing import TYPE_CHECKING, Final
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from maxwell.serve.certificate import Shown
+from maxwell.serve.certificate import ReloadingTlsContext
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.serve.certificate import Certificate
 
-GREETED_MAX: Final = 1_000
+HANDSHAKES_MAX: Final = 1_000
 """Maximum number of concurrent handshakes; further connections wait in the backlog."""
-GREETING_S: Final = 30
+HANDSHAKE_TIMEOUT_S: Final = 30
 """Timeout for each of the first byte, the TLS handshake and the first request."""
-REST_S: Final = 1
+ACCEPT_RETRY_S: Final = 1
 """Delay before retrying `accept` when file descriptors or memory run out."""
-LOOK_S: Final = 60
+RELOAD_INTERVAL_S: Final = 60
 """Interval between checks for a renewed certificate."""
 _HANDSHAKE: Final = b"\x16"
 """First byte of a TLS handshake. No HTTP request starts with it."""
 _EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
-class Stranger(H11Protocol):
+class RequestTimeoutProtocol(H11Protocol):
     """An HTTP protocol that closes connections that send no request within the timeout."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self.loop.call_later(GREETING_S, self._send_away)
+        self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._abort_if_idle)
 
-    def _send_away(self) -> None:
+    def _abort_if_idle(self) -> None:
         if self.cycle is None:  # pyright: ignore[reportUnnecessaryComparison]
             self.transport.abort()
 
 
-class Door:
+class TlsListener:
     """Accepts connections, negotiates TLS and hands each to a new `protocol` instance."""
 
     def __init__(
@@ -54,18 +54,18 @@ class Door:
     ) -> None:
         listener.setblocking(False)
         self._listener = listener
-        self._shown = Shown(certificate)
+        self._tls = ReloadingTlsContext(certificate)
         self._protocol = protocol
         self._loop = asyncio.get_running_loop()
-        self._places = asyncio.Semaphore(GREETED_MAX)
+        self._handshake_slots = asyncio.Semaphore(HANDSHAKES_MAX)
 
-    async def stand_open(self) -> None:
+    async def serve_forever(self) -> None:
         """Accepts connections until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._renew())
+            tasks.create_task(self._reload_certificate())
             while True:
-                await self._places.acquire()
-                tasks.create_task(self._greet(await self._accept()))
+                await self._handshake_slots.acquire()
+                tasks.create_task(self._handshake(await self._accept()))
 
     async def _accept(self) -> socket.socket:
         while True:
@@ -73,27 +73,27 @@ class Door:
                 return (await self._loop.sock_accept(self._listener))[0]
             except OSError as error:
                 if error.errno in _EXHAUSTED:
-                    await asyncio.sleep(REST_S)
+                    await asyncio.sleep(ACCEPT_RETRY_S)
                 # Otherwise the client disconnected before it was accepted.
 
-    async def _greet(self, connection: socket.socket) -> None:
+    async def _handshake(self, connection: socket.socket) -> None:
         """Detects whether a client uses TLS and attaches the HTTP protocol."""
         try:
-            async with asyncio.timeout(GREETING_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 first = await self._first_byte(connection)
-            context = self._shown.context if first == _HANDSHAKE else None
+            context = self._tls.context if first == _HANDSHAKE else None
             await self._loop.connect_accepted_socket(
                 self._protocol,
                 connection,
                 ssl=context,
-                ssl_handshake_timeout=None if context is None else GREETING_S,
+                ssl_handshake_timeout=None if context is None else HANDSHAKE_TIMEOUT_S,
             )
         except Exception:
             # The client disconnected, timed out or rejected the certificate. No client error may
             # stop the listener.
             connection.close()
         finally:
-            self._places.release()
+            self._handshake_slots.release()
 
     async def _first_byte(self, connection: socket.socket) -> bytes:
         """Waits for the connection's first byte and returns it without consuming it."""
@@ -105,11 +105,11 @@ class Door:
             self._loop.remove_reader(connection)
         return connection.recv(1, socket.MSG_PEEK)
 
-    async def _renew(self) -> None:
+    async def _reload_certificate(self) -> None:
         """Periodically reloads the certificate if its files have changed."""
         while True:
-            await asyncio.sleep(LOOK_S)
-            problem = self._shown.renew()
+            await asyncio.sleep(RELOAD_INTERVAL_S)
+            problem = self._tls.reload()
             if problem is not None:
                 with suppress(OSError):  # The terminal may be closed.
                     sys.stderr.write(f"maxwell: {problem}\n")

@@ -11,29 +11,29 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.serve.http.holders import SHOWN
+from maxwell.serve.http.holders import REQUEST_GRANT
 from maxwell.serve.verbs import (
-    Answer,
-    Changed,
     Checkpoint,
-    Find,
-    Follow,
-    Names,
-    Processes,
-    Question,
+    ErrorResult,
+    GetProcess,
+    LogAppended,
+    ProcessChanged,
+    ProcessList,
     Ready,
-    Refused,
     Result,
+    RpcRequest,
+    RpcResponse,
     Sampled,
-    Wrote,
+    SetSampling,
+    SubmitResult,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.serve.api import Change, Process
-    from maxwell.serve.link import Link
-    from maxwell.serve.verbs import Said, Submit, Verb
+    from maxwell.serve.link import RpcChannel
+    from maxwell.serve.verbs import EngineMessage, Operation, Submit
 
 FEED_LINES_MAX: Final = 10_000
 """Maximum event backlog; slower subscribers are disconnected."""
@@ -41,7 +41,7 @@ FEED_LINES_MAX: Final = 10_000
 R = TypeVar("R", bound=msgspec.Struct)
 
 
-class Watch:
+class ProcessWatch:
     """A subscription to the output and exit of one process.
 
     Attributes:
@@ -58,7 +58,7 @@ class Watch:
         """Signals that the process wrote output or exited."""
         self._woken.set()
 
-    async def news(self) -> None:
+    async def wait_for_update(self) -> None:
         """Waits until the process has written output or exited since the last call.
 
         Raises:
@@ -67,14 +67,14 @@ class Watch:
         await self._woken.wait()
         self._woken.clear()
         if self.is_lost:
-            raise gone()
+            raise engine_stopped_error()
 
     @property
     def has_ended(self) -> bool:
         return self.process.outcome is not None
 
 
-class Feed:
+class EventQueue:
     """One subscriber's queue of JSON event lines, which are encoded once and shared.
 
     If `samples` is true, the subscriber also receives metrics once a second.
@@ -84,12 +84,12 @@ class Feed:
         self.samples: Final = samples
         self._changes: deque[bytes] = deque()
         self._sample = b""
-        self._is_over = False
+        self._is_closed = False
         self._woken = asyncio.Event()
 
     def end(self) -> None:
         """Marks the end of the event stream."""
-        self._is_over = True
+        self._is_closed = True
         self._woken.set()
 
     def add(self, line: bytes, *, is_sample: bool = False) -> None:
@@ -105,7 +105,7 @@ class Feed:
         await self._woken.wait()
         if len(self._changes) > FEED_LINES_MAX:
             return None
-        if not self._is_over:
+        if not self._is_closed:
             self._woken.clear()
         lines = b"".join(self._changes) + self._sample
         self._changes.clear()
@@ -113,8 +113,8 @@ class Feed:
         return lines or None
 
 
-class Engine:
-    """An RPC client for the engine. Registers `link` with the running event loop.
+class EngineClient:
+    """An RPC client for the engine. Registers `channel` with the running event loop.
 
     Attributes:
         ended: set when the engine disconnects.
@@ -125,33 +125,33 @@ class Engine:
     on_change: Callable[[Change], None] | None = None
     on_checkpoint: Callable[[Checkpoint], None] | None = None
 
-    def __init__(self, link: Link[Said]) -> None:
-        self._link = link
+    def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
+        self._channel = channel
         self._loop = asyncio.get_running_loop()
         # The engine may still answer a previous API process, so never reuse its request IDs.
-        self._numbers = count(time.monotonic_ns())
-        self._open: dict[int, Callable[[Result], None]] = {}
+        self._request_ids = count(time.monotonic_ns())
+        self._callbacks: dict[int, Callable[[Result], None]] = {}
         self._waiting: set[asyncio.Future[Result]] = set()
-        self._watches: dict[int, set[Watch]] = {}
-        self._expected: dict[str, Watch | None] = {}
+        self._watches: dict[int, set[ProcessWatch]] = {}
+        self._expected: dict[str, ProcessWatch | None] = {}
         """Watches for submissions in flight, by process name."""
-        self._feeds: set[Feed] = set()
+        self._feeds: set[EventQueue] = set()
         self._encode = msgspec.json.Encoder().encode
         self._will_flush = False
         self._is_full = False
         self.ended: Final = asyncio.Event()
-        self._loop.add_reader(link.fileno(), self._read)
+        self._loop.add_reader(channel.fileno(), self._read)
 
-    async def ask(self, verb: Verb, kind: type[R]) -> R:
+    async def request(self, verb: Operation, kind: type[R]) -> R:
         """Sends a request to the engine and waits for a response of type `kind`.
 
         Raises:
             MaxwellError: the engine rejected the request; carries the engine's error code.
             NodeError: MX2000 if the engine stopped before responding.
         """
-        return await self._ask(verb, kind, lambda _: None)
+        return await self._request(verb, kind, lambda _: None)
 
-    async def submit(self, verb: Submit) -> Watch:
+    async def submit(self, verb: Submit) -> ProcessWatch:
         """Submits one named process and watches it from its first event.
 
         Raises:
@@ -160,39 +160,39 @@ class Engine:
         name = verb.processes[0].name
         self._expected[name] = None
         try:
-            await self.ask(verb, Names)
+            await self.request(verb, SubmitResult)
         except BaseException:
             watch = self._expected.pop(name, None)
             if watch is not None:
-                self.leave(watch)  # The watch is for another process with the same name.
+                self.unwatch(watch)  # The watch is for another process with the same name.
             raise
         # A repeated submission produces no event, so watch the existing process.
         return self._expected.pop(name, None) or await self.watch(name)
 
-    async def watch(self, name: str) -> Watch:
-        """Watches a process until `leave` is called.
+    async def watch(self, name: str) -> ProcessWatch:
+        """Watches a process until `unwatch` is called.
 
         Raises:
             MaxwellError: MX2002 if the process does not exist.
         """
         # Register in the callback: the exit event may be read before this task resumes.
-        watches: list[Watch] = []
+        watches: list[ProcessWatch] = []
 
-        def begin(answer: Processes) -> None:
-            watch = Watch(answer.processes[0])
+        def begin(answer: ProcessList) -> None:
+            watch = ProcessWatch(answer.processes[0])
             watches.append(watch)
             if not watch.has_ended:
                 self._watches.setdefault(watch.process.pid, set()).add(watch)
 
         try:
-            await self._ask(Find(name), Processes, begin)
+            await self._request(GetProcess(name), ProcessList, begin)
         except BaseException:
             for watch in watches:
-                self.leave(watch)
+                self.unwatch(watch)
             raise
         return watches[0]
 
-    def leave(self, watch: Watch) -> None:
+    def unwatch(self, watch: ProcessWatch) -> None:
         """Cancels a process watch."""
         pid = watch.process.pid
         watches = self._watches.get(pid, set())
@@ -200,26 +200,26 @@ class Engine:
         if not watches:
             self._watches.pop(pid, None)
 
-    def follow(self, feed: Feed) -> None:
-        """Subscribes a feed to events until `unfollow` is called."""
+    def subscribe(self, feed: EventQueue) -> None:
+        """Subscribes a feed to events until `unsubscribe` is called."""
         self._feeds.add(feed)
-        self._ask_for_samples(feed, on=True)
+        self._update_sampling(feed, on=True)
 
-    def unfollow(self, feed: Feed) -> None:
+    def unsubscribe(self, feed: EventQueue) -> None:
         self._feeds.discard(feed)
-        self._ask_for_samples(feed, on=False)
+        self._update_sampling(feed, on=False)
 
     def close(self) -> None:
         """Closes the channel, fails pending requests and ends all subscriptions."""
         if self.ended.is_set():
             return
-        self._loop.remove_reader(self._link.fileno())
-        self._loop.remove_writer(self._link.fileno())
-        self._link.close()
+        self._loop.remove_reader(self._channel.fileno())
+        self._loop.remove_writer(self._channel.fileno())
+        self._channel.close()
         self.ended.set()
         for waiting in self._waiting:
             if not waiting.done():
-                waiting.set_exception(gone())
+                waiting.set_exception(engine_stopped_error())
         for watches in self._watches.values():
             for watch in watches:
                 watch.is_lost = True
@@ -227,11 +227,13 @@ class Engine:
         for feed in self._feeds:
             feed.end()
 
-    async def _ask(self, verb: Verb, kind: type[R], on_answer: Callable[[R], None]) -> R:
+    async def _request(
+        self, operation: Operation, kind: type[R], on_answer: Callable[[R], None]
+    ) -> R:
         """Sends a request. `on_answer` runs before any later engine message is handled."""
         if self.ended.is_set():
-            raise gone()
-        number = next(self._numbers)
+            raise engine_stopped_error()
+        number = next(self._request_ids)
         waiting: asyncio.Future[Result] = self._loop.create_future()
 
         def answer(result: Result) -> None:
@@ -241,28 +243,28 @@ class Engine:
                 on_answer(result)
             waiting.set_result(result)
 
-        self._open[number] = answer
+        self._callbacks[number] = answer
         self._waiting.add(waiting)
-        self._put(Question(number, verb, SHOWN.get()))
+        self._put(RpcRequest(number, operation, REQUEST_GRANT.get()))
         try:
             result = await waiting
         finally:
             self._waiting.discard(waiting)
-        if isinstance(result, Refused):
+        if isinstance(result, ErrorResult):
             raise MaxwellError(result.message, code=result.code, hint=result.hint)
-        assert isinstance(result, kind), f"{type(verb).__name__}: {type(result).__name__}"
+        assert isinstance(result, kind), f"{type(operation).__name__}: {type(result).__name__}"
         return result
 
-    def _ask_for_samples(self, feed: Feed, *, on: bool) -> None:
+    def _update_sampling(self, feed: EventQueue, *, on: bool) -> None:
         """Enables sampling for the first subscriber and disables it after the last leaves."""
         others = any(other.samples for other in self._feeds if other is not feed)
         if feed.samples and not others and not self.ended.is_set():
-            number = next(self._numbers)
-            self._open[number] = lambda _: None
-            self._put(Question(number, Follow(on=on)))
+            number = next(self._request_ids)
+            self._callbacks[number] = lambda _: None
+            self._put(RpcRequest(number, SetSampling(on=on)))
 
-    def _put(self, question: Question) -> None:
-        self._link.put(question)
+    def _put(self, request: RpcRequest) -> None:
+        self._channel.put(request)
         if not self._will_flush:
             # Batch the requests of one event-loop iteration.
             self._will_flush = True
@@ -272,50 +274,50 @@ class Engine:
         self._will_flush = False
         if self.ended.is_set():
             return
-        self._link.flush()
-        if not self._link.is_open:
+        self._channel.flush()
+        if not self._channel.is_open:
             self.close()
-        elif self._link.wants_write != self._is_full:
+        elif self._channel.wants_write != self._is_full:
             self._is_full = not self._is_full
             if self._is_full:
-                self._loop.add_writer(self._link.fileno(), self._flush)
+                self._loop.add_writer(self._channel.fileno(), self._flush)
             else:
-                self._loop.remove_writer(self._link.fileno())
+                self._loop.remove_writer(self._channel.fileno())
 
     def _read(self) -> None:
-        for said in self._link.read():
-            self._hear(said)
-        if not self._link.is_open:
+        for message in self._channel.read():
+            self._on_message(message)
+        if not self._channel.is_open:
             self.close()
 
-    def _hear(self, said: Said) -> None:
-        match said:
-            case Answer(number, result):
-                if (answer := self._open.pop(number, None)) is not None:
+    def _on_message(self, message: EngineMessage) -> None:
+        match message:
+            case RpcResponse(number, result):
+                if (answer := self._callbacks.pop(number, None)) is not None:
                     answer(result)
-            case Wrote(pid):
+            case LogAppended(pid):
                 for watch in self._watches.get(pid, ()):
                     watch.wake()
-            case Changed(change):
+            case ProcessChanged(change):
                 if self.on_change is not None:
                     self.on_change(change)
                 if change.process.name in self._expected and change.change == "submitted":
-                    watch = self._expected[change.process.name] = Watch(change.process)
+                    watch = self._expected[change.process.name] = ProcessWatch(change.process)
                     self._watches.setdefault(change.process.pid, set()).add(watch)
                 if change.change == "ended":
                     for watch in self._watches.pop(change.process.pid, ()):
                         watch.process = change.process
                         watch.wake()
-                self._feed(change, is_sample=False)
+                self._broadcast(change, is_sample=False)
             case Sampled(sample):
-                self._feed(sample, is_sample=True)
+                self._broadcast(sample, is_sample=True)
             case Checkpoint():
                 if self.on_checkpoint is not None:
-                    self.on_checkpoint(said)
+                    self.on_checkpoint(message)
             case Ready():
                 pass
 
-    def _feed(self, event: msgspec.Struct, *, is_sample: bool) -> None:
+    def _broadcast(self, event: msgspec.Struct, *, is_sample: bool) -> None:
         feeds = [feed for feed in self._feeds if feed.samples or not is_sample]
         if feeds:
             line = self._encode(event) + b"\n"
@@ -323,6 +325,6 @@ class Engine:
                 feed.add(line, is_sample=is_sample)
 
 
-def gone() -> NodeError:
+def engine_stopped_error() -> NodeError:
     """Returns the error for requests interrupted by the engine stopping."""
     return NodeError("the node has ended", hint="`maxwell up` starts one")

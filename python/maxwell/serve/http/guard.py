@@ -17,7 +17,7 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 
 from maxwell.errors import NodeError
-from maxwell.serve.http.answers import refusal
+from maxwell.serve.http.answers import error_response
 from maxwell.serve.http.holders import grant_of
 from maxwell.serve.http.routes import HTML_TYPE, TEXT_TYPE
 from maxwell.serve.listen import is_loopback
@@ -25,23 +25,25 @@ from maxwell.serve.listen import is_loopback
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-    from maxwell.serve.tokens import Token
+    from maxwell.serve.tokens import ReloadingToken
 
 # Use a meta refresh: browsers omit `SameSite=Strict` cookies on a redirect from a cross-site link.
-_ENTER: Final = (
+_LOGIN_PAGE: Final = (
     '<!doctype html><meta http-equiv="refresh" content="0;url=/"><link rel="icon" href="data:,">'
     "<title>Maxwell</title>"
 )
 _LOCAL: Final = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
-class Guard:
+class TokenAuthMiddleware:
     """ASGI middleware that rejects unauthenticated requests.
 
     `address` is the bind address. `is_plain` allows plain HTTP from loopback clients.
     """
 
-    def __init__(self, app: ASGIApp, token: Token, address: str, *, is_plain: bool = True) -> None:
+    def __init__(
+        self, app: ASGIApp, token: ReloadingToken, address: str, *, is_plain: bool = True
+    ) -> None:
         self._app = app
         self._token = token
         self._hosts = _LOCAL | {f"[{address}]" if ":" in address else address}
@@ -51,10 +53,10 @@ class Guard:
         if scope["type"] != "http":
             return
         headers = Headers(scope=scope)
-        answer = self._judge_way(scope, headers) or self._judge(scope, headers)
-        await (self._app if answer is None else answer)(scope, receive, send)
+        response = self._check_transport(scope, headers) or self._authenticate(scope, headers)
+        await (self._app if response is None else response)(scope, receive, send)
 
-    def _judge_way(self, scope: Scope, headers: Headers) -> Response | None:
+    def _check_transport(self, scope: Scope, headers: Headers) -> Response | None:
         """Rejects plain HTTP unless it is enabled and both client and `Host` are local."""
         if scope["scheme"] == "https":
             return None
@@ -69,7 +71,7 @@ class Guard:
             error = NodeError(
                 "this address speaks HTTPS, and was asked in plain HTTP", code="MX2021", hint=hint
             )
-            return refusal(error, 400)
+            return error_response(error, 400)
         name, colon, port = host.rpartition(":")
         if (name if colon and port.isdecimal() else host).lower() in self._hosts:
             return None
@@ -78,37 +80,41 @@ class Guard:
             code="MX2004",
             hint="open it by its own address, which `maxwell up` prints",
         )
-        return refusal(error, 403)
+        return error_response(error, 403)
 
-    def _judge(self, scope: Scope, headers: Headers) -> Response | None:
+    def _authenticate(self, scope: Scope, headers: Headers) -> Response | None:
         """Checks credentials. Returns an error or login response, or None to proceed."""
         token, scheme, host = str(self._token), scope["scheme"], headers.get("host", "")
         bearer = headers.get("authorization", "")
-        if bearer[:7].lower() == "bearer " and _is_same(bearer[7:].strip(), token):
+        if bearer[:7].lower() == "bearer " and _constant_time_equals(bearer[7:].strip(), token):
             return None
         cookie = _cookie_name(token, scheme)
-        if _is_same(_shown_cookie(headers, cookie), token):
-            own = (
+        if _constant_time_equals(_request_cookie(headers, cookie), token):
+            is_allowed = (
                 scope["method"] in ("GET", "HEAD") or headers.get("origin") == f"{scheme}://{host}"
             )
-            return None if own else refusal(_stranger("another page asks for this"), 403)
+            return (
+                None
+                if is_allowed
+                else error_response(_unauthorized_error("another page asks for this"), 403)
+            )
         if grant_of(headers):
-            return None  # `Holders` validates grants.
+            return None  # `GrantAuthMiddleware` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
-        if is_page and _is_same(_token_of(scope["query_string"]), token):
+        if is_page and _constant_time_equals(_token_of(scope["query_string"]), token):
             flags = "Path=/; HttpOnly; SameSite=Strict" + ("; Secure" if scheme == "https" else "")
             given = f"{cookie}={token}; {flags}"
-            return Response(_ENTER, headers={"content-type": HTML_TYPE, "set-cookie": given})
-        error = _stranger("this node wants its token")
+            return Response(_LOGIN_PAGE, headers={"content-type": HTML_TYPE, "set-cookie": given})
+        error = _unauthorized_error("this node wants its token")
         if is_page:
             text = f"{error.message}\n{error.hint}\n"
             return Response(text, 401, headers={"content-type": TEXT_TYPE})
-        answer = refusal(error)
-        answer.headers["www-authenticate"] = "Bearer"
-        return answer
+        response = error_response(error)
+        response.headers["www-authenticate"] = "Bearer"
+        return response
 
 
-def _is_same(text: str, token: str) -> bool:
+def _constant_time_equals(text: str, token: str) -> bool:
     return hmac.compare_digest(text.encode(errors="replace"), token.encode())
 
 
@@ -121,7 +127,7 @@ def _cookie_name(token: str, scheme: str) -> str:
     return f"{start}-{hashlib.sha256(token.encode()).hexdigest()[:8]}"
 
 
-def _shown_cookie(headers: Headers, name: str) -> str:
+def _request_cookie(headers: Headers, name: str) -> str:
     try:
         cookie = SimpleCookie(headers.get("cookie", "")).get(name)
     except CookieError:
@@ -129,7 +135,7 @@ def _shown_cookie(headers: Headers, name: str) -> str:
     return "" if cookie is None else cookie.value
 
 
-def _stranger(text: str) -> NodeError:
+def _unauthorized_error(text: str) -> NodeError:
     return NodeError(
         text,
         code="MX2004",

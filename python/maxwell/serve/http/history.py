@@ -9,30 +9,30 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import NodeError
 from maxwell.serve.api import Moment
-from maxwell.serve.verbs import About, NodeInfo
+from maxwell.serve.verbs import GetNode, NodeInfo
 
 if TYPE_CHECKING:
-    from maxwell.serve.http.engine import Engine
+    from maxwell.serve.http.engine import EngineClient
 
-EVERY_S: Final = 5
-KEPT_S: Final = 900
+SAMPLE_INTERVAL_S: Final = 5
+RETENTION_S: Final = 900
 
 
 class History:
     """Polls the engine for price and power, rarely enough that an idle node stays idle."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: EngineClient) -> None:
         self._engine = engine
-        self.moments: Final[deque[Moment]] = deque(maxlen=KEPT_S // EVERY_S)
+        self.samples: Final[deque[Moment]] = deque(maxlen=RETENTION_S // SAMPLE_INTERVAL_S)
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Collects samples until the engine stops."""
         while not self._engine.ended.is_set():
             try:
-                node = (await self._engine.ask(About(), NodeInfo)).node
+                node = (await self._engine.request(GetNode(), NodeInfo)).node
             except NodeError:
                 return
             at_ms = time.time_ns() // 1_000_000
             moment = Moment(at_ms=at_ms, price_ppm=node.price_ppm, power_mw=node.power_mw)
-            self.moments.append(moment)
-            await asyncio.sleep(EVERY_S)
+            self.samples.append(moment)
+            await asyncio.sleep(SAMPLE_INTERVAL_S)

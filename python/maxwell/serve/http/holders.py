@@ -14,7 +14,7 @@ from starlette.datastructures import Headers
 
 from maxwell.errors import ConfigError, GrantError, MaxwellError
 from maxwell.serve.api import API
-from maxwell.serve.http.answers import refusal
+from maxwell.serve.http.answers import error_response
 from maxwell.serve.state import TOKEN_LENGTH_MAX
 from maxwell.serve.verbs import DEFAULT_ACCOUNT, MakeGrant
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
     from maxwell.serve.api import NewGrant, Submission
 
-SHOWN: Final[ContextVar[str]] = ContextVar("grant", default="")
+REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 """The grant token of the current request; empty for the owner."""
-_IS_GUEST: Final[ContextVar[bool]] = ContextVar("guest", default=False)
+_IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 """Whether a grant is the client's only credential."""
 _BEARER: Final = "bearer "
-_REACHED: Final = ("processes", "uploads", "grants")
+_ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants")
 """API resources open to grant holders. The engine checks ownership within them."""
-_OWN_KEYS: Final = {
+_ALLOWED_PROCESS_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
     *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
 }
@@ -45,7 +45,7 @@ def grant_of(headers: Headers) -> str:
     return token if len(token) > TOKEN_LENGTH_MAX else ""
 
 
-class Holders:
+class GrantAuthMiddleware:
     """ASGI middleware that restricts requests with a grant and passes on all others.
 
     `are_owners` is true if the listener admits only the node's owner.
@@ -61,17 +61,21 @@ class Holders:
             try:
                 self._check(text, scope)
             except MaxwellError as error:
-                await refusal(error)(scope, receive, send)
+                await error_response(error)(scope, receive, send)
                 return
-            SHOWN.set(text)
-            _IS_GUEST.set(not self._are_owners)
+            REQUEST_GRANT.set(text)
+            _IS_GRANT_ONLY.set(not self._are_owners)
         await self._app(scope, receive, send)
 
     def _check(self, text: str, scope: Scope) -> None:
         from maxwell.token.grant import read_grant
 
-        words = scope["path"].split("/")
-        if words[:2] != API.split("/") or words[2:3] == [] or words[2] not in _REACHED:
+        segments = scope["path"].split("/")
+        if (
+            segments[:2] != API.split("/")
+            or segments[2:3] == []
+            or segments[2] not in _ALLOWED_RESOURCES
+        ):
             raise GrantError(
                 "a grant runs processes, and does nothing else at a node",
                 hint="the node's owner can, without MAXWELL_GRANT",
@@ -83,29 +87,29 @@ class Holders:
 @cache
 def _mint_name() -> str:
     """Returns the identity of this node's grant issuer."""
-    from maxwell.token.grant import node_mint
+    from maxwell.token.grant import node_grant_issuer
 
-    return node_mint().name
+    return node_grant_issuer().name
 
 
-def check_submission(asked: Submission) -> None:
+def check_submission(body: Submission) -> None:
     """Raises `ConfigError` (MX1009) if a grant-only client asks for host resources."""
-    if not _IS_GUEST.get():
+    if not _IS_GRANT_ONLY.get():
         return
     hint = "send a module along, or have the node's owner submit it"
-    process = asked.process
+    process = body.process
     if process is None or process.get("account", DEFAULT_ACCOUNT) != DEFAULT_ACCOUNT:
         raise ConfigError("a grant pays for one process", code="MX1009", hint=hint)
-    foreign = sorted(process.keys() - _OWN_KEYS)
-    if foreign:
+    forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
+    if forbidden:
         raise ConfigError(
-            f"with a grant alone, a process has no {', '.join(foreign)} here",
+            f"with a grant alone, a process has no {', '.join(forbidden)} here",
             code="MX1009",
             hint=hint,
         )
     for key in ("module", "stdin"):
         name = process.get(key)
-        if name is not None and name not in asked.files and not str(name).startswith("samples:"):
+        if name is not None and name not in body.files and not str(name).startswith("samples:"):
             raise ConfigError(
                 f"with a grant alone, {key} is a file that was sent along",
                 code="MX1009",
@@ -113,31 +117,31 @@ def check_submission(asked: Submission) -> None:
             )
 
 
-def read_grant_terms(asked: NewGrant) -> MakeGrant:
+def read_grant_terms(body: NewGrant) -> MakeGrant:
     """Validates a new grant; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     from maxwell.config.table import NAME_PATTERN
     from maxwell.token.grant import read_modules
 
-    energy_uj = parse_energy_uj(asked.energy, what="energy")
-    lasts_s = parse_duration_ns(asked.expires, what="expires") // 1_000_000_000
+    energy_uj = parse_energy_uj(body.energy, what="energy")
+    lasts_s = parse_duration_ns(body.expires, what="expires") // 1_000_000_000
     if not energy_uj or not lasts_s:
         raise ConfigError(
             f"{'expires' if energy_uj else 'energy'}: must be above zero",
             code="MX1006",
             hint='such as "50 J" for "7 d"',
         )
-    if NAME_PATTERN.fullmatch(asked.holder) is None:
+    if NAME_PATTERN.fullmatch(body.holder) is None:
         raise ConfigError(
-            f"holder: not a name: {asked.holder[:80]!r}",
+            f"holder: not a name: {body.holder[:80]!r}",
             code="MX1006",
             hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
         )
-    cost = asked.spend_max
+    cost = body.spend_max
     return MakeGrant(
         energy_uj=energy_uj,
-        holder=asked.holder,
-        account=asked.account,
+        holder=body.holder,
+        account=body.account,
         lasts_s=lasts_s,
         cost_microusd=None if cost is None else parse_cost_microusd(cost, what="spend_max"),
-        modules=read_modules(asked.modules),
+        modules=read_modules(body.modules),
     )

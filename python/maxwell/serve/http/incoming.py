@@ -12,20 +12,20 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.serve.uploads import Uploads
+    from maxwell.serve.uploads import UploadStore
 
 BLOCK_BYTES: Final = 1 << 20
-SILENCE_S: Final = 60
+IDLE_TIMEOUT_S: Final = 60
 """Idle timeout for an upload."""
 
 
-class NoLength(UploadError):
+class LengthRequired(UploadError):
     """The upload has no `Content-Length`, so its size cannot be checked in advance."""
 
     status = 411
 
 
-async def take_file(request: Request, uploads: Uploads, digest: str) -> int:
+async def receive_upload(request: Request, uploads: UploadStore, digest: str) -> int:
     """Stores the request body as an upload and returns its size.
 
     Raises:
@@ -34,27 +34,27 @@ async def take_file(request: Request, uploads: Uploads, digest: str) -> int:
     """
     length = request.headers.get("content-length")
     if length is None:
-        raise NoLength("a file is sent with its Content-Length")
-    receiving = await asyncio.to_thread(uploads.receive, digest, int(length))
-    with receiving:
+        raise LengthRequired("a file is sent with its Content-Length")
+    writer = await asyncio.to_thread(uploads.receive, digest, int(length))
+    with writer:
         async for block in _blocks(request):
-            await asyncio.to_thread(receiving.write, block)
-        await asyncio.to_thread(receiving.finish)
+            await asyncio.to_thread(writer.write, block)
+        await asyncio.to_thread(writer.finish)
     return int(length)
 
 
 async def _blocks(request: Request) -> AsyncIterator[bytes]:
     parts = request.stream()
-    waiting = bytearray()
+    buffer = bytearray()
     while True:
         try:
-            async with asyncio.timeout(SILENCE_S):
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
                 part = await anext(parts, None)
         except TimeoutError as error:
-            raise UploadError(f"nothing more of the file came for {SILENCE_S} s") from error
-        waiting += part or b""
-        if waiting and (part is None or len(waiting) >= BLOCK_BYTES):
-            yield bytes(waiting)
-            waiting.clear()
+            raise UploadError(f"nothing more of the file came for {IDLE_TIMEOUT_S} s") from error
+        buffer += part or b""
+        if buffer and (part is None or len(buffer) >= BLOCK_BYTES):
+            yield bytes(buffer)
+            buffer.clear()
         if part is None:
             return

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from maxwell.errors import NodeError
-from maxwell.serve.http.answers import refusal
+from maxwell.serve.http.answers import error_response
 
 if TYPE_CHECKING:
     import asyncio
@@ -21,16 +21,16 @@ _CREDENTIALS: Final = struct.Struct("3i")
 """Layout of `struct ucred`: the peer's PID, UID and GID at connection time."""
 
 
-class OwnerProtocol(H11Protocol):
+class PeerAuthProtocol(H11Protocol):
     """Serves HTTP to the daemon's user and root, and returns 403 to other users."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        if peer_of(transport.get_extra_info("socket")) not in (os.getuid(), 0):
+        if peer_uid(transport.get_extra_info("socket")) not in (os.getuid(), 0):
             self.app = _refuse
 
 
-def peer_of(connection: socket.socket) -> int:
+def peer_uid(connection: socket.socket) -> int:
     """Returns the UID of a Unix socket's peer."""
     size = _CREDENTIALS.size
     data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
@@ -43,4 +43,4 @@ async def _refuse(scope: Scope, receive: Receive, send: Send) -> None:
         code="MX2004",
         hint="others use its address and its token",
     )
-    await refusal(error, 403)(scope, receive, send)
+    await error_response(error, 403)(scope, receive, send)

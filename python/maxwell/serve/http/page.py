@@ -12,7 +12,7 @@ from starlette.responses import Response
 from maxwell.serve.http.routes import HTML_TYPE
 
 
-def page_answer() -> Response:
+def page_response() -> Response:
     """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
     text = files("maxwell.serve").joinpath("page.html").read_text("utf-8")
     policy = "; ".join(

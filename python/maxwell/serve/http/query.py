@@ -45,7 +45,7 @@ class Query:
         value = self._values.get(name)
         return None if value is None else date.fromisoformat(str(value))
 
-    def word(self, name: str) -> str | None:
+    def string(self, name: str) -> str | None:
         value = self._values.get(name)
         return None if value is None else str(value)
 

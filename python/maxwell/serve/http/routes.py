@@ -25,13 +25,13 @@ class Parameter(NamedTuple):
     choices: tuple[str, ...] = ()
 
 
-class Lines(NamedTuple):
+class JsonLines(NamedTuple):
     """Describes a newline-delimited JSON response by its record types."""
 
     kinds: tuple[type, ...]
 
 
-class Types(NamedTuple):
+class ContentTypes(NamedTuple):
     """Describes a non-JSON response by its possible content types."""
 
     names: tuple[str, ...]
@@ -44,19 +44,19 @@ class Route(NamedTuple):
     method: Literal["GET", "POST", "PUT", "DELETE"]
     path: str
     text: str
-    answer: object
-    """The response type: a model, `Lines`, `Types`, or None for no body."""
+    response: object
+    """The response type: a model, `JsonLines`, `ContentTypes`, or None for no body."""
     status: int = 200
     body: object = None
     """The request model, or `bytes` for a raw body."""
     parameters: tuple[Parameter, ...] = ()
-    refusals: tuple[int, ...] = ()
+    error_statuses: tuple[int, ...] = ()
 
 
-_A_PROCESS: Final = f"{api.API}/processes/{{name}}"
-_AN_ACCOUNT: Final = f"{api.API}/accounts/{{name}}"
+_PROCESS_PATH: Final = f"{api.API}/processes/{{name}}"
+_ACCOUNT_PATH: Final = f"{api.API}/accounts/{{name}}"
 _GRANTS: Final = f"{api.API}/grants"
-_AN_UPLOAD: Final = f"{api.API}/uploads/{{digest}}"
+_UPLOAD_PATH: Final = f"{api.API}/uploads/{{digest}}"
 
 ROUTES: Final[Sequence[Route]] = (
     Route(
@@ -67,7 +67,7 @@ ROUTES: Final[Sequence[Route]] = (
         api.Submitted,
         status=201,
         body=api.Submission,
-        refusals=(400, 402, 409, 413),
+        error_statuses=(400, 402, 409, 413),
     ),
     Route(
         "processes",
@@ -77,95 +77,95 @@ ROUTES: Final[Sequence[Route]] = (
         list[api.Process],
         parameters=(Parameter("all", "Those that ended, too"),),
     ),
-    Route("process", "GET", _A_PROCESS, "One process", api.Process, refusals=(404,)),
+    Route("process", "GET", _PROCESS_PATH, "One process", api.Process, error_statuses=(404,)),
     Route(
         "wait",
         "GET",
-        f"{_A_PROCESS}/wait",
+        f"{_PROCESS_PATH}/wait",
         "One process, once it has ended",
         api.Process,
-        refusals=(404,),
+        error_statuses=(404,),
     ),
     Route(
         "why",
         "GET",
-        f"{_A_PROCESS}/why",
+        f"{_PROCESS_PATH}/why",
         "Why a process ended, or how it lives",
-        Types((TEXT_TYPE,)),
+        ContentTypes((TEXT_TYPE,)),
         parameters=(Parameter("bill", "Only the bill of the last attempt that has ended"),),
-        refusals=(404,),
+        error_statuses=(404,),
     ),
     Route(
         "logs",
         "GET",
-        f"{_A_PROCESS}/logs",
+        f"{_PROCESS_PATH}/logs",
         "What a process printed, in frames: a byte for the stream (1 output, 2 errors, 0 a note of "
         "the node), four bytes for the length, the highest first, and the data",
-        Types((api.LOGS_TYPE, TEXT_TYPE)),
+        ContentTypes((api.LOGS_TYPE, TEXT_TYPE)),
         parameters=(
             Parameter("follow", "Go on until the process has ended"),
             Parameter("from", "Leave out so many bytes of this answer", "integer"),
             Parameter("text", "Without frames, as text"),
             Parameter("stream", "Only this one", "string", ("stdout", "stderr")),
         ),
-        refusals=(400, 404),
+        error_statuses=(400, 404),
     ),
     Route(
         "stdin",
         "POST",
-        f"{_A_PROCESS}/stdin",
+        f"{_PROCESS_PATH}/stdin",
         "Standard input of a process that was submitted with `attach`; it ends with the body",
         None,
         status=204,
         body=bytes,
-        refusals=(400, 404),
+        error_statuses=(400, 404),
     ),
     Route(
         "kill",
         "POST",
-        f"{_A_PROCESS}/kill",
+        f"{_PROCESS_PATH}/kill",
         "End a process",
         api.Process,
         body=api.Kill,
-        refusals=(400, 404),
+        error_statuses=(400, 404),
     ),
     Route(
         "fund",
         "POST",
-        f"{_A_PROCESS}/fund",
+        f"{_PROCESS_PATH}/fund",
         "Give a process energy, from its account",
         api.Process,
         body=api.Fund,
-        refusals=(400, 402, 404),
+        error_statuses=(400, 402, 404),
     ),
     Route(
         "bid",
         "POST",
-        f"{_A_PROCESS}/bid",
+        f"{_PROCESS_PATH}/bid",
         "Change the bid of a process",
         api.Process,
         body=api.Bid,
-        refusals=(400, 404),
+        error_statuses=(400, 404),
     ),
     Route(
         "upload",
         "GET",
-        _AN_UPLOAD,
+        _UPLOAD_PATH,
         "Whether the node has a file, by its SHA-256 in hexadecimal digits; it then stays for an "
         "hour, or as long as a process needs it. With `bytes` a refusal says why it cannot come",
         api.Upload,
         parameters=(Parameter("bytes", "How large the file is", "integer"),),
-        refusals=(400, 413, 507),
+        error_statuses=(400, 413, 507),
     ),
     Route(
         "take_upload",
         "PUT",
-        _AN_UPLOAD,
+        _UPLOAD_PATH,
         "Send a file, with its `Content-Length`, to be named in the `files` of a submission",
         api.Upload,
         status=201,
         body=bytes,
-        refusals=(400, 411, 413, 507),
+        error_statuses=(400, 411, 413, 507),
     ),
     Route("node", "GET", f"{api.API}/node", "The node itself", api.Node),
     Route(
@@ -184,24 +184,24 @@ ROUTES: Final[Sequence[Route]] = (
         api.Account,
         status=201,
         body=api.NewAccount,
-        refusals=(400, 402, 409),
+        error_statuses=(400, 402, 409),
     ),
     Route(
         "fund_account",
         "POST",
-        f"{_AN_ACCOUNT}/fund",
+        f"{_ACCOUNT_PATH}/fund",
         "Give an account energy, from the account `default`",
         api.Account,
         body=api.Fund,
-        refusals=(400, 402, 404),
+        error_statuses=(400, 402, 404),
     ),
     Route(
         "close_account",
         "DELETE",
-        _AN_ACCOUNT,
+        _ACCOUNT_PATH,
         "Close an account that nobody lives on; what it holds goes to the account `default`",
         api.Account,
-        refusals=(404, 409),
+        error_statuses=(404, 409),
     ),
     Route(
         "supply",
@@ -218,7 +218,7 @@ ROUTES: Final[Sequence[Route]] = (
         api.MadeGrant,
         status=201,
         body=api.NewGrant,
-        refusals=(400, 402, 404),
+        error_statuses=(400, 402, 404),
     ),
     Route(
         "grants",
@@ -234,7 +234,7 @@ ROUTES: Final[Sequence[Route]] = (
         "End a grant, or a narrowed part of one: what is left goes back to where it came from",
         api.Grant,
         body=api.Revocation,
-        refusals=(404,),
+        error_statuses=(404,),
     ),
     Route(
         "usage",
@@ -246,17 +246,17 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter("since", "The first day", "day"),
             Parameter("until", "The last day", "day"),
         ),
-        refusals=(400,),
+        error_statuses=(400,),
     ),
     Route(
         "events",
         "GET",
         f"{api.API}/events",
         "What happens from now on, a JSON object a line; who reads too slowly is cut off",
-        Lines((api.Change, api.Sample)),
+        JsonLines((api.Change, api.Sample)),
         parameters=(Parameter("samples", "The node and its processes each second, too"),),
     ),
-    Route("metrics", "GET", "/metrics", "Figures for Prometheus", Types((METRICS_TYPE,))),
+    Route("metrics", "GET", "/metrics", "Figures for Prometheus", ContentTypes((METRICS_TYPE,))),
     Route("openapi", "GET", "/openapi.json", "This description", dict[str, object]),
-    Route("page", "GET", "/", "A page for people", Types((HTML_TYPE,))),
+    Route("page", "GET", "/", "A page for people", ContentTypes((HTML_TYPE,))),
 )

@@ -7,21 +7,21 @@ import os
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.serve.logs import STDERR, STDOUT, Frames, frame
+from maxwell.serve.logs import STDERR, STDOUT, FrameDecoder, frame
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from maxwell.serve.http.engine import Feed, Watch
+    from maxwell.serve.http.engine import EventQueue, ProcessWatch
 
 READ_BYTES: Final = 64 << 10
 STREAMS: Final = {"stdout": STDOUT, "stderr": STDERR}
-TURN_S: Final = 0.001
+DELAY_PER_FOLLOWER_S: Final = 0.001
 """Delay between log reads, multiplied by the number of followers."""
 
 
-class Crowd:
+class LogFollowThrottle:
     """Throttles log followers, so that more followers read in larger batches.
 
     Otherwise line-buffered output would cost one event-loop iteration per line and follower.
@@ -37,13 +37,13 @@ class Crowd:
     def __exit__(self, *_: object) -> None:
         self._count -= 1
 
-    async def rest(self) -> None:
+    async def wait(self) -> None:
         """Sleeps in proportion to the number of followers."""
-        await asyncio.sleep(self._count * TURN_S)
+        await asyncio.sleep(self._count * DELAY_PER_FOLLOWER_S)
 
 
 async def read_log(
-    watch: Watch, path: Path, *, start: int = 0, crowd: Crowd | None = None
+    watch: ProcessWatch, path: Path, *, start: int = 0, crowd: LogFollowThrottle | None = None
 ) -> AsyncIterator[bytes]:
     """Yields a process's log from byte offset `start`. A missing file counts as empty.
 
@@ -61,11 +61,11 @@ async def read_log(
                 yield data
             if has_ended or crowd is None:
                 return
-            await crowd.rest()
-            await watch.news()
+            await crowd.wait()
+            await watch.wait_for_update()
 
 
-async def pick(
+async def filter_log(
     chunks: AsyncIterator[bytes], *, stream: int | None, as_text: bool, start: int = 0
 ) -> AsyncIterator[bytes]:
     """Filters a framed log.
@@ -76,7 +76,7 @@ async def pick(
         as_text: whether to strip frame headers.
         start: number of bytes of filtered output to skip.
     """
-    frames = Frames()
+    frames = FrameDecoder()
     async for chunk in chunks:
         data = b"".join(
             content if as_text else frame(source, content)
@@ -89,7 +89,7 @@ async def pick(
             yield data[skipped:]
 
 
-async def read_feed(feed: Feed) -> AsyncIterator[bytes]:
+async def read_feed(feed: EventQueue) -> AsyncIterator[bytes]:
     """Yields batches of event lines until the feed ends."""
     while lines := await feed.take():
         yield lines
