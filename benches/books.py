@@ -26,18 +26,18 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import maxwell
 from harness import emit, note, parse_options, percentile
+from maxwell.api.state_dir import read_connection_info
+from maxwell.client.sync import connect_sync
+from maxwell.daemon.storage.backups import RollbackFence
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.state import BootRecord, PersistentState
 from maxwell.market.ledger import Ledger
 from maxwell.market.rewards import RewardBook
-from maxwell.serve.backups import RollbackFence
-from maxwell.serve.books import BootRecord, PersistentState
-from maxwell.serve.client import connect_sync
-from maxwell.serve.state import read_connection_info
-from maxwell.serve.store import Store
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.node.living import ProcessTable
+    from maxwell.engine.core.process_table import ProcessTable
 
 LEASES: Final = 1_000
 FUNDS: Final = 10**12

@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from harness import emit, note, parse_options
-from maxwell.cluster.records import nodes
-from maxwell.cluster.server import LocalServer
-from maxwell.serve.local import LocalNode
+from maxwell.client.local import LocalNode
+from maxwell.cluster.node_api import nodes
+from maxwell.cluster.transport.local_server import LocalServer
 from node import cpu_s, daemon_pids
 
 if TYPE_CHECKING:
-    from maxwell.serve.client import SyncNode
+    from maxwell.client.sync import SyncNode
 
 HELLO: Final = "samples:hello.wasm"
 BLOCKS: Final = 10

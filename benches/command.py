@@ -20,8 +20,8 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from harness import emit, note, parse_options
-from maxwell.command.groups import METERS, create_cgroup
-from maxwell.command.keeping import SupervisorHandle
+from maxwell.executor.cgroups import METERS, create_cgroup
+from maxwell.executor.handle import SupervisorHandle
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 import httpx2
 
 from harness import emit, parse_options, percentile
-from maxwell.gateway.endpoint import Gateway
+from maxwell.gateway.handle import Gateway
 from maxwell.gateway.purse import Purse
 
 if TYPE_CHECKING:

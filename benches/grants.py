@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from harness import emit, note, parse_options, percentile
 from maxwell.errors import GrantError
+from maxwell.grants.token import GrantIssuer, Terms, Token, narrow
 from maxwell.market.allowances import Allowance
 from maxwell.market.ledger import Ledger
-from maxwell.token.grant import GrantIssuer, Terms, Token, narrow
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -18,7 +18,7 @@ from harness import emit, emit_machine, note
 from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 from maxwell.heat.sim.scenarios import SCENARIOS
 from maxwell.heat.sim.targets import TARGETS, rounds_limit
-from maxwell.machine import cores
+from maxwell.util.machine import cores
 
 if TYPE_CHECKING:
     from maxwell.heat.sim.metrics import HeatReport
@@ -56,7 +56,7 @@ def simulate(scenario: str, nodes: int, seed: int) -> HeatReport:
     """Runs one simulation."""
     config = sim_config(nodes=nodes, scenario=scenario, policy="ours", seed=seed)
     if nodes > CORES_NODES_MAX:
-        from maxwell.heat.sim.vector import run_vector
+        from maxwell.heat.sim.vectorised import run_vector
 
         return run_vector(config)
     return run_config(config)[0]

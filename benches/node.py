@@ -23,12 +23,12 @@ from typing import TYPE_CHECKING, Final
 
 import maxwell
 from harness import GUESTS, emit, note, parse_options, percentile
-from maxwell.serve.api import Change
-from maxwell.serve.state import read_connection_info
+from maxwell.api.models import Change
+from maxwell.api.state_dir import read_connection_info
 
 if TYPE_CHECKING:
-    from maxwell.serve.aio import AsyncNode
-    from maxwell.serve.client import SyncNode
+    from maxwell.client.aio import AsyncNode
+    from maxwell.client.sync import SyncNode
 
 HELLO: Final = "samples:hello.wasm"
 SPIN: Final = "samples:spin.wasm"
@@ -49,9 +49,9 @@ def daemon_pids(node: SyncNode) -> dict[str, int]:
     children = Path(f"/proc/{card.pid}/task/{card.pid}/children").read_text().split()
     for child in map(int, children):
         words = Path(f"/proc/{child}/cmdline").read_bytes()
-        if b"maxwell.serve.web" in words:
+        if b"maxwell.daemon.http.app" in words:
             found["web"] = child
-        elif b"maxwell.node.cell" in words:
+        elif b"maxwell.engine.cells.main" in words:
             found[f"cell {sum(name.startswith('cell') for name in found)}"] = child
     assert len(found) > 2, found
     return found

@@ -30,7 +30,7 @@ import onnxruntime.quantization as quantization
 from harness import REPOSITORY, emit, note, parse_options
 from harness.onnx_cases import CASES, Case, title
 from maxwell.proofs import Network, load_onnx, semantics
-from maxwell.proofs.bounds import accumulator_bounds
+from maxwell.proofs.range_analysis import accumulator_bounds
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from harness import emit, parse_options
-from maxwell.proofs.backend import secret_vector, to_bytes
+from maxwell.proofs.native_backend import secret_vector, to_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -32,7 +32,7 @@ default_role = "code"  # for single backticks in docstrings
 napoleon_google_docstring = True
 napoleon_numpy_docstring = False
 
-# `maxwell.hypervisor` shows the report of `maxwell.observe`: one class under two names.
+# `maxwell.runner.hypervisor` shows the report of `maxwell.observe`: one class under two names.
 suppress_warnings = ["ref.python"]
 
 html_theme = "furo"

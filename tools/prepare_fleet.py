@@ -15,7 +15,7 @@ from pathlib import Path
 
 from maxwell.errors import MaxwellError
 from maxwell.modules import cache_dir
-from maxwell.prepare.fleet import prepare
+from maxwell.prepare.example_fleet import prepare
 
 RUNNER = Path(__file__).resolve().with_name("reference_runner.py")
 

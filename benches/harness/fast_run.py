@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from maxwell.proofs import semantics
-from maxwell.proofs.bounds import accumulator_bounds
 from maxwell.proofs.model import Conv2d, Dense
+from maxwell.proofs.range_analysis import accumulator_bounds
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

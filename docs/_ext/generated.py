@@ -10,8 +10,8 @@ from docutils.statemachine import StringList
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
+from maxwell.cli.benchmark_tables import FIGURES
 from maxwell.cli.manual import GENERATED, SCHEMA
-from maxwell.cli.measurements import FIGURES
 
 
 class Generated(SphinxDirective):

@@ -14,8 +14,8 @@ from typing import Any, Final, cast
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benches"))
 
 from harness.onnx_cases import title as case_title
-from maxwell.cli.measurements import quantity
-from maxwell.machine import day_and_machine
+from maxwell.cli.benchmark_tables import quantity
+from maxwell.util.machine import day_and_machine
 
 PICTURE: Final = Path(__file__).resolve().parent / "proofs.svg"
 TABLE: Final = PICTURE.parents[1] / "measurements" / "ezkl" / "table.md"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from maxwell.observe.prices import save_prices
+from maxwell.observe.price_plot import save_prices
 from maxwell.observe.report import Report
 
 PICTURE = Path(__file__).resolve().parent / "run.svg"

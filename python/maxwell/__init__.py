@@ -13,11 +13,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from maxwell.command.api import CompletedCommand, run, run_async
+    from maxwell.client.aio import connect
+    from maxwell.client.local import local_node
+    from maxwell.client.sync import connect_sync
     from maxwell.config import FleetConfig, load_fleet
     from maxwell.errors import (
         AuctionError,
@@ -37,16 +39,14 @@ if TYPE_CHECKING:
         NodeError,
         ProofError,
     )
-    from maxwell.hypervisor import Hypervisor, Process, run_fleet
     from maxwell.observe.report import Report
     from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
     from maxwell.records.view import NodeView, ProcessView
-    from maxwell.serve.aio import connect
-    from maxwell.serve.client import connect_sync
-    from maxwell.serve.local import local_node
+    from maxwell.runner.command.api import CompletedCommand, run, run_async
+    from maxwell.runner.hypervisor import Hypervisor, Process, run_fleet
 
 _HOMES: Final = {
-    "maxwell.command.api": ("CompletedCommand", "run", "run_async"),
+    "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
     "maxwell.config": ("FleetConfig", "load_fleet"),
     "maxwell.errors": (
         "AuctionError",
@@ -66,13 +66,13 @@ _HOMES: Final = {
         "NodeError",
         "ProofError",
     ),
-    "maxwell.hypervisor": ("Hypervisor", "Process", "run_fleet"),
+    "maxwell.runner.hypervisor": ("Hypervisor", "Process", "run_fleet"),
     "maxwell.records.run": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.view": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),
-    "maxwell.serve.aio": ("connect",),
-    "maxwell.serve.client": ("connect_sync",),
-    "maxwell.serve.local": ("local_node",),
+    "maxwell.client.aio": ("connect",),
+    "maxwell.client.sync": ("connect_sync",),
+    "maxwell.client.local": ("local_node",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _HOMES, also=("__version__",))
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.energy.host import HostPaths
+from maxwell.energy.host_paths import HostPaths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -254,8 +254,8 @@ def _distribution(name: str) -> Distribution | None:
 
 
 def _not_installed(package: str, ref: str, cached: Path) -> ModuleError:
-    from maxwell.extras import install_command
     from maxwell.prepare.packages import pins
+    from maxwell.util.extras import install_command
 
     return ModuleError(
         f"package {package!r} is not installed: {ref!r}",

@@ -27,7 +27,7 @@ WHOLE = {
 }
 """Their shortest runs take a while: `make test-whole` has them."""
 BENCHES_MARKED = [
-    pytest.param(path, marks=[pytest.mark.slow, pytest.mark.full_url] if path.stem in WHOLE else [])
+    pytest.param(path, marks=[pytest.mark.slow, pytest.mark.whole] if path.stem in WHOLE else [])
     for path in BENCHES
 ]
 

@@ -13,7 +13,7 @@ import pytest
 
 from cli.fake_hypervisor import FakeHypervisor
 from maxwell.observe.report import Report
-from observe.made_up import write_run
+from observe.synthetic_run import write_run
 from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -62,9 +62,9 @@ def maxwell(here: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> Maxwell:
 
 @pytest.fixture
 def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
-    """Replaces `maxwell.hypervisor` by a made-up one."""
+    """Replaces `maxwell.runner.hypervisor` by a made-up one."""
     fake = FakeHypervisor()
-    monkeypatch.setitem(sys.modules, "maxwell.hypervisor", fake)
+    monkeypatch.setitem(sys.modules, "maxwell.runner.hypervisor", fake)
     return fake
 
 

@@ -1,7 +1,7 @@
-"""Stands in for `maxwell.hypervisor` where the command line is tested without the native module.
+"""A fake `run_fleet` for CLI tests.
 
-It has the signature of `run_fleet` and runs a made-up fleet (`observe.made_up`): every process of
-the configuration lives a made-up life, and outcomes are given by name: a process named
+It has the signature of `run_fleet` and runs a made-up fleet (`observe.synthetic_run`): every
+process of the configuration lives a made-up life, and outcomes are given by name: a process named
 `bankrupt`, `trapped` and so on ends like that.
 """
 
@@ -17,14 +17,14 @@ from maxwell.config.prices import settle_prices
 from maxwell.observe.report import Report
 from maxwell.records.events import EventLog
 from maxwell.records.view import NodeView, Outcome
-from observe.made_up import Guest, SyntheticRun
+from observe.synthetic_run import Guest, SyntheticRun
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from maxwell.config import FleetConfig
-    from maxwell.node.admission import Compiling
+    from maxwell.engine.drivers.wasm.admission import Compiling
 
 OUTCOMES = get_args(Outcome)
 
@@ -33,7 +33,7 @@ class FakeHypervisor(ModuleType):
     """A module with `run_fleet`; its attributes say how the run goes."""
 
     def __init__(self) -> None:
-        super().__init__("maxwell.hypervisor")
+        super().__init__("maxwell.runner.hypervisor")
         self.conservation_ok = True
         self.interrupted = False
         self.exit_code = 0

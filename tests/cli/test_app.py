@@ -36,7 +36,7 @@ def test_version_is_little_more_than_a_bare_start_of_python(tmp_path: Path) -> N
 def test_help_imports_no_verb(tmp_path: Path) -> None:
     done = subprocess_maxwell("--help", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
     assert all(name in done.stdout for name in SUBCOMMANDS)
-    assert "maxwell.cli.run" not in done.stderr
+    assert "maxwell.cli.commands.run" not in done.stderr
     assert "rich" not in {line.split("|")[-1].strip() for line in done.stderr.splitlines()}
 
 
@@ -140,7 +140,7 @@ def test_an_unexpected_error_is_a_bug_and_125(
     def broken(code: str) -> str:
         raise ZeroDivisionError(code)
 
-    monkeypatch.setattr("maxwell.cli.explain.explain", broken)
+    monkeypatch.setattr("maxwell.cli.commands.explain.explain", broken)
     done = maxwell("explain", "MX1000")
     assert done.code == 125
     assert done.err.startswith("error: BUG: ZeroDivisionError: MX1000 [MX1900]\n")
@@ -154,7 +154,7 @@ def test_an_interrupt_is_130(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) 
     def interrupted(code: str) -> str:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("maxwell.cli.explain.explain", interrupted)
+    monkeypatch.setattr("maxwell.cli.commands.explain.explain", interrupted)
     assert maxwell("explain", "MX1000").code == 130
 
 

@@ -6,7 +6,7 @@ from datetime import date
 
 import pytest
 
-from maxwell.cli.dates import parse_days
+from maxwell.cli.options.dates import parse_days
 from maxwell.errors import ConfigError
 
 TODAY = date(2026, 3, 4)

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell
-from maxwell.serve import verbs
-from maxwell.token.grant import GrantIssuer, Terms, read_grant
-from serve.conftest import child, served
-from serve.small_engine import ApiFixture
+from daemon.conftest import child, served
+from daemon.fake_engine import ApiFixture
+from maxwell.daemon.rpc import messages
+from maxwell.grants.token import GrantIssuer, Terms, read_grant
 
 __all__ = ["child", "served"]
 
@@ -34,7 +34,7 @@ def test_a_grant_is_made_listed_and_ended(node: ApiFixture, maxwell: Maxwell) ->
         "grant", "new", "50J", "--for", "alice", "--expires", "7d", "--spend-max", "1USD"
     )
     assert (made.code, made.out) == (0, "grant\n")
-    (asked,) = (verb for verb in node.engine.requests if isinstance(verb, verbs.MakeGrant))
+    (asked,) = (verb for verb in node.engine.requests if isinstance(verb, messages.MakeGrant))
     assert (asked.energy_uj, asked.lasts_s, asked.cost_microusd) == (50_000_000, 604_800, 1_000_000)
     listed = maxwell("grant", "ls").out.splitlines()
     assert listed[0].split() == ["id", "for", "left", "of", "until", "processes", "account"]

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.cli.checks import check_cgroup
+from maxwell.cli.doctor_checks import check_cgroup
 from maxwell.energy import HostPaths
-from maxwell.inference.memory import MEMORY_BYTES_MAX, memory_bytes_max
+from maxwell.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
 from maxwell.limits import GroupLimits, group_limits
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from maxwell.cli.console import wrap_text
+from maxwell.cli.ui.console import wrap_text
 from support.program import HANG_S
 
 CODE = """
@@ -21,7 +21,7 @@ import sys
 from cli.fake_hypervisor import FakeHypervisor
 fake = FakeHypervisor()
 fake.epoch_s = 0.01
-sys.modules["maxwell.hypervisor"] = fake
+sys.modules["maxwell.runner.hypervisor"] = fake
 from maxwell.cli import main
 sys.exit(main())
 """

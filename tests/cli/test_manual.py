@@ -15,9 +15,9 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from cli.shell import C_PAGE, C_PAGE_FILES, DOCS, blocks, commands, follow, person
-from command.walls import sandbox_error
+from executor.sandbox import sandbox_error
 from gateway.provider import serving
-from maxwell.serve.state import read_connection_info
+from maxwell.api.state_dir import read_connection_info
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
@@ -134,7 +134,7 @@ def check(page: str, folder: Path, without: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param(page, marks=[pytest.mark.slow, pytest.mark.full_url] if page in WHOLE else [])
+        pytest.param(page, marks=[pytest.mark.slow, pytest.mark.whole] if page in WHOLE else [])
         for page in PAGES
         if page not in LONG_PAGES
     ],

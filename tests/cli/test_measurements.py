@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.measurements import FIGURES, measured, quantity
+from maxwell.cli.benchmark_tables import FIGURES, measured, quantity
 
 MACHINE = {
     "of": "b", "bench": "machine", "date": "2026-12-18", "command": "make bench BENCH=b",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 import pytest
 
-from maxwell.cli.quantities import JOULES, SECONDS, WATTS, Quantity
+from maxwell.cli.options.quantities import JOULES, SECONDS, WATTS, Quantity
 
 
 @pytest.mark.parametrize(

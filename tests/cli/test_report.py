@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell
-from maxwell.serve.days import TABLE, Used, usage_key
-from maxwell.serve.state import DATABASE_FILE
-from maxwell.serve.store import Store
-from serve.conftest import child, served
-from serve.small_engine import ApiFixture
+from daemon.conftest import child, served
+from daemon.fake_engine import ApiFixture
+from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.api.usage import TABLE, Used, usage_key
+from maxwell.daemon.storage.database import Store
 
 __all__ = ["child", "served"]
 

@@ -10,8 +10,8 @@ import pytest
 
 from cli.conftest import REPOSITORY, Maxwell
 from cli.fake_hypervisor import FakeHypervisor
-from maxwell.cli.demo import demo_text
-from maxwell.node.admission import Compiling
+from maxwell.cli.commands.demo import demo_text
+from maxwell.engine.drivers.wasm.admission import Compiling
 
 FLEET = """
 [node]

@@ -10,7 +10,7 @@ import pytest
 
 import maxwell as package
 from cli.conftest import REPOSITORY, Maxwell
-from maxwell.cli.docs import MOVED, find, pages
+from maxwell.cli.commands.docs import MOVED, find, pages
 
 ROOT = Path(package.__file__).parent
 OF_A_CHECKOUT = re.compile(

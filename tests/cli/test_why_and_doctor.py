@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell, subprocess_maxwell
-from maxwell.cli.checks import (
+from maxwell.cli.doctor_checks import (
     check_cgroup,
     check_confine,
     check_hwmon,

@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import MappingProxyType
 
-from maxwell.cluster.records import ClusterNode, nodes
-from maxwell.cluster.server import LocalServer
-from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_connection_info
+from maxwell.api.state_dir import read_connection_info
+from maxwell.client.sync import SyncNode, connect_sync
+from maxwell.cluster.node_api import ClusterNode, nodes
+from maxwell.cluster.transport.local_server import LocalServer
 from support.program import await_true
 
 

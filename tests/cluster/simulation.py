@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
 
-from maxwell.cluster import actions
-from maxwell.cluster.core import Reconciler
-from maxwell.cluster.rows import JobRow, NodeRow
+from maxwell.cluster.core import actions
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.core.rows import JobRow, NodeRow
 
 END_MS = 600_000
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_accounting
-from cluster.trio import accepts_job, trio
-from cluster.witness import ProbeJob
+from cluster.accounting import check_accounting
+from cluster.probe_job import ProbeJob
+from cluster.replicated_cluster import accepts_job, trio
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -9,17 +9,17 @@ from contextlib import suppress
 import pytest
 
 from cluster.nodes import cluster
-from maxwell.cluster.records import drain
+from daemon.test_backups import call, running_daemon
+from maxwell.cluster.node_api import drain
 from maxwell.errors import MaxwellError
-from serve.test_backups import call, running_daemon
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.full_url]
+pytestmark = [pytest.mark.slow, pytest.mark.whole]
 
 FAULTY_API_PROCESS = """
 import sys
-if "maxwell.serve.web" in sys.orig_argv:
-    from maxwell.cluster.folders import JobDirectories
+if "maxwell.daemon.http.app" in sys.orig_argv:
+    from maxwell.cluster.jobs.directories import JobDirectories
     def inject(method):
         original = getattr(JobDirectories, method)
         def faulty(self, *args):

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_accounting
+from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster
-from cluster.witness import ProbeJob
-from maxwell.cluster.server import LocalServer
+from cluster.probe_job import ProbeJob
+from maxwell.cluster.transport.local_server import LocalServer
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

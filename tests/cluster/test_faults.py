@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_accounting
+from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster, tree
-from maxwell.cluster.server import LocalServer
+from maxwell.api.models import Process
+from maxwell.client.sync import SyncProcess
+from maxwell.cluster.transport.local_server import LocalServer
 from maxwell.errors import MaxwellError
-from maxwell.serve.api import Process
-from maxwell.serve.client import SyncProcess
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
@@ -142,7 +142,7 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
     before = where(a)
-    (speaker,) = [pid for pid in tree(b.process.pid) if "maxwell.serve.web" in command(pid)]
+    (speaker,) = [pid for pid in tree(b.process.pid) if "maxwell.daemon.http.app" in command(pid)]
     os.kill(speaker, signal.SIGKILL)
     b.await_joined()
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.cluster.folders import JobDirectories
+from daemon.test_disk_failures import fill, small
+from maxwell.cluster.jobs.directories import JobDirectories
+from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import MaxwellError
-from maxwell.serve.uploads import UploadStore
-from serve.test_disks import fill, small
 
 __all__ = ["small"]
 NOBODY = 65_534

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import Member, cluster
-from maxwell.cluster.records import drain
-from maxwell.cluster.server import LocalServer
+from maxwell.cluster.node_api import drain
+from maxwell.cluster.transport.local_server import LocalServer
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

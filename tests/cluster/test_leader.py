@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.books import check_accounting
+from cluster.accounting import check_accounting
 from cluster.nodes import Member
-from cluster.trio import ReplicatedCluster, trio
-from cluster.witness import ProbeJob
+from cluster.probe_job import ProbeJob
+from cluster.replicated_cluster import ReplicatedCluster, trio
 from maxwell.cluster.demo import FILE
-from maxwell.cluster.records import drain, lose_fan
+from maxwell.cluster.node_api import drain, lose_fan
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

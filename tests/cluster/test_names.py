@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from maxwell.cluster import actions
-from maxwell.cluster.core import Reconciler
-from maxwell.cluster.known import NameClaim
-from maxwell.cluster.lives import AttemptJournal
-from maxwell.cluster.placing import choose
-from maxwell.cluster.rows import JobRow, NodeRow
+from maxwell.cluster.core import actions
+from maxwell.cluster.core.placement import choose
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.cluster.core.state import NameClaim
+from maxwell.cluster.jobs.attempts import AttemptJournal
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 

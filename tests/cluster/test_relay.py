@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.cluster import relay
-from maxwell.cluster.jetstream import connect
-from maxwell.cluster.server import LocalServer
-from maxwell.serve.http.answers import json_response
+from maxwell.cluster.transport import relay
+from maxwell.cluster.transport.jetstream import connect
+from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.daemon.http.responses import json_response
 
 
 def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.cluster import files
-from maxwell.cluster.folders import JobDirectories
-from maxwell.cluster.rows import JobRow
-from maxwell.serve.uploads import UploadStore
+from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.jobs import files
+from maxwell.cluster.jobs.directories import JobDirectories
+from maxwell.daemon.storage.uploads import UploadStore
 
 
 @pytest.mark.parametrize(

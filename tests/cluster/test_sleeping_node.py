@@ -7,10 +7,10 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from cluster.home import FakeMember
-from maxwell.cluster.heat import ThermalMigration
+from cluster.fake_member import FakeMember
+from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.jobs.heat import ThermalMigration
 from maxwell.cluster.member import ClusterConfig
-from maxwell.cluster.rows import JobRow
 
 
 def test_low_power_job_migrates_off_sleeping_node() -> None:

@@ -14,7 +14,7 @@ MODULES = [
     "maxwell.config.node",
     "maxwell.lab.result",
     "maxwell.lab.sweep",
-    "maxwell.market.primes",
+    "maxwell.util.primes",
 ]
 
 
@@ -30,7 +30,7 @@ def test_examples(name: str) -> None:
     "name",
     [
         "maxwell.config",
-        "maxwell.config.records",
+        "maxwell.config.schema",
         "maxwell.market",
         "maxwell.market.rewards",
         "maxwell.market.resolvers",

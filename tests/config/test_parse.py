@@ -18,9 +18,9 @@ from maxwell.config import (
     parse_fleet,
     single_module,
 )
-from maxwell.config.records import DirConfig
+from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError
-from maxwell.hypervisor import Hypervisor
+from maxwell.runner.hypervisor import Hypervisor
 
 FULL = """
 [node]

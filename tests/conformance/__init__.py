@@ -15,7 +15,7 @@ pytest.register_assert_rewrite("conformance.result", "conformance.modes", "confo
 
 def extended(test):
     """Runs a test in `make test-whole` instead of `make test`."""
-    return pytest.mark.slow(pytest.mark.full_url(test))
+    return pytest.mark.slow(pytest.mark.whole(test))
 
 
 def only(*modes):

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from conformance.job import toml_table
-from maxwell.cluster.server import LocalServer
-from maxwell.serve.state import read_connection_info
+from maxwell.api.state_dir import read_connection_info
+from maxwell.cluster.transport.local_server import LocalServer
 from support.program import HANG_S, CliResult, assert_no_traceback, await_true, environment
 
 CORE_POWER_MW = 5_000

@@ -5,11 +5,11 @@ import resource
 
 import pytest
 
-from command.walls import skip_without_sandbox
 from conformance import extended, only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, LOAD_DOTENV, one_cent_call
+from executor.sandbox import skip_without_sandbox
 from support.provider import KEYS
 
 

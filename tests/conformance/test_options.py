@@ -14,11 +14,11 @@ from pathlib import Path
 import click
 import pytest
 
-from command.walls import skip_without_sandbox
 from conformance import extended
 from conformance.deployment import Daemon, cli
 from conformance.job import toml_table
-from maxwell.cli import run, submit
+from executor.sandbox import skip_without_sandbox
+from maxwell.cli.commands import run, submit
 from maxwell.config.node import NODE_KEYS
 from support import guests
 from support.program import CliResult, report_of

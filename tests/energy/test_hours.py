@@ -10,9 +10,9 @@ import pytest
 from energy.fakes import RANGE_UJ, Clock, Machine
 from energy.test_meter import MODEL, NOWHERE, Cpu
 from maxwell.energy import NodeMeter
-from maxwell.energy.hours import HOUR_NS, HourlyGapTracker
+from maxwell.energy.counter_gaps import HOUR_NS, HourlyGapTracker
 from maxwell.energy.sources import rapl
-from maxwell.node.figures import StatsSampler
+from maxwell.engine.subsystems.stats import StatsSampler
 
 J = 10**6
 S = 10**9

@@ -291,9 +291,11 @@ def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
     cache = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     with started("run", "x.wasm", cwd=tmp_path, env=cache) as child:
         await_true(
-            "it compiles", lambda: children_of(child.pid, b"maxwell.node.admit"), while_runs=child
+            "it compiles",
+            lambda: children_of(child.pid, b"maxwell.engine.drivers.wasm.compile_main"),
+            while_runs=child,
         )
-        helpers = children_of(child.pid, b"maxwell.node.admit")
+        helpers = children_of(child.pid, b"maxwell.engine.drivers.wasm.compile_main")
         child.kill()
         child.wait(HANG_S)
         await_true("the helper is gone", lambda: not any(is_running(p) for p in helpers))
@@ -302,7 +304,7 @@ def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
 def test_an_admission_process_dies_with_its_parent() -> None:
     """A hung admission process dies with its parent, even if it starts too late."""
     helper = (
-        "import os, time; from maxwell.node.admit import die_with_parent; "
+        "import os, time; from maxwell.engine.drivers.wasm.compile_main import die_with_parent; "
         "print(os.getpid(), die_with_parent(os.getppid()), die_with_parent(1 << 30), flush=True); "
         "time.sleep(600)"
     )
@@ -375,7 +377,9 @@ def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
     cache = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     with started("run", "x.wasm", cwd=tmp_path, env=cache) as child:
         await_true(
-            "it compiles", lambda: children_of(child.pid, b"maxwell.node.admit"), while_runs=child
+            "it compiles",
+            lambda: children_of(child.pid, b"maxwell.engine.drivers.wasm.compile_main"),
+            while_runs=child,
         )
         child.send_signal(signal.SIGINT)
         assert child.wait(HANG_S) == 130

@@ -2,7 +2,7 @@
 
 import pytest
 
-from command.walls import skip_without_sandbox
+from executor.sandbox import skip_without_sandbox
 from frameworks.project import NO_TELEMETRY, readme_arguments
 from support.provider import ANSWER, KEYS
 

@@ -20,7 +20,7 @@ import httpx2
 import openai
 import pytest
 
-from maxwell.gateway import endpoint
+from maxwell.gateway import handle
 from maxwell.gateway.bill import ModelBill
 from maxwell.gateway.purse import Purse
 from maxwell.gateway.server import run
@@ -48,7 +48,7 @@ class _Thread:
         return 0
 
 
-class ThreadGateway(endpoint.Gateway):
+class ThreadGateway(handle.Gateway):
     def _spawn(self, descriptors: list[int]) -> Any:
         return _Thread(descriptors)
 
@@ -56,7 +56,7 @@ class ThreadGateway(endpoint.Gateway):
 class Run:
     """What a command's run does with its gateway, in a thread."""
 
-    def __init__(self, gateway: endpoint.Gateway, environ: dict[str, str]) -> None:
+    def __init__(self, gateway: handle.Gateway, environ: dict[str, str]) -> None:
         self.gateway = gateway
         self.variables = gateway.start(environ)
         self._clients: list[Any] = []

@@ -13,8 +13,8 @@ import httpx2
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.endpoint import Gateway
 from maxwell.gateway.environment import without_keys
+from maxwell.gateway.handle import Gateway
 from maxwell.gateway.purse import Purse
 
 from .conftest import Run
@@ -88,7 +88,7 @@ def test_when_its_process_is_killed_the_reserve_is_charged_and_another_one_serve
 def test_it_ends_with_a_run_that_is_killed() -> None:
     program = """if True:
         import sys, time
-        from maxwell.gateway.endpoint import Gateway
+        from maxwell.gateway.handle import Gateway
         from maxwell.gateway.purse import Purse
         gateway = Gateway(Purse(None, 1))
         gateway.start({"OPENAI_API_KEY": "k"})

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell.gateway.apis import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
 from maxwell.gateway.protocols import gemini, ollama, openai
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
 from maxwell.gateway.streams import EVENT_BYTES_MAX, Events, TooLong, UsageWatch, event_data
 
 APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES, openai.Compaction()]

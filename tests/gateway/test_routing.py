@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.apis import find_route
 from maxwell.gateway.bypass import bypass_warnings
-from maxwell.gateway.endpoint import Gateway
 from maxwell.gateway.environment import is_set_up, providers, with_providers, without_keys
+from maxwell.gateway.handle import Gateway
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.purse import Purse
+from maxwell.gateway.routes import find_route
 from support.provider import openai_api
 from support.provider.server import Handler
 

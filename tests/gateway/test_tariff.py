@@ -10,13 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.apis import CHAT, MESSAGES
-from maxwell.gateway.asked import parse_request
-from maxwell.gateway.bounds import CostBound
-from maxwell.gateway.own_table import read_tariff_file, tariff_file
+from maxwell.gateway.cost_bounds import CostBound
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.protocols.base import Api
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.routes import CHAT, MESSAGES
 from maxwell.gateway.tariff import Tariff
+from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 
 from .test_parsers import body
 

@@ -1,6 +1,7 @@
 """Tests that audits detect overspent grants, incorrect refunds and rewritten history.
 
-A simulated daemon (`receipts.a_node`) creates and spends grants, and logs false events about them.
+A simulated daemon (`receipts.simulated_node`) creates and spends grants, and logs false events
+about them.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError
 from maxwell.market.allowances import Allowance
+from maxwell.receipts.checkpoint import Checkpoint, read_checkpoint
 from maxwell.records.segments import list_segments
-from maxwell.token.audit import Audit, audit_folder
-from maxwell.token.checkpoint import Checkpoint, read_checkpoint
-from receipts.a_node import SimulatedNode
-from receipts.node_oracle import verify_records
-from receipts.oracle import Rejected
+from receipts.reference_auditor import verify_records
+from receipts.reference_verifier import Rejected
+from receipts.simulated_node import SimulatedNode
 
 GRANT = "grant:00aa"
 SUB_GRANT = f"{GRANT}.11bb"

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.modules import resolve_folder
-from maxwell.prepare import cpython, design, packages
-from maxwell.prepare.steps import PrepareError, StepCache, run_command
+from maxwell.prepare import cpython, netlist, packages
+from maxwell.prepare.step_cache import PrepareError, StepCache, run_command
 from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -116,7 +116,7 @@ def test_command_failure_includes_output() -> None:
 
 def test_the_synthesis_fleet_is_valid_toml(tmp_path: Path) -> None:
     folders = {"/out": tmp_path, "/share": tmp_path}
-    command = design.synthesis_command(None, tmp_path, 'say "hi"\n', tmp_path / "y.wasm", folders)
+    command = netlist.synthesis_command(None, tmp_path, 'say "hi"\n', tmp_path / "y.wasm", folders)
     fleet = tomllib.loads(Path(command[command.index("run") + 1]).read_text(encoding="utf-8"))
     assert fleet["process"][0]["args"] == ["-q", "-p", 'say "hi"']
     assert fleet["process"][0]["dirs"] == {"/out": str(tmp_path), "/share": f"{tmp_path}:ro"}

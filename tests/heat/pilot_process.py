@@ -17,8 +17,8 @@ import sys
 import time
 from typing import Any
 
-from heat.pilots import PPM, TURN_MS, lose_fan, make_controller, temperature
-from maxwell.heat.pilot import Decision, Freeze, Move, ThermalController
+from heat.controller_cluster import PPM, TURN_MS, lose_fan, make_controller, temperature
+from maxwell.heat.controller import Decision, Freeze, Move, ThermalController
 
 STATUS_TURNS = 5
 

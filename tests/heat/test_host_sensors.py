@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.cli.checks import check_temperature
+from maxwell.cli.doctor_checks import check_temperature
 from maxwell.energy import HostPaths
+from maxwell.engine.subsystems.thermal_control import sensor_reader
 from maxwell.heat.host_sensors import processor_thermometer
-from maxwell.node.heat import sensor_reader
 
 if TYPE_CHECKING:
     from pathlib import Path

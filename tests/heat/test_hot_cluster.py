@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import cluster
-from maxwell.cluster.records import lose_fan
+from maxwell.cluster.node_api import lose_fan
 from support.program import await_true
 
 NODE = """[node]

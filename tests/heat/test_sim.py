@@ -13,7 +13,7 @@ from maxwell.heat.sim.metrics import HeatReport
 from maxwell.heat.sim.run import run_config, sim_config
 from maxwell.heat.sim.scenarios import SCENARIOS
 from maxwell.heat.sim.targets import TIGHT, rounds_limit
-from maxwell.heat.sim.vector import run_vector
+from maxwell.heat.sim.vectorised import run_vector
 
 REQUIRED_REPORT_KEYS = (
     "peak_failing_c", "peak_absorber_c", "trip_c", "node_seconds_above_trip",

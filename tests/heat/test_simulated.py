@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from maxwell.cli import main
 from maxwell.config import FleetConfig, HeatConfig, fleet_warnings, parse_fleet
+from maxwell.engine.subsystems.thermal_control import PPM, NodeHeat
 from maxwell.errors import ConfigError
-from maxwell.heat.simulated import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedCpu
-from maxwell.node.heat import PPM, NodeHeat
+from maxwell.heat.simulated_cpu import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedCpu
 from maxwell.observe.prometheus import prometheus_lines
 from maxwell.observe.table import heat_text
 from support.fleets import Run, process, run

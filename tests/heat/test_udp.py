@@ -16,8 +16,8 @@ import pytest
 
 from heat.netns import endpoints, free_ports
 from maxwell.errors import HeatError
-from maxwell.heat.live import LiveConfig, LiveNode, read_secret
-from maxwell.heat.seal import PacketCipher
+from maxwell.heat.demo_node import LiveConfig, LiveNode, read_secret
+from maxwell.heat.encryption import PacketCipher
 
 KEY = bytes(range(32))
 

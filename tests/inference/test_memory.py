@@ -17,18 +17,18 @@ import msgspec
 import numpy as np
 import pytest
 
-from inference.fleet import MLP, inference_process, inputs, network, run_inference_fleet
+from inference.fleet_helpers import MLP, inference_process, inputs, network, run_inference_fleet
 from maxwell.config import ModelConfig
+from maxwell.engine.subsystems.inference import batch_max
 from maxwell.errors import ConfigError
 from maxwell.inference.costs import ModelDimensions
-from maxwell.inference.jobs import Job, JobResult
-from maxwell.inference.memory import BASE_BYTES, job_bytes, registered_bytes
-from maxwell.inference.models import RunModel, load_models
-from maxwell.inference.prover import Prover
-from maxwell.node.inference import batch_max
+from maxwell.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
+from maxwell.inference.model_loader import RunModel, load_models
+from maxwell.inference.prover_client import Prover
+from maxwell.inference.prover_protocol import Job, JobResult
 from maxwell.proofs import Model, ModelStore, ProofModel
-from maxwell.proofs.backend import to_bytes
 from maxwell.proofs.model import Dense, Requant, Table
+from maxwell.proofs.native_backend import to_bytes
 from support.program import HANG_S
 
 pytestmark = pytest.mark.native
@@ -120,12 +120,12 @@ def test_oversized_model_is_rejected_before_registration(
     loaded = load_models([config], MLP.parent, tmp_path / "a", bytes_max=BASE_BYTES + needed)
     assert loaded["digits"].job_bytes_max < needed
     assert batch_max(loaded["digits"]) >= 1
-    monkeypatch.setattr("maxwell.inference.models.Model", registers)
+    monkeypatch.setattr("maxwell.inference.model_loader.Model", registers)
     for count, limit in ((1, needed - 1), (2, needed), (1, 0)):
         models = [msgspec.structs.replace(config, name=f"m{i}") for i in range(count)]
         with monkeypatch.context() as first:
             if count == 2:
-                first.setattr("maxwell.inference.models.Model", Model)
+                first.setattr("maxwell.inference.model_loader.Model", Model)
             with pytest.raises(ConfigError) as caught:
                 load_models(models, MLP.parent, tmp_path / "b", bytes_max=BASE_BYTES + limit)
         assert caught.value.code == "MX1732"
@@ -154,7 +154,7 @@ def test_batch_size_is_limited_by_memory() -> None:
 def test_run_rejects_model_exceeding_host_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("maxwell.node.inference.memory_bytes_max", lambda: BASE_BYTES)
+    monkeypatch.setattr("maxwell.engine.subsystems.inference.memory_bytes_max", lambda: BASE_BYTES)
     with pytest.raises(ConfigError) as caught:
         run_inference_fleet([inference_process("t")], folder=tmp_path)
     assert caught.value.code == "MX1732"

@@ -18,15 +18,14 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from inference.fleet import MACS, MLP, inputs, network
+from inference.fleet_helpers import MACS, MLP, inputs, network
 from maxwell.config import ModelConfig, RewardConfig
 from maxwell.config.proof_options import parse_proof
 from maxwell.errors import ConfigError, LedgerError, ProofError
+from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.costs import ModelDimensions
-from maxwell.inference.desk import ClaimSigner
-from maxwell.inference.jobs import Job
-from maxwell.inference.layout import pack_response, parse_delivery
-from maxwell.inference.models import RunModel, load_models
+from maxwell.inference.guest_abi import pack_response, parse_delivery
+from maxwell.inference.model_loader import RunModel, load_models
 from maxwell.inference.orders import (
     ATTEMPTS_MAX,
     INPUT_BYTES_MAX,
@@ -38,11 +37,12 @@ from maxwell.inference.orders import (
     payee_id,
     read_inputs,
 )
+from maxwell.inference.prover_protocol import Job
 from maxwell.inference.worker import Worker
 from maxwell.market.ledger import Ledger
-from maxwell.proofs.backend import to_bytes
 from maxwell.proofs.claims import SignedClaim, commit_tensor
 from maxwell.proofs.model import ProofModel
+from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.proof import Model
 from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from maxwell.proofs.store import ModelStore

@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from inference.fleet import (
+from inference.fleet_helpers import (
     INPUT_ELEMENTS,
     MACS,
     PAYS,

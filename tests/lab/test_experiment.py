@@ -18,15 +18,15 @@ import jsonschema
 import pytest
 
 from cli.conftest import Maxwell, here, maxwell
-from maxwell.config.records import NodeConfig
+from maxwell.config.schema import NodeConfig
 from maxwell.energy import EnergyModel
+from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import LabError
 from maxwell.lab import Experiment, Plan, scientist_vs_leech
 from maxwell.lab import plan as plans
 from maxwell.lab.experiment import run_side, solo_cost
 from maxwell.lab.result import SideName
-from maxwell.market.primes import is_prime
-from maxwell.node.calibration import energy_model
+from maxwell.util.primes import is_prime
 from support.program import await_true, cells_of, children_of, is_running, started
 
 pytestmark = pytest.mark.native

@@ -14,7 +14,7 @@ import pytest
 from maxwell.lab import research
 from maxwell.lab.economy import ACCOUNTS, PARTS, SILENT, STRATEGIES, economy, market, stride
 from maxwell.lab.finding import Finding
-from maxwell.lab.finding_figure import figure_svg
+from maxwell.lab.finding_plot import figure_svg
 from maxwell.lab.jevons import ELASTICITIES, jevons, simulate_demand
 from support.program import assert_refused, maxwell
 

@@ -17,7 +17,7 @@ from maxwell.errors import ConfigError
 from maxwell.lab import Plan
 from maxwell.lab.plan import CORES_MAX, FIRST, KINDS, LEECHES_MAX, OFFSETS, SPAN
 from maxwell.lab.sponsor import LIST_NAME, WRONG_ANSWERS_MAX, Sponsor
-from maxwell.market.primes import is_prime
+from maxwell.util.primes import is_prime
 
 PLAN = Plan(leeches=1, seed=1, cores=1)
 

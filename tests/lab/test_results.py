@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.lab import Experiment, GuestResult, Side, Sweep
-from maxwell.lab.figure import figure_svg
 from maxwell.lab.result import SideName, interval
 from maxwell.lab.sweep import markdown
-from maxwell.machine import here
+from maxwell.lab.sweep_plot import figure_svg
+from maxwell.util.machine import here
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/scientist-vs-leech.schema.json"
 

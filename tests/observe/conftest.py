@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.observe.report import Report
-from observe.made_up import write_run
+from observe.synthetic_run import write_run
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,7 +7,7 @@ import re
 import msgspec
 import pytest
 
-from maxwell.observe.ending import exit_summary_lines
+from maxwell.observe.exit_summary import exit_summary_lines
 from maxwell.observe.report import Report
 from maxwell.records.run import ProcessRecord
 from support.fleets import process, run

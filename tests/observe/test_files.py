@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.files import write_file
 from maxwell.observe.prometheus import PrometheusFile
 from maxwell.proofs.input_opening import InputOpening
+from maxwell.util.files import write_file
 
 
 def regular(path: Path) -> None:
@@ -112,7 +112,7 @@ def test_metrics_wait_for_no_reader(tmp_path: Path) -> None:
 
 def test_standard_output_is_written_in_order(tmp_path: Path) -> None:
     code = (
-        "from pathlib import Path\nfrom maxwell.files import write_file\n"
+        "from pathlib import Path\nfrom maxwell.util.files import write_file\n"
         "print('before')\nwrite_file(Path('/dev/stdout'), b'between\\n')\nprint('after')\n"
     )
     with (tmp_path / "out").open("wb") as out:

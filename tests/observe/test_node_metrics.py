@@ -14,13 +14,13 @@ import pytest
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from maxwell.market.accounts import Credits
-from maxwell.observe.board import WIDTH, dashboard_json
+from daemon.fake_engine import process
+from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.api.models import Node
+from maxwell.api.usage import Used
+from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
-from maxwell.serve.api import Node
-from maxwell.serve.days import Used
-from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
-from serve.small_engine import process
+from maxwell.records.credits import Credits
 
 ODD = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")

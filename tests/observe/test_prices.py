@@ -8,9 +8,9 @@ from xml.etree import ElementTree
 import pytest
 
 from maxwell.observe.history import History, read_history
-from maxwell.observe.prices import NAMED_MAX, prices_svg
+from maxwell.observe.price_plot import NAMED_MAX, prices_svg
 from maxwell.observe.report import Report
-from observe.made_up import SyntheticRun, large_fleet, write_run
+from observe.synthetic_run import SyntheticRun, large_fleet, write_run
 
 if TYPE_CHECKING:
     from pathlib import Path

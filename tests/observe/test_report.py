@@ -16,9 +16,9 @@ from maxwell.energy import EnergySplit
 from maxwell.errors import ConfigError
 from maxwell.market.ledger import Credits
 from maxwell.observe.report import Report
-from maxwell.observe.report_json import report_from_json, report_text, report_to_json
+from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
-from observe.made_up import SyntheticRun
+from observe.synthetic_run import SyntheticRun
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/report.schema.json"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from maxwell.observe.process_csv import escape_formula, sheet
 from maxwell.observe.report import Report
-from maxwell.observe.sheet import escape_formula, sheet
-from observe.made_up import write_run
+from observe.synthetic_run import write_run
 from support.fleets import process, run
 
 

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from maxwell.audit.run import audit_folder
 from maxwell.config import load_fleet
+from maxwell.engine.drivers.wasm.admission import MODULE_BYTES_MAX, Admissions
 from maxwell.errors import MaxwellError
-from maxwell.files import read_file, size_text
-from maxwell.heat.live import read_secret
-from maxwell.node.admission import MODULE_BYTES_MAX, Admissions
+from maxwell.heat.demo_node import read_secret
 from maxwell.observe.report import Report
-from maxwell.token.audit import audit_folder
-from maxwell.token.store import read_file as read_receipts
+from maxwell.receipts.store import read_file as read_receipts
+from maxwell.util.files import read_file, size_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

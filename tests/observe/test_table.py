@@ -9,11 +9,11 @@ import pytest
 from rich.console import Console, Group, RenderableType
 
 from maxwell.energy import EnergySplit
+from maxwell.observe.number_format import joules
 from maxwell.observe.report import Report
 from maxwell.observe.table import energy_line, live_table, report_table, run_line, summary
-from maxwell.observe.text import joules
 from maxwell.records.view import NodeView
-from observe.made_up import SyntheticRun, large_fleet
+from observe.synthetic_run import SyntheticRun, large_fleet
 
 
 def rendered(renderable: RenderableType, width: int) -> list[str]:

@@ -9,11 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from maxwell.observe import columns, processes, text
-from maxwell.records import decimals, events, folder
+from maxwell.observe import columns, number_format, processes
+from maxwell.records import events, json_integers, run_directory
 
 
-@pytest.mark.parametrize("module", [columns, decimals, events, folder, processes, text])
+@pytest.mark.parametrize(
+    "module", [columns, json_integers, events, run_directory, processes, number_format]
+)
 def test_the_examples_of_the_documentation_run(module: ModuleType) -> None:
     results = doctest.testmod(module)
     assert results.attempted > 0
@@ -22,7 +24,7 @@ def test_the_examples_of_the_documentation_run(module: ModuleType) -> None:
 
 @given(uj=st.integers(-(10**18), 10**18))
 def test_energies_have_three_digits_and_a_unit(uj: int) -> None:
-    shown = text.joules(uj)
+    shown = number_format.joules(uj)
     number, unit = shown.split(" ")
     assert unit in {"GJ", "MJ", "kJ", "J", "mJ", "µJ"}
     assert len(shown) <= 13
@@ -32,12 +34,14 @@ def test_energies_have_three_digits_and_a_unit(uj: int) -> None:
 
 @given(ppm=st.integers(0, 10**12))
 def test_prices_are_close_to_what_they_show(ppm: int) -> None:
-    assert float(text.price(ppm).replace(",", "")) == pytest.approx(ppm / 1e6, rel=1e-3, abs=6e-4)
+    assert float(number_format.price(ppm).replace(",", "")) == pytest.approx(
+        ppm / 1e6, rel=1e-3, abs=6e-4
+    )
 
 
 @given(value=st.floats(0, 1e9))
 def test_durations_are_short(value: float) -> None:
-    assert len(text.seconds(value)) <= 10
+    assert len(number_format.seconds(value)) <= 10
 
 
 @given(
@@ -48,15 +52,15 @@ def test_durations_are_short(value: float) -> None:
 def test_plots_have_the_size_that_was_asked_for(
     values: list[float], width: int, height: int
 ) -> None:
-    line = text.sparkline(values, width=width)
+    line = number_format.sparkline(values, width=width)
     assert len(line) == min(width, len(values))
-    lines = text.curve(values, width=width, height=height)
+    lines = number_format.curve(values, width=width, height=height)
     assert len(lines) == height
     assert {len(row) for row in lines} == {min(width, len(values))}
 
 
 @given(values=st.lists(st.integers(0, 10**9), min_size=1, max_size=60), width=st.integers(1, 60))
 def test_resampling_keeps_every_value_in_one_bin(values: list[int], width: int) -> None:
-    bins = text.resample(values, width)
+    bins = number_format.resample(values, width)
     assert len(bins) == min(width, len(values))
     assert min(values) <= min(bins) <= max(bins) <= max(values)

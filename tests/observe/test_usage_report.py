@@ -7,8 +7,8 @@ from io import StringIO
 
 import pytest
 
+from maxwell.api.usage import AccountDay
 from maxwell.observe.usage import csv_text, usage_lines
-from maxwell.serve.days import AccountDay
 
 
 def day(account: str, **figures: int) -> AccountDay:

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.config import RequestConfig
-from maxwell.outbound import address
+from maxwell.outbound import address_filter
+from maxwell.outbound.errors import EACCES, EHOSTUNREACH, EINVAL, OutboundError
 from maxwell.outbound.message import encode_response, parse_request, parse_target
-from maxwell.outbound.refused import EACCES, EHOSTUNREACH, EINVAL, OutboundError
 from maxwell.outbound.rules import find_rule, price_credits, reservation_terms
 
 RULE = RequestConfig(name="api", url="https://api.example.com/v1/", price_credits=100)
@@ -140,7 +140,7 @@ def test_unlisted_method_is_rejected() -> None:
 )
 def test_local_addresses_are_rejected_in_every_notation(host: str) -> None:
     with pytest.raises(OutboundError) as refused:
-        address.resolve(parse_target(f"http://{host}/"), local=False)
+        address_filter.resolve(parse_target(f"http://{host}/"), local=False)
     assert refused.value.errno in (EACCES, EHOSTUNREACH)
 
 
@@ -150,9 +150,11 @@ def test_host_with_any_local_address_is_rejected(monkeypatch: pytest.MonkeyPatch
 
     monkeypatch.setattr("socket.getaddrinfo", answers)
     with pytest.raises(OutboundError) as refused:
-        address.resolve(parse_target("http://rebind.example/"), local=False)
+        address_filter.resolve(parse_target("http://rebind.example/"), local=False)
     assert refused.value.errno == EACCES
-    assert address.resolve(parse_target("http://rebind.example/"), local=True)[0] == "8.8.8.8"
+    assert (
+        address_filter.resolve(parse_target("http://rebind.example/"), local=True)[0] == "8.8.8.8"
+    )
 
 
 @given(st.binary(max_size=300))

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import RequestConfig
+from maxwell.engine.cells.handle import batches_of
+from maxwell.engine.core.protocol import Message, encode_frame
 from maxwell.errors import ConfigError
-from maxwell.node.cells import batches_of
-from maxwell.node.wire import Message, encode_frame
 from maxwell.outbound.broker import Broker, RequestResult
 from outbound.conftest import Server
 from support.fleets import Run, process, run

@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 
-from maxwell.proofs.bounds import accumulator_bounds, requant_bound
 from maxwell.proofs.model import (
     Add,
     AvgPool,
@@ -19,6 +18,7 @@ from maxwell.proofs.model import (
     Requant,
     Table,
 )
+from maxwell.proofs.range_analysis import accumulator_bounds, requant_bound
 
 
 def random_model(seed: int, *, wide: bool = False, operations: int = 0) -> ProofModel:

@@ -14,7 +14,7 @@ import pytest
 
 from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
-from maxwell.proofs.arrays import ARRAY_BYTES_MAX, load_array, load_npz_array
+from maxwell.proofs.npy_reader import ARRAY_BYTES_MAX, load_array, load_npz_array
 
 __all__ = ["here", "maxwell"]
 

@@ -29,7 +29,7 @@ from maxwell.proofs import (
     Proof,
     SignedClaim,
     Tier,
-    backend,
+    native_backend,
     prove,
 )
 from maxwell.proofs.claims import commit_tensor
@@ -111,7 +111,7 @@ def test_modified_statement_is_rejected(model: Model, x: Any, proof: Proof) -> N
         replace(proof, input_commitment=proof.input_commitment[:-1]),
         replace(proof, output=other.output[:-2] + b"\x7f\x00"),
         replace(proof, batch=1, output=proof.output[: len(proof.output) // 2]),
-        replace(proof, input=backend.to_bytes(x), input_commitment=b""),
+        replace(proof, input=native_backend.to_bytes(x), input_commitment=b""),
     ):
         assert_rejected("MX1706", changed.verify, model, context=b"c")
     assert_rejected("MX1706", proof.verify, model, context=b"d")
@@ -295,13 +295,13 @@ def test_native_prover_enforces_stored_opening_count(
     saved.prove(x)
     registered = Model.stored(saved.digest, store)._registered  # pyright: ignore[reportPrivateUsage]
     for _ in range(2):
-        backend.prove(registered, x, shape, b"")
-    assert_rejected("MX1716", backend.prove, registered, x, shape, b"")
-    assert_rejected("MX1716", backend.prove_hidden_input, registered, x, b"")
+        native_backend.prove(registered, x, shape, b"")
+    assert_rejected("MX1716", native_backend.prove, registered, x, shape, b"")
+    assert_rejected("MX1716", native_backend.prove_hidden_input, registered, x, b"")
     # A missing counter is treated as exhausted.
     (tmp_path / saved.digest / "hiding/0/openings").unlink()
     registered = Model.stored(saved.digest, store)._registered  # pyright: ignore[reportPrivateUsage]
-    assert_rejected("MX1716", backend.prove, registered, x, shape, b"")
+    assert_rejected("MX1716", native_backend.prove, registered, x, shape, b"")
 
 
 def test_a_claim_on_a_hidden_input_needs_its_opening(model: Model, x: Any) -> None:

@@ -17,9 +17,18 @@ import pytest
 
 from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
-from maxwell.proofs import Model, ModelStore, Network, Payments, Proof, SignedClaim, Tier, backend
+from maxwell.proofs import (
+    Model,
+    ModelStore,
+    Network,
+    Payments,
+    Proof,
+    SignedClaim,
+    Tier,
+    native_backend,
+)
 from maxwell.proofs.claims import commit_tensor
-from maxwell.proofs.hidden import (
+from maxwell.proofs.hiding_commitment import (
     LINEAGE_BYTES_MAX,
     can_extend_lineage,
     decode_lineage,
@@ -98,7 +107,7 @@ def test_failed_proof_consumes_opening_but_invalid_input_does_not(
         raise ProofError("interrupted")
 
     # The opening is recorded before the prover can reveal anything.
-    monkeypatch.setattr(backend, "prove", fails)
+    monkeypatch.setattr(native_backend, "prove", fails)
     assert_rejected("MX1700", model.prove, inputs(network))
     assert model.proofs_left == before - 1
 
@@ -171,7 +180,7 @@ def test_failed_refresh_can_be_retried(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as disk:
-        disk.setattr("maxwell.proofs.hidden._write_private", full)
+        disk.setattr("maxwell.proofs.hiding_commitment._write_private", full)
         assert_rejected("MX1715", model.refresh)
         # Automatic refreshes never use the last opening, however often they are retried.
         for _ in range(2):
@@ -185,7 +194,7 @@ def test_failed_refresh_can_be_retried(
 def test_refresh_respects_lineage_entry_limit(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_MAX", 3)
+    monkeypatch.setattr("maxwell.proofs.hiding_commitment.LINEAGE_MAX", 3)
     model = Model(network, hiding=True)
     model.refresh()
     model.refresh()
@@ -204,7 +213,7 @@ def test_refresh_respects_lineage_size_limit(
     model = Model(network, hiding=True)
     model.refresh()
     one = len(model.prove(inputs(network)).lineage)
-    monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_BYTES_MAX", 4 * one)
+    monkeypatch.setattr("maxwell.proofs.hiding_commitment.LINEAGE_BYTES_MAX", 4 * one)
     refreshes = 1
     while can_extend_lineage(decode_lineage(model.prove(inputs(network)).lineage), model.header):
         model.refresh()
@@ -217,7 +226,9 @@ def test_refresh_respects_lineage_size_limit(
     proof = model.prove(inputs(network))
     proof.save(tmp_path / "p.bin")
     Proof.load(tmp_path / "p.bin", ModelStore(tmp_path)).verify(model.digest)
-    monkeypatch.setattr("maxwell.proofs.hidden.LINEAGE_BYTES_MAX", len(proof.lineage) - 1)
+    monkeypatch.setattr(
+        "maxwell.proofs.hiding_commitment.LINEAGE_BYTES_MAX", len(proof.lineage) - 1
+    )
     assert_rejected("MX1706", proof.verify, model.digest)
 
 

@@ -13,9 +13,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from maxwell.errors import BadReceipt
-from maxwell.token import cbor, cose, merkle
-from receipts import oracle
-from receipts.made_up import signer
+from maxwell.receipts import cbor, cose, merkle
+from receipts import reference_verifier
+from receipts.synthetic_run import signer
 
 U64 = 2**64 - 1
 LEAVES = st.one_of(
@@ -47,9 +47,9 @@ def depth_of(value: Any) -> int:
 def test_encoding_is_deterministic_and_round_trips(value: Any) -> None:
     """The encoding matches both `cbor2`'s canonical form and the independent encoder."""
     data = cbor.encode(value)
-    assert data == cbor2.dumps(value, canonical=True) == oracle.encode(value)
+    assert data == cbor2.dumps(value, canonical=True) == reference_verifier.encode(value)
     if depth_of(value) <= cbor.DEPTH_MAX:
-        assert cbor.decode(data, what="x") == value == oracle.decode(data)
+        assert cbor.decode(data, what="x") == value == reference_verifier.decode(data)
 
 
 @given(st.binary(max_size=60))
@@ -59,12 +59,12 @@ def test_decoder_accepts_only_deterministic_cbor(data: bytes) -> None:
     try:
         value = cbor.decode(data, what="x")
     except BadReceipt:
-        with pytest.raises(oracle.Rejected):
-            oracle.decode(data)
+        with pytest.raises(reference_verifier.Rejected):
+            reference_verifier.decode(data)
         return
     if not isinstance(value, cbor.Tagged):
         assert cbor2.dumps(cbor2.loads(data), canonical=True) == data
-    oracle.decode(data)
+    reference_verifier.decode(data)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_published_roots() -> None:
 def test_only_correct_inclusion_path_yields_root(size: int, data: st.DataObject) -> None:
     leaves = [merkle.leaf_hash(bytes([n])) for n in range(size)]
     root = merkle.merkle_root(leaves)
-    assert root == oracle.root(leaves)
+    assert root == reference_verifier.root(leaves)
     index = data.draw(st.integers(0, size - 1))
     path = merkle.inclusion_path(leaves, index)
     assert len(path) <= math.ceil(math.log2(size)) if size > 1 else path == []

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from maxwell.errors import ConfigError
-from maxwell.token.key import (
+from maxwell.receipts.key import (
     DATA_VARIABLE,
     format_public_key,
     key_path,

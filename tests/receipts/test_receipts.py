@@ -13,20 +13,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from maxwell.audit.run import check_summary, read_summary_file
 from maxwell.errors import BadReceipt, ConfigError, MaxwellError
-from maxwell.records.folder import RunDirectory
-from maxwell.token import book as books
-from maxwell.token.audit import check_summary, read_summary_file
-from maxwell.token.book import RunReceiptWriter
-from maxwell.token.cbor import encode
-from maxwell.token.receipt import decode_receipt
-from maxwell.token.registry import COMPONENTS
-from maxwell.token.single import find_receipt, is_standalone, iter_receipts, verify_standalone
-from maxwell.token.statements import Batch, Opening, read_batch, read_opening, read_summary
-from maxwell.token.store import ReceiptFile, read_items
-from maxwell.token.verify import Verifier
-from receipts import oracle
-from receipts.made_up import SEED, FakeProcess, S, identity, opening, signer, write_run
+from maxwell.receipts import run_writer as books
+from maxwell.receipts.cbor import encode
+from maxwell.receipts.fields import COMPONENTS
+from maxwell.receipts.receipt import decode_receipt
+from maxwell.receipts.run_writer import RunReceiptWriter
+from maxwell.receipts.single import find_receipt, is_standalone, iter_receipts, verify_standalone
+from maxwell.receipts.statements import Batch, Opening, read_batch, read_opening, read_summary
+from maxwell.receipts.store import ReceiptFile, read_items
+from maxwell.receipts.verify import Verifier
+from maxwell.records.run_directory import RunDirectory
+from receipts import reference_verifier
+from receipts.synthetic_run import SEED, FakeProcess, S, identity, opening, signer, write_run
 from receipts.vectors import FILE, tampered, vectors
 
 VECTORS: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))
@@ -67,7 +67,7 @@ def test_two_verifiers_agree_on_any_run(processes: int, epochs: int, seed: int) 
         write_run(path, processes=processes, epochs=epochs, seed=seed)
         data = (path / "receipts.cbor").read_bytes()
         state = verify(data)
-        _, chains, (run, last, heads, batches) = oracle.verify_file(data)
+        _, chains, (run, last, heads, batches) = reference_verifier.verify_file(data)
         assert (state.run_id, state.last, state.batches) == (run, last, batches)
         assert {p: c.head for p, c in state.chains.items()} == heads
         assert state.receipts == sum(map(len, chains.values()))
@@ -76,7 +76,7 @@ def test_two_verifiers_agree_on_any_run(processes: int, epochs: int, seed: int) 
             receipt, single = placed.receipt, placed.export()
             assert is_standalone(single)
             assert verify_standalone(single, key=signer().public_key, what="").receipt == receipt
-            assert oracle.verify_standalone(single)[7] == receipt.number
+            assert reference_verifier.verify_standalone(single)[7] == receipt.number
 
 
 def test_identical_runs_produce_identical_bytes(tmp_path: Path) -> None:
@@ -100,14 +100,14 @@ def test_vectors_under_both_verifiers() -> None:
     data = bytes.fromhex(VECTORS["receipts_cbor"])
     single = bytes.fromhex(VECTORS["single"]["bytes"])
     assert verify(data, key=key).run_id.hex() == VECTORS["run_id"]
-    assert oracle.verify_file(data, key)[2][0].hex() == VECTORS["run_id"]
+    assert reference_verifier.verify_file(data, key)[2][0].hex() == VECTORS["run_id"]
     assert verify_standalone(single, key=key, what="").receipt.identity.name == "p2"
-    assert oracle.verify_standalone(single, key)[4] == "p2"
+    assert reference_verifier.verify_standalone(single, key)[4] == "p2"
     for vector in VECTORS["refused"]:
         edited = bytes.fromhex(vector["receipts_cbor"])
         assert assert_rejected(edited).code == vector["code"], vector["what"]
-        with pytest.raises(oracle.Rejected):
-            oracle.verify_file(edited)
+        with pytest.raises(reference_verifier.Rejected):
+            reference_verifier.verify_file(edited)
 
 
 def test_registered_keys_are_unique_and_documented() -> None:
@@ -135,7 +135,7 @@ def test_unknown_components_verify_and_are_preserved(tmp_path: Path) -> None:
     state = verify((tmp_path / "receipts.cbor").read_bytes())
     last = state.chains[1].last
     assert (last.value(16, 99), last.value(24, 1), last.figures[24][2]) == (5, 7, "later")
-    oracle.verify_file((tmp_path / "receipts.cbor").read_bytes())
+    reference_verifier.verify_file((tmp_path / "receipts.cbor").read_bytes())
 
 
 # Settlement epochs.
@@ -202,7 +202,7 @@ def resigned(data: bytes, batch_number: int, *, key: bytes = SEED, **fields: Any
     """Re-signs one batch with modified fields, as a dishonest node could."""
     from msgspec.structs import replace
 
-    from maxwell.token.cose import read_sign1
+    from maxwell.receipts.cose import read_sign1
 
     def change(items: list[list[Any]]) -> None:
         batch = read_batch(read_sign1(items[batch_number + 1][0], what="").payload, what="")
@@ -217,11 +217,11 @@ def test_modified_receipt_is_located_by_next_hash(made: Path) -> None:
 
     def change(items: list[list[Any]]) -> None:
         receipt = decode_receipt(items[1][1][1], what="")
-        fields = oracle.decode(items[1][1][1])
+        fields = reference_verifier.decode(items[1][1][1])
         assert fields[17][11] > 0
         fields[17][11] -= 1
         fields[17][6] += 1
-        items[1][1][1] = oracle.encode(fields)
+        items[1][1][1] = reference_verifier.encode(fields)
         assert receipt.identity.name == "p2"
 
     error = assert_rejected(repacked(data, change))
@@ -233,10 +233,10 @@ def test_receipts_swapped_between_processes(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
 
     def change(items: list[list[Any]]) -> None:
-        fields = [oracle.decode(raw) for raw in items[2][1][:2]]
+        fields = [reference_verifier.decode(raw) for raw in items[2][1][:2]]
         for key in (3, 4, 5):
             fields[0][key], fields[1][key] = fields[1][key], fields[0][key]
-        items[2][1][:2] = [oracle.encode(f) for f in fields]
+        items[2][1][:2] = [reference_verifier.encode(f) for f in fields]
 
     error = assert_rejected(repacked(data, change))
     assert error.code == "MX1606"
@@ -361,17 +361,17 @@ def test_unsupported_version_is_rejected(version: int) -> None:
         ).encoded(),
     }
     for read, payload in payloads.items():
-        fields = oracle.decode(payload)
+        fields = reference_verifier.decode(payload)
         fields[0] = version
         with pytest.raises(BadReceipt, match=f"version {version}") as caught:
-            read(oracle.encode(fields), what="x")
+            read(reference_verifier.encode(fields), what="x")
         assert caught.value.code == "MX1603"
         assert caught.value.hint is not None
 
 
 def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
     """Omits each key of each structure in turn, then replaces its value with other types."""
-    from maxwell.token.cose import read_sign1
+    from maxwell.receipts.cose import read_sign1
 
     items = list(read_items((made / "receipts.cbor").read_bytes(), what=""))
     summary = read_sign1((made / "summary.cbor").read_bytes(), what="").payload
@@ -384,7 +384,7 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
     tried = 0
     for read, data in structures:
         read(data, what="x")
-        complete = oracle.decode(data)
+        complete = reference_verifier.decode(data)
         for key in complete:
             for value in (None, [1], True, -5, "x", b"x", {0: -1}):
                 fields = {k: v for k, v in complete.items() if k != key}
@@ -395,7 +395,7 @@ def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
                 if read is read_summary and key == 19 and value is None:
                     continue  # valid for a run without an event log
                 with pytest.raises(BadReceipt) as caught:
-                    read(oracle.encode(fields), what=f"{read} {key} {value}")
+                    read(reference_verifier.encode(fields), what=f"{read} {key} {value}")
                 assert caught.value.code in {"MX1602", "MX1603"}, (read, key, value)
                 tried += 1
     assert tried > 200
@@ -499,19 +499,19 @@ def test_unknown_receipt_lookup_raises(made: Path) -> None:
 def test_modified_standalone_receipt_is_rejected(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
     _, single = find_receipt(data, "p2", 1, what="x")
-    fields = oracle.decode(single)
+    fields = reference_verifier.decode(single)
 
     def code(**changes: Any) -> str:
         made_ = list(fields)
         for at, value in changes.items():
             made_[int(at[1:])] = value
         with pytest.raises(BadReceipt) as caught:
-            verify_standalone(oracle.encode(made_), key=None, what="x")
-        with pytest.raises(oracle.Rejected):
-            oracle.verify_standalone(oracle.encode(made_))
+            verify_standalone(reference_verifier.encode(made_), key=None, what="x")
+        with pytest.raises(reference_verifier.Rejected):
+            reference_verifier.verify_standalone(reference_verifier.encode(made_))
         return caught.value.code
 
-    other = oracle.decode(find_receipt(data, "p1", 0, what="x")[1])
+    other = reference_verifier.decode(find_receipt(data, "p1", 0, what="x")[1])
     assert code(_3=0) == "MX1606"
     assert code(_4=fields[4][::-1]) == "MX1606"
     assert code(_4=[]) == "MX1606"

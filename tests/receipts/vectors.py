@@ -10,10 +10,10 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from maxwell.token.cbor import encode
-from maxwell.token.single import find_receipt
-from maxwell.token.store import read_items
-from receipts.made_up import SEED, signer, write_run
+from maxwell.receipts.cbor import encode
+from maxwell.receipts.single import find_receipt
+from maxwell.receipts.store import read_items
+from receipts.synthetic_run import SEED, signer, write_run
 
 FILE: Final = Path(__file__).resolve().parents[2] / "vectors" / "receipts.json"
 

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from maxwell.audit.run import audit_folder
 from maxwell.config import parse_fleet
 from maxwell.config.node import CELLS_MAX
-from maxwell.hypervisor import Report, run_fleet
+from maxwell.receipts.key import node_signer
 from maxwell.records.events import Event, read_events
 from maxwell.records.run import ProcessRecord
 from maxwell.records.view import NodeView
-from maxwell.token.audit import audit_folder
-from maxwell.token.key import node_signer
+from maxwell.runner.hypervisor import Report, run_fleet
 
 Table = Mapping[str, object]
 

@@ -123,7 +123,7 @@ def read_cmdline(pid: int) -> bytes:
 
 def cells_of(pid: int) -> list[int]:
     """Returns the process ids of the cells of a running parent."""
-    return children_of(pid, b"maxwell.node.cell")
+    return children_of(pid, b"maxwell.engine.cells.main")
 
 
 def is_running(pid: int) -> bool:

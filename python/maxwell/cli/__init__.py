@@ -27,7 +27,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """
     given = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
-        from maxwell.cli.standard import open_streams
+        from maxwell.cli.ui.stdio import open_streams
 
         open_streams()
     if given in (["--version"], ["-V"]):
@@ -38,7 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 0
     try:
         from maxwell.cli.app import run_command_line
-        from maxwell.signals import reset_inherited_signals
+        from maxwell.util.signals import reset_inherited_signals
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     reset_inherited_signals()

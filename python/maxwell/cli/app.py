@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from maxwell.cli.console import configure_encoding
-from maxwell.cli.settings import Settings, common_options
-from maxwell.cli.standard import drop_output
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.ui.console import configure_encoding
+from maxwell.cli.ui.stdio import drop_output
 from maxwell.errors import MaxwellError, near_miss
 from maxwell.version import __version__
 
@@ -40,47 +40,79 @@ class Subcommand(NamedTuple):
 
 SUBCOMMANDS: Final = {
     "run": Subcommand(
-        "maxwell.cli.run", "Run a Linux command, a WebAssembly module or a fleet file."
+        "maxwell.cli.commands.run", "Run a Linux command, a WebAssembly module or a fleet file."
     ),
-    "up": Subcommand("maxwell.cli.up", "Start a node that stays up and takes work."),
-    "submit": Subcommand("maxwell.cli.submit", "Hand work to the node that `maxwell up` runs."),
-    "ps": Subcommand("maxwell.cli.ps", "List the processes of a node."),
-    "top": Subcommand("maxwell.cli.top", "Watch the processes of a node, and act on them."),
-    "logs": Subcommand("maxwell.cli.logs", "Print what a process wrote, of a node or a run."),
-    "why": Subcommand("maxwell.cli.why", "Explain how a process ended, or how it lives."),
-    "wait": Subcommand("maxwell.cli.wait", "Wait until processes of a node have ended."),
-    "kill": Subcommand("maxwell.cli.kill", "End processes of a node."),
-    "fund": Subcommand("maxwell.cli.fund", "Give a process of a node more energy."),
-    "bid": Subcommand("maxwell.cli.bid", "Change what a process of a node bids."),
-    "node": Subcommand("maxwell.cli.node", "List and empty the nodes of a cluster."),
+    "up": Subcommand("maxwell.cli.commands.up", "Start a node that stays up and takes work."),
+    "submit": Subcommand(
+        "maxwell.cli.commands.submit", "Hand work to the node that `maxwell up` runs."
+    ),
+    "ps": Subcommand("maxwell.cli.commands.ps", "List the processes of a node."),
+    "top": Subcommand(
+        "maxwell.cli.commands.top", "Watch the processes of a node, and act on them."
+    ),
+    "logs": Subcommand(
+        "maxwell.cli.commands.logs", "Print what a process wrote, of a node or a run."
+    ),
+    "why": Subcommand("maxwell.cli.commands.why", "Explain how a process ended, or how it lives."),
+    "wait": Subcommand("maxwell.cli.commands.wait", "Wait until processes of a node have ended."),
+    "kill": Subcommand("maxwell.cli.commands.kill", "End processes of a node."),
+    "fund": Subcommand("maxwell.cli.commands.fund", "Give a process of a node more energy."),
+    "bid": Subcommand("maxwell.cli.commands.bid", "Change what a process of a node bids."),
+    "node": Subcommand("maxwell.cli.commands.node", "List and empty the nodes of a cluster."),
     "account": Subcommand(
-        "maxwell.cli.account", "Open, list, fund and close the accounts of a node."
+        "maxwell.cli.commands.account", "Open, list, fund and close the accounts of a node."
     ),
-    "grant": Subcommand("maxwell.cli.grant", "Hand energy over, narrow it, and take it back."),
-    "mint": Subcommand("maxwell.cli.mint", "Show what a node gave out against its power cap."),
-    "backup": Subcommand("maxwell.cli.backup", "Copy the books of a node, while it runs."),
-    "restore": Subcommand("maxwell.cli.restore", "Put a copy in the place of a node's books."),
-    "report": Subcommand("maxwell.cli.report", "Show what accounts of a node used, day by day."),
-    "events": Subcommand("maxwell.cli.events", "Tell what happens on a node."),
-    "guest": Subcommand("maxwell.cli.guest", "Hand results in from a command that a node runs."),
-    "audit": Subcommand("maxwell.cli.audit", "Check that a run's folder is what its node signed."),
-    "receipt": Subcommand("maxwell.cli.receipt", "Verify, show and export receipts."),
-    "key": Subcommand("maxwell.cli.key", "Print the public key that this node signs with."),
-    "demo": Subcommand("maxwell.cli.demo", "Run the samples against each other for six seconds."),
-    "lab": Subcommand("maxwell.cli.lab", "Run an experiment: what the market is worth, measured."),
-    "model": Subcommand("maxwell.cli.model", "Import, inspect and register models for proofs."),
-    "prove": Subcommand("maxwell.cli.prove", "Run a model on an input and write the proof."),
-    "verify": Subcommand("maxwell.cli.verify", "Check a proof without running the model."),
+    "grant": Subcommand(
+        "maxwell.cli.commands.grant", "Hand energy over, narrow it, and take it back."
+    ),
+    "mint": Subcommand(
+        "maxwell.cli.commands.mint", "Show what a node gave out against its power cap."
+    ),
+    "backup": Subcommand("maxwell.cli.commands.backup", "Copy the books of a node, while it runs."),
+    "restore": Subcommand(
+        "maxwell.cli.commands.restore", "Put a copy in the place of a node's books."
+    ),
+    "report": Subcommand(
+        "maxwell.cli.commands.report", "Show what accounts of a node used, day by day."
+    ),
+    "events": Subcommand("maxwell.cli.commands.events", "Tell what happens on a node."),
+    "guest": Subcommand(
+        "maxwell.cli.commands.guest", "Hand results in from a command that a node runs."
+    ),
+    "audit": Subcommand(
+        "maxwell.cli.commands.audit", "Check that a run's folder is what its node signed."
+    ),
+    "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
+    "key": Subcommand(
+        "maxwell.cli.commands.key", "Print the public key that this node signs with."
+    ),
+    "demo": Subcommand(
+        "maxwell.cli.commands.demo", "Run the samples against each other for six seconds."
+    ),
+    "lab": Subcommand(
+        "maxwell.cli.commands.lab", "Run an experiment: what the market is worth, measured."
+    ),
+    "model": Subcommand(
+        "maxwell.cli.commands.model", "Import, inspect and register models for proofs."
+    ),
+    "prove": Subcommand(
+        "maxwell.cli.commands.prove", "Run a model on an input and write the proof."
+    ),
+    "verify": Subcommand("maxwell.cli.commands.verify", "Check a proof without running the model."),
     "doctor": Subcommand(
-        "maxwell.cli.doctor", "Show what this machine offers: cores, sensors, limits."
+        "maxwell.cli.commands.doctor", "Show what this machine offers: cores, sensors, limits."
     ),
-    "heat": Subcommand("maxwell.cli.heat", "Show what a heat node sees, or be one."),
-    "calibrate": Subcommand("maxwell.cli.calibrate", "Measure constants of this machine."),
-    "docs": Subcommand("maxwell.cli.docs", "Show the manual, or a page of it."),
-    "examples": Subcommand("maxwell.cli.examples", "Write the example fleets into a folder."),
-    "sdk": Subcommand("maxwell.cli.sdk", "Print the folder of the C headers for guests."),
-    "explain": Subcommand("maxwell.cli.explain", "Explain an error code."),
-    "completion": Subcommand("maxwell.cli.completion", "Print a shell's completion script."),
+    "heat": Subcommand("maxwell.cli.commands.heat", "Show what a heat node sees, or be one."),
+    "calibrate": Subcommand("maxwell.cli.commands.calibrate", "Measure constants of this machine."),
+    "docs": Subcommand("maxwell.cli.commands.docs", "Show the manual, or a page of it."),
+    "examples": Subcommand(
+        "maxwell.cli.commands.examples", "Write the example fleets into a folder."
+    ),
+    "sdk": Subcommand("maxwell.cli.commands.sdk", "Print the folder of the C headers for guests."),
+    "explain": Subcommand("maxwell.cli.commands.explain", "Explain an error code."),
+    "completion": Subcommand(
+        "maxwell.cli.commands.completion", "Print a shell's completion script."
+    ),
 }
 """Each module defines `command`."""
 
@@ -211,7 +243,7 @@ def run_command_line(arguments: Sequence[str]) -> int:
 
 def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
     """Reports a command line that does not parse."""
-    from maxwell.cli.console import print_error
+    from maxwell.cli.ui.console import print_error
 
     message = error.format_message()
     if message.startswith("Usage: "):  # A group was invoked without a subcommand.
@@ -228,7 +260,7 @@ def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
 
 def _report_error(error: MaxwellError, settings: Settings) -> int:
     """Reports an expected error and returns its exit code."""
-    from maxwell.cli.console import print_maxwell_error
+    from maxwell.cli.ui.console import print_maxwell_error
 
     if error.code == "MX1903":
         drop_output()
@@ -240,7 +272,7 @@ def _report_error(error: MaxwellError, settings: Settings) -> int:
 
 def _report_resource_error(error: Exception, settings: Settings) -> int | None:
     """Reports a missing system resource; returns None for any other error."""
-    from maxwell.cli.console import print_error
+    from maxwell.cli.ui.console import print_error
 
     words = str(error)
     if isinstance(error, FileNotFoundError) and not _cwd_exists():
@@ -277,7 +309,7 @@ def _cwd_exists() -> bool:
 
 def _bug(error: Exception, settings: Settings) -> int:
     """Reports an unexpected exception as a bug."""
-    from maxwell.cli.console import print_error
+    from maxwell.cli.ui.console import print_error
 
     if settings.debug:
         _print_traceback()

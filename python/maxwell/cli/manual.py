@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
-from maxwell.cli.measurements import measured
+from maxwell.cli.benchmark_tables import measured
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

@@ -16,12 +16,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.cluster.records import lose_fan, nodes
-from maxwell.cluster.server import LocalServer
+from maxwell.api.state_dir import read_connection_info
+from maxwell.client.sync import SyncNode, connect_sync
+from maxwell.cluster.node_api import lose_fan, nodes
+from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.engine.core.workdir import child_environment
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.node.place import child_environment
-from maxwell.serve.client import SyncNode, connect_sync
-from maxwell.serve.state import read_connection_info
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -120,7 +120,7 @@ def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> S
     words = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
     with log.open("wb") as errors:
         child = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-            [sys.executable, "-P", "-m", "maxwell.serve.local", str(os.getpid()), *words],
+            [sys.executable, "-P", "-m", "maxwell.client.local", str(os.getpid()), *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=errors,

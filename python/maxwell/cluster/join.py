@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from maxwell.cluster.handlers import ClusterHandlers, LocalHandlers
-from maxwell.cluster.inner import PeerHandlers
+from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
+from maxwell.cluster.http.nodes import NodeHandlers
+from maxwell.cluster.http.peer import PeerHandlers
 from maxwell.cluster.member import ClusterConfig, Member
-from maxwell.cluster.nodes import NodeHandlers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from starlette.routing import Route
     from starlette.types import ASGIApp
 
-    from maxwell.serve.http.engine import EngineClient
-    from maxwell.serve.http.handlers import Handlers
-    from maxwell.serve.http.history import History
-    from maxwell.serve.uploads import UploadStore
+    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.http.handlers import Handlers
+    from maxwell.daemon.http.history import History
+    from maxwell.daemon.storage.uploads import UploadStore
 
 
 class ClusterService(NamedTuple):

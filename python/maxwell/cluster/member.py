@@ -19,22 +19,22 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster import actions
-from maxwell.cluster.bound import PinnedProcesses
-from maxwell.cluster.core import Reconciler
-from maxwell.cluster.failures import log, supervise
-from maxwell.cluster.files import JobFiles
-from maxwell.cluster.folders import FOLDER, JobDirectories
-from maxwell.cluster.guests import LocalJobs
-from maxwell.cluster.heat import ThermalMigration
-from maxwell.cluster.jetstream import ClusterStore, connect, redact_url
-from maxwell.cluster.money import RemoteBilling
-from maxwell.cluster.relay import Relay
-from maxwell.config.records import HeatConfig
+from maxwell.cluster.core import actions
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.jobs.billing import RemoteBilling
+from maxwell.cluster.jobs.directories import FOLDER, JobDirectories
+from maxwell.cluster.jobs.failures import log, supervise
+from maxwell.cluster.jobs.files import JobFiles
+from maxwell.cluster.jobs.heat import ThermalMigration
+from maxwell.cluster.jobs.local import LocalJobs
+from maxwell.cluster.jobs.pinned import PinnedProcesses
+from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
+from maxwell.cluster.transport.relay import Relay
+from maxwell.config.schema import HeatConfig
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.files import put_file
-from maxwell.serve import verbs
-from maxwell.serve.uploads import CLUSTER_KEY_FILE
+from maxwell.util.files import put_file
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -42,11 +42,11 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp
 
-    from maxwell.cluster.jetstream import Client, Subscription
-    from maxwell.cluster.rows import JobRow, NodeRow
-    from maxwell.serve import api
-    from maxwell.serve.http.engine import EngineClient
-    from maxwell.serve.uploads import UploadStore
+    from maxwell.api import models as api
+    from maxwell.cluster.core.rows import JobRow, NodeRow
+    from maxwell.cluster.transport.jetstream import Client, Subscription
+    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.storage.uploads import UploadStore
 
 LIVES_FILE: Final = "cluster.lives"
 RECONCILE_INTERVAL_S: Final = 0.5
@@ -345,7 +345,7 @@ class Member:
         """Periodically refreshes heartbeat metrics and prunes finished jobs."""
         while True:
             with suppress(MaxwellError):
-                node = (await self._engine.request(verbs.GetNode(), verbs.NodeInfo)).node
+                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
                 self.core.metrics = _with_metrics(self.core.metrics, node, self._joined.full_mw)
             await self._prune_jobs()
             await asyncio.sleep(METRICS_INTERVAL_S)

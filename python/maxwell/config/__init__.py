@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from maxwell.config.check import check_fleet, fleet_warnings
     from maxwell.config.heat import sensor_path
     from maxwell.config.node import parse_node, process_name
     from maxwell.config.parse import load_fleet, parse_fleet
-    from maxwell.config.records import (
+    from maxwell.config.schema import (
         AccountConfig,
         DirConfig,
         FleetConfig,
@@ -23,10 +22,11 @@ if TYPE_CHECKING:
         RewardConfig,
         SponsorConfig,
     )
-    from maxwell.config.single import single_module
+    from maxwell.config.single_module import single_module
+    from maxwell.config.validation import check_fleet, fleet_warnings
 
 _HOMES: Final = {
-    "maxwell.config.check": (
+    "maxwell.config.validation": (
         "check_fleet",
         "fleet_warnings",
     ),
@@ -39,7 +39,7 @@ _HOMES: Final = {
         "load_fleet",
         "parse_fleet",
     ),
-    "maxwell.config.records": (
+    "maxwell.config.schema": (
         "AccountConfig",
         "DirConfig",
         "FleetConfig",
@@ -51,7 +51,7 @@ _HOMES: Final = {
         "RewardConfig",
         "SponsorConfig",
     ),
-    "maxwell.config.single": ("single_module",),
+    "maxwell.config.single_module": ("single_module",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _HOMES)
 

@@ -19,7 +19,7 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, cast
 
-from maxwell.config.records import DirConfig
+from maxwell.config.schema import DirConfig
 from maxwell.errors import ModuleError, choices_hint
 from maxwell.modules import resolve_file, resolve_folder
 

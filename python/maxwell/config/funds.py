@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from maxwell.config.prices import settle_prices
-from maxwell.config.records import AccountConfig, ProcessConfig
+from maxwell.config.schema import AccountConfig, ProcessConfig
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from maxwell.config.processes import ProcessDraft
-    from maxwell.config.records import FleetConfig
+    from maxwell.config.schema import FleetConfig
     from maxwell.config.table import Table
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.records import SIMULATED, HeatConfig
+from maxwell.config.schema import SIMULATED, HeatConfig
 
 if TYPE_CHECKING:
     from maxwell.config.table import Table

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.proof_options import BATCH_MAX
-from maxwell.config.records import ModelConfig
+from maxwell.config.schema import ModelConfig
 from maxwell.proofs.profiles import SECURITY_LEVELS
 
 if TYPE_CHECKING:

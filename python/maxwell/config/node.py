@@ -9,8 +9,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.mistakes import ErrorCollector
-from maxwell.config.records import (
+from maxwell.config.error_collector import ErrorCollector
+from maxwell.config.schema import (
     QUANTUM_FUEL_DEFAULT,
     RESERVE_PPM_DEFAULT,
     SLICE_QUANTA_DEFAULT,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.config.records import RewardConfig
+    from maxwell.config.schema import RewardConfig
     from maxwell.config.table import Table
     from maxwell.config.tables import Tables
 

@@ -23,10 +23,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.config.check import FleetValidator
+from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.funds import fit_budget, fund_default_budgets, read_account, resolve_funds
 from maxwell.config.heat import HEAT_KEYS, read_heat
-from maxwell.config.mistakes import ErrorCollector
 from maxwell.config.models import read_model
 from maxwell.config.node import NODE_KEYS, read_node
 from maxwell.config.node_file import check_node_file
@@ -34,22 +33,23 @@ from maxwell.config.prices import REWARD_KEYS, read_pay, settle_prices
 from maxwell.config.processes import PROCESS_KEYS, read_process
 from maxwell.config.proof_options import is_proof, parse_proof
 from maxwell.config.question_options import is_question, parse_question
-from maxwell.config.records import (
+from maxwell.config.requests import read_request
+from maxwell.config.schema import (
     FUNDS_UJ_DEFAULT,
     FleetConfig,
     RewardConfig,
     SponsorConfig,
 )
-from maxwell.config.requests import read_request
 from maxwell.config.table import Source, Table
 from maxwell.config.tables import Tables
 from maxwell.config.toml_file import read_toml
+from maxwell.config.validation import FleetValidator
 from maxwell.market.resolvers import check_resolver
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.config.check import Use
+    from maxwell.config.validation import Use
 
 DIGITS_MAX: Final = 64
 """Digit limit for converting a reward option to an integer count or bound."""

@@ -1,7 +1,7 @@
 """Parses reward prices: a fixed amount, or a multiple of a result's measured cost.
 
 `pays = "2x"` means twice the energy that a worker running alone uses per result. A trial run
-measures this (`maxwell.node.trial`). Until then the price, and any escrow or budget derived from
+measures this (`maxwell.runner.trial`). Until then the price, and any escrow or budget derived from
 it, is unresolved.
 """
 
@@ -17,7 +17,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.config.records import FleetConfig, RewardConfig
+    from maxwell.config.schema import FleetConfig, RewardConfig
     from maxwell.config.table import Table
 
 REWARD_KEYS: Final = ("pays", "trial", "results")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, cast
 import msgspec
 
 from maxwell.config.dirs import read_dirs, read_stdin
-from maxwell.config.records import (
+from maxwell.config.schema import (
     COMMAND_MEMORY_MAX_BYTES,
     CONFINED_MEMORY_MAX_BYTES,
     CPU_BUDGET_UJ_DEFAULT,

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.market.primes import PRIME_BOUND
 from maxwell.units import parse_duration_ns
+from maxwell.util.primes import PRIME_BOUND
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.records import RequestConfig
+from maxwell.config.schema import RequestConfig
+from maxwell.outbound.errors import OutboundError
 from maxwell.outbound.message import parse_target
-from maxwell.outbound.refused import OutboundError
 
 if TYPE_CHECKING:
     from maxwell.config.table import Table

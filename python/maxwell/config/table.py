@@ -13,7 +13,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
-from maxwell.config.places import find_key_lines
+from maxwell.config.toml_locations import find_key_lines
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
     format_bytes,
@@ -31,8 +31,8 @@ from maxwell.units import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.config.mistakes import ErrorCollector
-    from maxwell.config.places import KeyPath
+    from maxwell.config.error_collector import ErrorCollector
+    from maxwell.config.toml_locations import KeyPath
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_FILES = frozenset({"module", "dirs", "stdin"})

@@ -12,7 +12,7 @@ from maxwell.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config.mistakes import ErrorCollector
+    from maxwell.config.error_collector import ErrorCollector
 
 PROCESSES_MAX: Final = 4_096
 TABLES_MAX: Final = 4_096

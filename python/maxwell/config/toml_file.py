@@ -5,8 +5,8 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
-from maxwell.config.places import KEY_PARTS_MAX, deep_key_line
 from maxwell.config.text_file import read_text
+from maxwell.config.toml_locations import KEY_PARTS_MAX, deep_key_line
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def read_toml(
         # Ratios stay exact decimals; no float enters the configuration of money.
         return tomllib.loads(text, parse_float=Decimal), text
     except (tomllib.TOMLDecodeError, ValueError, RecursionError, ArithmeticError) as error:
-        from maxwell.config.toml_causes import find_cause
+        from maxwell.config.toml_diagnostics import find_cause
 
         cause = find_cause(text, error)
         where = str(file) if cause.line is None else f"{file}:{cause.line}"

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.energy.calibrate import Measure, Measurement, calibrate
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.energy.attribution import (
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
         unattributed_warning,
     )
     from maxwell.energy.cpu_time import CpuMeter, CpuTimes, ProcessCpuClock
-    from maxwell.energy.host import HostPaths
+    from maxwell.energy.host_paths import HostPaths
     from maxwell.energy.meter import NodeMeter, NodeReading
     from maxwell.energy.model import EnergyModel, Provenance
 
@@ -40,7 +40,7 @@ _HOMES: Final = {
         "CpuTimes",
         "ProcessCpuClock",
     ),
-    "maxwell.energy.host": ("HostPaths",),
+    "maxwell.energy.host_paths": ("HostPaths",),
     "maxwell.energy.meter": (
         "NodeMeter",
         "NodeReading",

@@ -1,7 +1,8 @@
 """Quick calibration: what fuel, time, bytes and calls cost on this machine, in about a second.
 
-`measure_machine` returns what was measured, for `maxwell.node.calibration` to keep between runs;
-the energy model of a run is made of it (`Calibration.model`) and of what its user gives.
+`measure_machine` returns what was measured, for `maxwell.engine.drivers.wasm.calibration` to keep
+between runs; the energy model of a run is made of it (`Calibration.model`) and of what its user
+gives.
 
 `measure` runs a small kernel (`spin`: arithmetic, `sieve`: memory, `leech`: SHA-256, `hostcalls`:
 calls across the boundary, `switch`: entering and leaving a guest) and returns its meters.
@@ -28,7 +29,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.energy.host import HostPaths
+from maxwell.energy.host_paths import HostPaths
 from maxwell.energy.model import (
     INTERVAL_PPM_MIN,
     PICOSECONDS_PER_FUEL_DETERMINISTIC,

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.energy.host import HostPaths
+from maxwell.energy.host_paths import HostPaths
 from maxwell.errors import InternalError
 
 if TYPE_CHECKING:

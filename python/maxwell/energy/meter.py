@@ -3,7 +3,7 @@
 Uses RAPL counters if they are readable. Otherwise energy is modelled: CPU time of the cells, the
 parent and its helpers times core power, plus idle power times wall time. The model also fills
 counter gaps (see `maxwell.energy.sources.delta`). Each gap is counted and downgrades the provenance
-to `modelled`, for a whole run or for a daemon's affected hour (see `maxwell.energy.hours`).
+to `modelled`, for a whole run or for a daemon's affected hour (see `maxwell.energy.counter_gaps`).
 
 Background load may have inflated the calibrated idle power. If the counters show a lower value over
 half a second, net of the node's own work, the estimate is lowered. It never rises.
@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.energy.host import HostPaths
-from maxwell.energy.hours import HourlyGapTracker
+from maxwell.energy.counter_gaps import HourlyGapTracker
+from maxwell.energy.host_paths import HostPaths
 from maxwell.energy.model import Provenance
 from maxwell.energy.sources.rapl import RAPL_INTERVAL_PPM, RaplSource
 from maxwell.errors import EnergyError, InternalError

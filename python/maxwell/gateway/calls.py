@@ -11,10 +11,10 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.bill import CallRecord
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_objects, decode
-from maxwell.gateway.passing import read_answer, to_client
 from maxwell.gateway.protocols.base import StreamState
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.proxy_http import read_answer, to_client
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.retries import OutgoingBody
 from maxwell.gateway.settlement import price_usage, remember
@@ -23,10 +23,10 @@ from maxwell.gateway.streams import Events, TooLong, UsageWatch
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from maxwell.gateway.apis import Route
-    from maxwell.gateway.asked import ModelRequest
+    from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.model_request import ModelRequest
+    from maxwell.gateway.routes import Route
     from maxwell.gateway.tariff import Terms
-    from maxwell.gateway.till import BudgetClient
     from maxwell.gateway.upstream import Upstream
 
 DRAIN_TIMEOUT_S: Final = 60.0

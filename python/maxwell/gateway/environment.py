@@ -10,8 +10,8 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.control_protocol import Provider
 from maxwell.gateway.providers import AZURE, GEMINI, OLLAMA_PORT, PROVIDERS, ProviderSpec
-from maxwell.gateway.wire import Provider
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping

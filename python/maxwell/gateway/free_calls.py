@@ -10,11 +10,11 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from maxwell.gateway.apis import RESPONSES, Route
-from maxwell.gateway.asked import parse_request
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_text, decode
-from maxwell.gateway.passing import read_answer, read_request, to_client
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.proxy_http import read_answer, read_request, to_client
+from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
     from maxwell.gateway.upstream import Upstream

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import ModelRequest
+    from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import Api
     from maxwell.gateway.reservation import Reserved
     from maxwell.gateway.upstream import Upstream

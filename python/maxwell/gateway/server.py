@@ -9,27 +9,27 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 from aiohttp import web
 
-from maxwell.gateway.apis import SERVED, Route, find_route
-from maxwell.gateway.asked import parse_request
+from maxwell.gateway.azure_deployments import identify_deployment
 from maxwell.gateway.bill import CallRecord
+from maxwell.gateway.budget_client import BudgetClient
 from maxwell.gateway.calls import Call
-from maxwell.gateway.deployments import identify_deployment
 from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.json_values import as_object, as_text, decode
-from maxwell.gateway.parts import PATH, Account, SubBudgets
-from maxwell.gateway.passing import KEY_HEADERS, read_request, refusal_response
+from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.providers import PROVIDERS
-from maxwell.gateway.published import NAME_LENGTH_MAX, load
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.proxy_http import KEY_HEADERS, read_request, refusal_response
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
+from maxwell.gateway.routes import SERVED, Route, find_route
+from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
 from maxwell.gateway.tariff import Tariff
-from maxwell.gateway.till import BudgetClient
 from maxwell.gateway.upstream import Upstream
 
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.wire import Setup
+    from maxwell.gateway.control_protocol import Setup
 
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_S_MAX: Final = 30.0

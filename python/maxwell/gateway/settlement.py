@@ -7,13 +7,13 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.bill import CallRecord
-from maxwell.gateway.published import NAME_LENGTH_MAX
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.purse import Amount
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from maxwell.gateway.asked import ModelRequest
+    from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import Usage
     from maxwell.gateway.tariff import Terms
     from maxwell.gateway.upstream import Upstream

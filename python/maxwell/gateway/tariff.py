@@ -6,11 +6,11 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from maxwell.extras import extra_command
-from maxwell.gateway.own_table import ENERGY_EXAMPLE, MONEY_EXAMPLE
+from maxwell.gateway.control_protocol import TariffEntry
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.prices import Prices, own_prices
 from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS
-from maxwell.gateway.published import (
+from maxwell.gateway.published_rates import (
     NAME_LENGTH_MAX,
     Joules,
     find_joules,
@@ -19,9 +19,9 @@ from maxwell.gateway.published import (
     has_joules,
     nearest_joules,
 )
-from maxwell.gateway.refusal import Refusal
-from maxwell.gateway.wire import TariffEntry
+from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE
 from maxwell.units import format_energy
+from maxwell.util.extras import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -12,19 +12,19 @@ from weakref import WeakValueDictionary
 import aiohttp
 import msgspec
 
-from maxwell.gateway.history import TokenHistory
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_count, as_object, decode
-from maxwell.gateway.passing import find_proxy, read_answer, to_provider
 from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
-from maxwell.gateway.published import dearest_model
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.proxy_http import find_proxy, read_answer, to_provider
+from maxwell.gateway.published_rates import dearest_model
+from maxwell.gateway.token_history import TokenHistory
 
 if TYPE_CHECKING:
     from aiohttp import web
 
+    from maxwell.gateway.control_protocol import Provider
     from maxwell.gateway.json_values import Json
     from maxwell.gateway.tariff import Tariff, Terms
-    from maxwell.gateway.wire import Provider
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0

@@ -8,16 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.heat.counters import HeatCounters, prometheus_lines
     from maxwell.heat.entry import Entry, State
-    from maxwell.heat.guard import Guard
-    from maxwell.heat.membership import Membership, Swim
-    from maxwell.heat.node import HeatNode
-    from maxwell.heat.price import PriceLaw, reserve_ppm
-    from maxwell.heat.records import (
+    from maxwell.heat.events import (
         Alarm,
         Distress,
         Freeze,
@@ -32,6 +28,9 @@ if TYPE_CHECKING:
         TimerKind,
         Wake,
     )
+    from maxwell.heat.membership import Membership, Swim
+    from maxwell.heat.node import HeatNode
+    from maxwell.heat.price import PriceLaw, reserve_ppm
     from maxwell.heat.settings import HeatSettings
     from maxwell.heat.signing import (
         Ed25519Signer,
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
         Verdict,
         Verifier,
     )
+    from maxwell.heat.throttle import Guard
 
 _HOMES: Final = {
     "maxwell.heat.counters": (
@@ -52,7 +52,7 @@ _HOMES: Final = {
         "Entry",
         "State",
     ),
-    "maxwell.heat.guard": ("Guard",),
+    "maxwell.heat.throttle": ("Guard",),
     "maxwell.heat.membership": (
         "Membership",
         "Swim",
@@ -62,7 +62,7 @@ _HOMES: Final = {
         "PriceLaw",
         "reserve_ppm",
     ),
-    "maxwell.heat.records": (
+    "maxwell.heat.events": (
         "Alarm",
         "Distress",
         "Freeze",

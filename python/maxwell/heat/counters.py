@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.observe.exposition import HEAT_HELP, metric_lines
+from maxwell.util.prometheus import HEAT_HELP, metric_lines
 
 
 class HeatCounters(msgspec.Struct):

@@ -11,10 +11,10 @@ from __future__ import annotations
 from math import isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.leaving import EvacuationLayer
-from maxwell.heat.control.voice import HeatNodeParams
+from maxwell.heat.control.evacuation import EvacuationLayer
+from maxwell.heat.control.messaging import HeatNodeParams
 from maxwell.heat.entry import LN_PRICE_CLOSED
-from maxwell.heat.records import Outputs, Packet, Reading, Timer, TimerKind
+from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings
 from maxwell.heat.wire import (
     DEAL,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.heat.records import Hosted
+    from maxwell.heat.events import Hosted
     from maxwell.heat.settings import HeatSettings
 
 OFFERS_MAX: Final = 64

@@ -13,7 +13,7 @@ from __future__ import annotations
 from math import exp
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.bounded import Number, at_least, at_most
+from maxwell.heat.numeric import Number, at_least, at_most
 
 if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.heat.settings import HeatSettings
-from maxwell.heat.simulated import DIE_SHARE, DIE_TAU_S, SINK_TAU_S
+from maxwell.heat.simulated_cpu import DIE_SHARE, DIE_TAU_S, SINK_TAU_S
 
 if TYPE_CHECKING:
-    from maxwell.config.records import HeatConfig
+    from maxwell.config.schema import HeatConfig
 
 UNIT_MW: Final = 10
 IDLE_SHARE: Final = 0.1

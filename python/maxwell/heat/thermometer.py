@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.heat.host_sensors import Thermometer
-from maxwell.heat.simulated import SimulatedCpu
+from maxwell.heat.simulated_cpu import SimulatedCpu
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config.records import HeatConfig
+    from maxwell.config.schema import HeatConfig
 
 
 class TemperatureSource:

@@ -24,11 +24,11 @@ import numpy as np
 
 from maxwell.config.proof_options import is_proof, parse_proof
 from maxwell.errors import ConfigError, InternalError, ProofError
-from maxwell.inference.models import RunModel
+from maxwell.inference.model_loader import RunModel
 from maxwell.market.resolvers import ResolverState
-from maxwell.proofs.arrays import load_array, load_npz_array
-from maxwell.proofs.backend import to_bytes
 from maxwell.proofs.claims import Claim, Order, Payments, commit_tensor
+from maxwell.proofs.native_backend import to_bytes
+from maxwell.proofs.npy_reader import load_array, load_npz_array
 from maxwell.proofs.tiers import Tier
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from maxwell.config.proof_options import ProofOptions
-    from maxwell.config.records import RewardConfig
+    from maxwell.config.schema import RewardConfig
     from maxwell.market.ledger import Ledger
     from maxwell.proofs.claims import SignedClaim
 

@@ -22,9 +22,9 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from maxwell.errors import MaxwellError, ProofError
-from maxwell.inference.desk import ClaimSigner
-from maxwell.inference.jobs import Job, JobResult, receive, send
-from maxwell.proofs import backend, semantics
+from maxwell.inference.claim_signer import ClaimSigner
+from maxwell.inference.prover_protocol import Job, JobResult, receive, send
+from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
 from maxwell.proofs.proof import Model
 from maxwell.proofs.secret_vectors import SecretVectors, sums_of
@@ -97,7 +97,7 @@ class _LoadedModel:
         headers = self.model.headers[:RECENT_HEADERS_MAX]
         for header in headers:
             try:
-                backend.verify(header, x=x, y=y, batch=batch, context=context, proof=proof)
+                native_backend.verify(header, x=x, y=y, batch=batch, context=context, proof=proof)
             except ProofError:
                 if header == headers[-1]:
                     raise
@@ -164,7 +164,7 @@ class Worker:
             y = loaded.model.run_ints(x).reshape(job.batch, -1)
         return JobResult(
             cpu_ns=0,
-            output=backend.to_bytes(y),
+            output=native_backend.to_bytes(y),
             input_commitment=commit_tensor(b"in", x, job.buyer_nonce),
             output_commitment=commit_tensor(b"out", y, job.buyer_nonce),
         )

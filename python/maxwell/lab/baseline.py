@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.engine.core.workdir import child_environment
 from maxwell.errors import LabError
 from maxwell.lab.plan import MODULES, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
@@ -26,9 +27,8 @@ from maxwell.lab.schedulers import TICK_NS
 from maxwell.lab.wasm_process import GuestLaunchSpec
 from maxwell.lab.worker import Worker
 from maxwell.lab.zygote import LaunchRequest, LaunchResponse
-from maxwell.market.lines import LineSplitter
+from maxwell.market.line_splitter import LineSplitter
 from maxwell.modules import resolve_module
-from maxwell.node.place import child_environment
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -63,8 +63,8 @@ def scientist_vs_leech(
                 f"lab: unknown side: {side!r}", code="MX1001", hint=choices_hint(side, SIDES_ALL)
             )
     require_engine()
-    from maxwell.config.records import NodeConfig
-    from maxwell.node.calibration import energy_model
+    from maxwell.config.schema import NodeConfig
+    from maxwell.engine.drivers.wasm.calibration import energy_model
 
     model = energy_model(NodeConfig(cells=plan.cores), cells=plan.cores)
     done: dict[str, Side] = {}
@@ -130,8 +130,8 @@ def run_side(
         patience: the sponsor's wrong-answer limit; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
     """
+    from maxwell.engine.core.workdir import WorkDir
     from maxwell.lab.sponsor import WRONG_ANSWERS_MAX, Sponsor
-    from maxwell.node.place import WorkDir
 
     def show(joules_uj: int) -> None:
         if on_joules is not None:
@@ -222,7 +222,7 @@ def solo_cost(plan: Plan, model: EnergyModel) -> int:
 def require_engine() -> None:
     """Raises `LabError` (MX1950) unless the `wasmtime` package is installed."""
     if importlib.util.find_spec("wasmtime") is None:
-        from maxwell.extras import extra_command
+        from maxwell.util.extras import extra_command
 
         raise LabError(
             "lab: the baselines need the Python package wasmtime, which is not installed",

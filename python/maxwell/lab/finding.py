@@ -9,7 +9,7 @@ import msgspec
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from maxwell.records.decimals import JsonValue
+    from maxwell.records.json_integers import JsonValue
 
 SCHEMA: Final = "maxwell.lab.finding/1"
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final, Literal
 from maxwell.config import parse_fleet
 from maxwell.config.table import Source
 from maxwell.errors import InternalError
-from maxwell.hypervisor import run_fleet
 from maxwell.lab.plan import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
+from maxwell.runner.hypervisor import run_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable

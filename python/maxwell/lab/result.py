@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 import msgspec
 
 from maxwell.lab.plan import Kind
-from maxwell.records.decimals import JsonValue, to_json
+from maxwell.records.json_integers import JsonValue, to_json
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

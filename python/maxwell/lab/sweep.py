@@ -9,8 +9,8 @@ import msgspec
 from maxwell.lab.experiment import SIDES, scientist_vs_leech
 from maxwell.lab.plan import KINDS, Kind
 from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
-from maxwell.machine import here
-from maxwell.records.decimals import JsonValue, to_json
+from maxwell.records.json_integers import JsonValue, to_json
+from maxwell.util.machine import here
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

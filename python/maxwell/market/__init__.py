@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from maxwell.market.book import Entry
+    from maxwell.market.double_entry import Entry
     from maxwell.market.ledger import Credits, Ledger, ProcessId, SlotLike
     from maxwell.market.mint import BudgetMint, Mint, PowerMint, open_books
-    from maxwell.market.questions import QuestionBook
-    from maxwell.market.recompute import Recomputed, recompute_bits
+    from maxwell.market.prediction_rewards import QuestionBook
+    from maxwell.market.recompute_scores import Recomputed, recompute_bits
     from maxwell.market.resolvers import (
         CallableResolver,
         PrimeResolver,
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.market.rewards import Payout, Refusal, RewardBook
 
 _HOMES: Final = {
-    "maxwell.market.book": ("Entry",),
+    "maxwell.market.double_entry": ("Entry",),
     "maxwell.market.ledger": (
         "Credits",
         "Ledger",
@@ -40,8 +40,8 @@ _HOMES: Final = {
         "PowerMint",
         "open_books",
     ),
-    "maxwell.market.questions": ("QuestionBook",),
-    "maxwell.market.recompute": (
+    "maxwell.market.prediction_rewards": ("QuestionBook",),
+    "maxwell.market.recompute_scores": (
         "Recomputed",
         "recompute_bits",
     ),

@@ -1,8 +1,8 @@
 """A node's ledger: tracks credits across accounts, leases, sponsors and the commons.
 
 One credit pays for one microjoule, and all amounts are integers. Every entry transfers credits
-between two balances (`maxwell.market.book`), so only `mint` changes the total. Every entry asserts
-that credits are conserved and that no balance is negative.
+between two balances (`maxwell.market.double_entry`), so only `mint` changes the total. Every entry
+asserts that credits are conserved and that no balance is negative.
 
 A **lease** holds the credits lent to a running process. Its cell reports usage through a
 shared-memory slot, and `settle` posts the change since the previous call. Settlement is monotonic
@@ -15,10 +15,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
-from maxwell.market.accounts import Credits, Lease, LedgerCounters, ProcessStatement
 from maxwell.market.allowances import Allowance, Allowances
-from maxwell.market.book import BURNED, COMMONS, EXPIRED, REQUESTS, TREASURY, BalanceBook, Key
-from maxwell.market.slot import (
+from maxwell.market.double_entry import (
+    BURNED,
+    COMMONS,
+    EXPIRED,
+    REQUESTS,
+    TREASURY,
+    BalanceBook,
+    Key,
+)
+from maxwell.market.slot_counters import (
     ProcessId,
     SlotLike,
     Slots,
@@ -26,11 +33,12 @@ from maxwell.market.slot import (
     check_monotone,
     check_slot,
 )
+from maxwell.records.credits import Credits, Lease, LedgerCounters, ProcessStatement
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.market.book import Entry
+    from maxwell.market.double_entry import Entry
 
 MintLine: TypeAlias = Literal["opening", "budget", "power"]
 

@@ -15,7 +15,7 @@ from maxwell.units import format_energy, format_power
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.config.records import FleetConfig
+    from maxwell.config.schema import FleetConfig
     from maxwell.market.ledger import Ledger
 
 _PPM: Final = 1_000_000

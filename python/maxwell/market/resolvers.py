@@ -8,8 +8,9 @@ The host verifies results and never trusts a guest's own valuation. Each resolve
   placer that prints its wire length.
 - `python:module:function`: the sponsor's function accepts the line.
 
-A resolver that knows a result's prior probability also scores it in bits (`maxwell.market.worth`).
-Payments, escrows and eligibility are handled by `maxwell.market.rewards`.
+A resolver that knows a result's prior probability also scores it in bits
+(`maxwell.market.result_scoring`). Payments, escrows and eligibility are handled by
+`maxwell.market.rewards`.
 """
 
 from __future__ import annotations
@@ -24,10 +25,15 @@ import msgspec
 from maxwell.config.proof_options import PROOF_RESOLVER
 from maxwell.config.question_options import QUESTION_RESOLVERS
 from maxwell.errors import ConfigError, LedgerError, choices_hint
-from maxwell.market.functions import import_function, split_reference
-from maxwell.market.information import ONE, prime_prior
-from maxwell.market.primes import PRIME_BOUND, is_prime
-from maxwell.market.worth import REPORTED_BITS_MAX, ResultScore, SuccessRates, reported_bits_q32
+from maxwell.market.log_score import ONE, prime_prior
+from maxwell.market.resolver_import import import_function, split_reference
+from maxwell.market.result_scoring import (
+    REPORTED_BITS_MAX,
+    ResultScore,
+    SuccessRates,
+    reported_bits_q32,
+)
+from maxwell.util.primes import PRIME_BOUND, is_prime
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping

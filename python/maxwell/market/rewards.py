@@ -4,7 +4,7 @@ Each distinct result is paid once, to the first process that reports it. A rewar
 its sponsor's escrow is empty, so the last payment may be partial.
 
 In deterministic mode the outcome depends only on call order. Otherwise lines are queued when
-verification is slow (`maxwell.market.judging`), and `regex` searches can time out.
+verification is slow (`maxwell.market.verification_queue`), and `regex` searches can time out.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
-from maxwell.config.records import RewardConfig
+from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InternalError, choices_hint
-from maxwell.market.judging import VerificationQueue
 from maxwell.market.ledger import ProcessId
-from maxwell.market.lines import LineSplitter, decode_line
+from maxwell.market.line_splitter import LineSplitter, decode_line
 from maxwell.market.resolvers import LINE_BYTES_MAX, Resolver, ResolverState, build_resolver
-from maxwell.market.worth import ResultScore
+from maxwell.market.result_scoring import ResultScore
+from maxwell.market.verification_queue import VerificationQueue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -75,7 +75,8 @@ class RewardBook:
         base_dir: the fleet file's directory, which is searched for `python:` modules.
         resolvers: overrides the configured resolvers by reward name, for callers that supply their
             own function (`CallableResolver`).
-        deterministic: verify lines immediately, without a time budget (`maxwell.market.judging`).
+        deterministic: verify lines immediately, without a time budget
+            (`maxwell.market.verification_queue`).
 
     Raises:
         ConfigError: MX1012 if a resolver cannot be created.

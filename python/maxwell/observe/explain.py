@@ -12,14 +12,14 @@ import msgspec
 
 from maxwell.observe import explain_command
 from maxwell.observe.history import ProcessHistory, Sample
-from maxwell.observe.text import bits, joules, moment, price, significant
+from maxwell.observe.number_format import bits, joules, moment, price, significant
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.observe.report import Report
-    from maxwell.records.decimals import JsonValue
+    from maxwell.records.json_integers import JsonValue
     from maxwell.records.run import ProcessRecord
 
 NS: Final = 1_000_000_000
@@ -112,7 +112,7 @@ def explain_process(report: Report, name: str) -> Explanation:
 
 def _log_gap(report: Report) -> str:
     """Describes where a finished run's event log is truncated; empty if it is complete."""
-    from maxwell.records.folder import EVENTS_FILE
+    from maxwell.records.run_directory import EVENTS_FILE
 
     history, wall_ns = report.history, report.record.wall_ns
     if history.finished:
@@ -213,7 +213,7 @@ def opening_credits(process: ProcessRecord) -> int:
 
 def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
     """Returns the explanation as JSON data."""
-    from maxwell.records.decimals import to_json
+    from maxwell.records.json_integers import to_json
 
     data = to_json(msgspec.to_builtins(explanation))
     assert isinstance(data, dict)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.model_calls import call_lines
-from maxwell.observe.text import joules, moment
+from maxwell.observe.number_format import joules, moment
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.columns import Column, build_table
+from maxwell.observe.number_format import curve, ended, joules, moment, price, share
 from maxwell.observe.table import OUTCOME_STYLES
-from maxwell.observe.text import curve, ended, joules, moment, price, share
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.observe.columns import Column, plain_lines
-from maxwell.observe.text import joules
+from maxwell.observe.number_format import joules
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.serve.api import Grant
+    from maxwell.api.models import Grant
 
 
 def grant_lines(grants: Sequence[Grant], width: int | None) -> list[str]:

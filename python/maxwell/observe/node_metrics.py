@@ -5,14 +5,14 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.observe.exposition import histogram_lines, metric_lines
+from maxwell.util.prometheus import histogram_lines, metric_lines
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.observe.exposition import Kind
-    from maxwell.serve.api import Process
-    from maxwell.serve.measured import AccountMetrics, CommitMetrics, MetricsSnapshot
+    from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
+    from maxwell.api.models import Process
+    from maxwell.util.prometheus import Kind
 
 T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))

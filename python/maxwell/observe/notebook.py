@@ -6,8 +6,8 @@ import base64
 from html import escape
 from typing import TYPE_CHECKING, Final
 
+from maxwell.observe.number_format import joules, seconds, share
 from maxwell.observe.table import run_line
-from maxwell.observe.text import joules, seconds, share
 
 if TYPE_CHECKING:
     from maxwell.observe.report import Report
@@ -57,7 +57,7 @@ def _row(cells: tuple[str, ...]) -> str:
 
 def _plot(report: Report) -> str:
     """Embeds the plot as an image, isolating its styles and IDs from the page."""
-    from maxwell.observe.prices import prices_svg
+    from maxwell.observe.price_plot import prices_svg
 
     if not report.history.node:
         return ""

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.records import RESERVE_PPM_DEFAULT
+from maxwell.config.schema import RESERVE_PPM_DEFAULT
 from maxwell.observe.columns import GAP, Column, plain_lines, short_name
-from maxwell.observe.text import ended, joules, price, seconds, share, watts
+from maxwell.observe.number_format import ended, joules, price, seconds, share, watts
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.serve.api import Account, Process
+    from maxwell.api.models import Account, Process
 
 WHAT_WIDTH_MIN: Final = 12
 """Minimum width of the command column; it is hidden if less space is left."""

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.files import write_file
-from maxwell.observe.exposition import HEAT_HELP, metric_lines
+from maxwell.util.files import write_file
+from maxwell.util.prometheus import HEAT_HELP, metric_lines
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

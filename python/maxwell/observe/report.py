@@ -8,9 +8,9 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.files import read_file, write_file
-from maxwell.observe.report_json import report_from_json, report_text, report_to_json
-from maxwell.records.folder import RunDirectory
+from maxwell.records.report_json import report_from_json, report_text, report_to_json
+from maxwell.records.run_directory import RunDirectory
+from maxwell.util.files import read_file, write_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit
     from maxwell.market.ledger import Credits
     from maxwell.observe.history import History
-    from maxwell.records.decimals import JsonValue
+    from maxwell.records.json_integers import JsonValue
     from maxwell.records.run import ProcessRecord, RunRecord
 
 REPORT_BYTES_MAX: Final = 1024 * 1024 * 1024
@@ -133,7 +133,7 @@ class Report:
             ConfigError: `report.json` cannot be written; MX1020 if a file that Maxwell did not
                 create would be overwritten.
         """
-        from maxwell.records.own import check_files
+        from maxwell.records.overwrite_check import check_files
 
         folder = RunDirectory(run_dir)
         self._run_dir = run_dir if self._run_dir is None else self._run_dir
@@ -156,7 +156,7 @@ class Report:
 
     def _save_sheet(self, folder: RunDirectory) -> None:
         """Writes `processes.csv`, or warns that it could not."""
-        from maxwell.observe.sheet import sheet
+        from maxwell.observe.process_csv import sheet
 
         try:
             write_file(folder.processes, sheet(self._record))
@@ -165,7 +165,7 @@ class Report:
 
     def _save_picture(self, folder: RunDirectory) -> None:
         """Draws `prices.svg`, or warns that it could not."""
-        from maxwell.observe.prices import save_prices
+        from maxwell.observe.price_plot import save_prices
 
         try:
             if self.history.node:

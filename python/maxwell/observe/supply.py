@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.serve.api import Supply
+    from maxwell.api.models import Supply
 
 
 def supply_lines(supply: Supply) -> list[str]:

@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.columns import Column, build_table, short_name
 from maxwell.observe.model_calls import call_lines
-from maxwell.observe.text import bits, joules, price, seconds, share, significant, sparkline, watts
+from maxwell.observe.number_format import (
+    bits,
+    joules,
+    price,
+    seconds,
+    share,
+    significant,
+    sparkline,
+    watts,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,9 +6,9 @@ import csv
 from io import StringIO
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.usage import AccountDay
 from maxwell.observe.columns import Column, plain_lines, short_name
-from maxwell.observe.text import joules, seconds
-from maxwell.serve.days import AccountDay
+from maxwell.observe.number_format import joules, seconds
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

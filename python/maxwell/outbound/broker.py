@@ -19,10 +19,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.config.records import RequestConfig
-from maxwell.outbound.address import resolve
-from maxwell.outbound.message import Request, encode_response, parse_request
-from maxwell.outbound.refused import (
+from maxwell.config.schema import RequestConfig
+from maxwell.outbound.address_filter import resolve
+from maxwell.outbound.errors import (
     ECONNREFUSED,
     EFBIG,
     EHOSTUNREACH,
@@ -30,6 +29,7 @@ from maxwell.outbound.refused import (
     ETIMEDOUT,
     OutboundError,
 )
+from maxwell.outbound.message import Request, encode_response, parse_request
 from maxwell.outbound.rules import find_rule, price_credits
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import msgspec
 
-from maxwell.outbound.refused import EINVAL, OutboundError
+from maxwell.outbound.errors import EINVAL, OutboundError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.outbound.errors import EACCES, OutboundError
 from maxwell.outbound.message import RESPONSE_HEAD_BYTES_MAX, Request, parse_target
-from maxwell.outbound.refused import EACCES, OutboundError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from maxwell.config.records import RequestConfig
+    from maxwell.config.schema import RequestConfig
 
 
 def matches(rule: RequestConfig, request: Request) -> bool:

@@ -11,7 +11,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from maxwell.prepare.steps import PrepareError, log_progress, run_command
+from maxwell.prepare.step_cache import PrepareError, log_progress, run_command
 
 DOWNLOAD_TIMEOUT_S: Final = 900
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.lazy import lazy_names
+from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.proofs.calibrate import Options

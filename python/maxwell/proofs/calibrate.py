@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.flow import AddPart, ConvPart, DensePart, Flow, IdentityPart, PoolPart, Step
+from maxwell.proofs.ir import AddPart, ConvPart, DensePart, Flow, IdentityPart, PoolPart, Step
 from maxwell.proofs.quantise import (
     GRID_MAX,
     GRID_MIN,

@@ -17,8 +17,8 @@ from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from maxwell.errors import ProofError
-from maxwell.proofs.extras import import_optional
 from maxwell.proofs.model import BATCH_MAX
+from maxwell.proofs.optional_imports import import_optional
 from maxwell.proofs.tiers import Tier
 
 if TYPE_CHECKING:

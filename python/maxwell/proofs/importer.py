@@ -16,7 +16,6 @@ import numpy as np
 
 from maxwell.errors import ProofError
 from maxwell.proofs import semantics
-from maxwell.proofs.bounds import Bound, check
 from maxwell.proofs.calibrate import (
     SAMPLES_DEFAULT,
     Options,
@@ -26,8 +25,9 @@ from maxwell.proofs.calibrate import (
 )
 from maxwell.proofs.lower import lower
 from maxwell.proofs.onnx_file import OnnxGraph, parse_onnx, read_bytes
-from maxwell.proofs.operators import build
+from maxwell.proofs.onnx_operators import build
 from maxwell.proofs.quantise import MULTIPLIER_BITS, Grid
+from maxwell.proofs.range_analysis import Bound, check
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, cast
 
 from maxwell.errors import ProofError
-from maxwell.files import read_file, write_file
-from maxwell.proofs.extras import import_optional
+from maxwell.proofs.optional_imports import import_optional
+from maxwell.util.files import read_file, write_file
 
 FORMAT: Final = "maxwell-input-opening/1"
 COMMITMENT_BYTES: Final = 32
@@ -37,7 +37,7 @@ class InputOpening:
     seed: bytes = field(repr=False)
 
     def save(self, path: str | Path) -> None:
-        """Writes the opening to a file with owner-only permissions, using `maxwell.files`.
+        """Writes the opening to a file with owner-only permissions, using `maxwell.util.files`.
 
         Raises:
             ProofError: MX1700 if the file cannot be written.

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.bounds import accumulator_bounds, requant_bound
-from maxwell.proofs.flow import (
+from maxwell.proofs.ir import (
     AddPart,
     ConvPart,
     DensePart,
@@ -53,6 +52,7 @@ from maxwell.proofs.quantise import (
     multipliers,
     table_values,
 )
+from maxwell.proofs.range_analysis import accumulator_bounds, requant_bound
 from maxwell.proofs.rounding import fit
 
 if TYPE_CHECKING:

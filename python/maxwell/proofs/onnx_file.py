@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.extras import import_optional
+from maxwell.proofs.optional_imports import import_optional
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

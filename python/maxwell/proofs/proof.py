@@ -17,10 +17,9 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.files import write_file
-from maxwell.proofs import backend, proof_file, semantics
+from maxwell.proofs import native_backend, proof_file, semantics
 from maxwell.proofs.claims import commit_tensor
-from maxwell.proofs.hidden import (
+from maxwell.proofs.hiding_commitment import (
     HidingCommitment,
     can_extend_lineage,
     check_lineage,
@@ -40,13 +39,14 @@ from maxwell.proofs.openings import (
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security, hides, profile_of
 from maxwell.proofs.store import ModelStore
 from maxwell.proofs.tiers import Tier
+from maxwell.util.files import write_file
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from maxwell.proofs.calibrate import Options
     from maxwell.proofs.claims import Claim
-    from maxwell.proofs.hidden import Lineage
+    from maxwell.proofs.hiding_commitment import Lineage
 
 
 class Model:
@@ -83,9 +83,9 @@ class Model:
         # Keeps the opening counter and the commitment consistent.
         self._lock = threading.RLock()
         self._registered = (
-            backend.register(network.proof_model, security=security)
+            native_backend.register(network.proof_model, security=security)
             if hidden is None
-            else backend.register(
+            else native_backend.register(
                 network.proof_model,
                 seed=hidden.seed,
                 openings=hidden.openings.total,
@@ -152,7 +152,7 @@ class Model:
     def digest(self) -> str:
         """The hexadecimal digest (D_M) that proofs are verified against. Unchanged by a refresh."""
         lineage = () if self._hidden is None else self._hidden.lineage
-        return backend.digest(first_header(lineage, self.header)).hex()
+        return native_backend.digest(first_header(lineage, self.header)).hex()
 
     @property
     def header(self) -> bytes:
@@ -232,12 +232,12 @@ class Model:
             )
         total = old.openings.total
         new = HidingCommitment.new(total)
-        registered = backend.register(
+        registered = native_backend.register(
             self.network.proof_model, seed=new.seed, openings=total, security=self.security
         )
         old.openings.spend(reserve=refresh_reserve(total) - 1 if keep_last else 0)
         new.openings.spend(reserve=0)
-        link = backend.link(self._registered, registered)
+        link = native_backend.link(self._registered, registered)
         new = replace(new, lineage=(*old.lineage, (self.header, link)))
         if self._store is not None:
             folder = self._store.folder / self.digest
@@ -258,7 +258,7 @@ class Model:
         Raises:
             ProofError: MX1705 if the input is invalid.
         """
-        return backend.run(self._registered, x, self.network.proof_model.output_shape)
+        return native_backend.run(self._registered, x, self.network.proof_model.output_shape)
 
     def prove(
         self, x: NDArray[np.generic], *, context: bytes = b"", hide_input: bool = False
@@ -296,7 +296,7 @@ class Model:
                 lineage = self._hidden.lineage
             registered = self._registered
         if hide_input:
-            result = backend.prove_hidden_input(registered, ints, context)
+            result = native_backend.prove_hidden_input(registered, ints, context)
             return Proof(
                 header=registered.header,
                 input=b"",
@@ -311,11 +311,11 @@ class Model:
                 ),
                 network=self.network,
             )
-        y, data = backend.prove(registered, ints, model.output_shape, context)
+        y, data = native_backend.prove(registered, ints, model.output_shape, context)
         return Proof(
             header=registered.header,
-            input=backend.to_bytes(ints),
-            output=backend.to_bytes(y),
+            input=native_backend.to_bytes(ints),
+            output=native_backend.to_bytes(y),
             batch=len(ints),
             context=context,
             proof=data,
@@ -371,7 +371,7 @@ class Proof:
         context: Bytes that the proof is bound to.
         proof: Encoded proof.
         lineage: Earlier headers of a refreshed model, with proofs that its weights are unchanged
-            (`maxwell.proofs.hidden`).
+            (`maxwell.proofs.hiding_commitment`).
         input_commitment: 32-byte commitment to a hidden input; empty if the input is public.
         opening: Secret for `input_commitment`, known only to the prover. Not saved in the file.
         network: The model's scales and names, if available. Not saved in the file.
@@ -401,7 +401,7 @@ class Proof:
 
         Only `verify` establishes that the current header commits to the same weights.
         """
-        return backend.digest(first_header(decode_lineage(self.lineage), self.header)).hex()
+        return native_backend.digest(first_header(decode_lineage(self.lineage), self.header)).hex()
 
     @property
     def hiding(self) -> bool:
@@ -473,7 +473,7 @@ class Proof:
             raise ProofError("the proof is bound to another context", code="MX1706")
         check_lineage(decode_lineage(self.lineage), self.header)
         if self.hides_input:
-            backend.verify_hidden_input(
+            native_backend.verify_hidden_input(
                 self.header,
                 commitment=self.input_commitment,
                 y=self.output,
@@ -482,7 +482,7 @@ class Proof:
                 proof=self.proof,
             )
             return
-        backend.verify(
+        native_backend.verify(
             self.header,
             x=self.input,
             y=self.output,
@@ -518,7 +518,7 @@ class Proof:
         return x.reshape(self.batch, -1).astype(np.int16)
 
     def _check_ints(self, ints: NDArray[np.int16], opening: InputOpening | None) -> None:
-        given = backend.to_bytes(ints)
+        given = native_backend.to_bytes(ints)
         if not self.hides_input:
             if given != self.input:
                 raise ProofError("the proof is about another input", code="MX1706")
@@ -532,7 +532,7 @@ class Proof:
             )
         if (opening.commitment, opening.batch) != (self.input_commitment, self.batch):
             raise ProofError("the opening belongs to another proof", code="MX1706")
-        found = backend.commit_input(self.header, given, batch=self.batch, seed=opening.seed)
+        found = native_backend.commit_input(self.header, given, batch=self.batch, seed=opening.seed)
         if found != self.input_commitment:
             raise ProofError("the proof is about another input", code="MX1706")
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
-from maxwell.files import read_file
-from maxwell.proofs.extras import import_optional
 from maxwell.proofs.input_opening import COMMITMENT_BYTES
+from maxwell.proofs.optional_imports import import_optional
+from maxwell.util.files import read_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs import backend, semantics
-from maxwell.proofs.bounds import accumulator_bounds, check
+from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.model import NAMES, Conv2d, Dense, ProofModel
+from maxwell.proofs.range_analysis import accumulator_bounds, check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -59,7 +59,7 @@ class SecretVectors:
                 continue
             assert isinstance(op, Dense | Conv2d)
             matrix = weights if isinstance(op, Dense) else weights.reshape(len(weights), -1).T
-            self._secrets.append(backend.secret_vector(matrix, op.bias, entropy(32)))
+            self._secrets.append(native_backend.secret_vector(matrix, op.bias, entropy(32)))
 
     def audit(self, x: NDArray[np.integer], sums: Sequence[NDArray[np.int64]]) -> NDArray[np.int16]:
         """Verifies an inference and returns its output, without multiplying by the weights.
@@ -117,7 +117,7 @@ class SecretVectors:
         bounds = self._bounds[index]
         # Compare against both bounds, because abs(-2^63) overflows int64.
         in_range = bool(((columns <= bounds) & (columns >= -bounds)).all())
-        if not in_range or not secret.holds(backend.to_bytes(rows), _to_bytes(columns)):
+        if not in_range or not secret.holds(native_backend.to_bytes(rows), _to_bytes(columns)):
             self._spent = True
             raise ProofError(
                 f"operation {index} ({NAMES[type(op)]}): the sums are not the product",

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import numpy as np
 
 from maxwell.errors import ProofError
-from maxwell.proofs.bounds import accumulator_bounds, check
 from maxwell.proofs.model import BATCH_MAX, Add, AvgPool, Conv2d, Dense
+from maxwell.proofs.range_analysis import accumulator_bounds, check
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

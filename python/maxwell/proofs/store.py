@@ -28,7 +28,7 @@ from maxwell.proofs.quantise import Grid
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.proofs.hidden import HidingCommitment
+    from maxwell.proofs.hiding_commitment import HidingCommitment
 
 DATA_VARIABLE: Final = "MAXWELL_DATA_DIR"
 PREFIX_MIN: Final = 8
@@ -225,7 +225,7 @@ class ModelStore:
 
     def openings(self, digest: str) -> FileOpenings | None:
         """Returns a hiding model's opening counter, or None if no secret is stored for it."""
-        from maxwell.proofs.hidden import COMMITMENTS_DIR, HidingCommitment
+        from maxwell.proofs.hiding_commitment import COMMITMENTS_DIR, HidingCommitment
 
         if not (self.folder / digest / COMMITMENTS_DIR).is_dir():
             return None

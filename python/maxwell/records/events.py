@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.records.decimals import is_decimal_key, to_json
+from maxwell.records.json_integers import is_decimal_key, to_json
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.records.folder import EVENTS_FILE, RECEIPTS_FILE
+from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -1,297 +1,51 @@
-"""JSON request and response models of the daemon's HTTP API.
-
-The server, the clients and the OpenAPI document share these models. Measurements are integers with
-the unit in the field name; user-supplied quantities are strings such as `"5 J"`.
-"""
-
-from __future__ import annotations
-
-from typing import Final, Literal, TypeAlias
-
-import msgspec
-
-from maxwell.gateway.bill import ModelBill
-from maxwell.records.states import Outcome, ProcessState
-
-API: Final = "/v1"
-"""Path prefix of the API."""
-LOGS_TYPE: Final = "application/vnd.maxwell.logs"
-"""Content type of the framed log format in `maxwell.serve.logs`."""
-
-
-class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request to run one process or all processes of a fleet file."""
-
-    id: str = ""
-    """Client-generated idempotency key of at most 64 characters."""
-    process: dict[str, object] | None = None
-    """The keys of a `[[process]]` table. If `name` is omitted, the node picks a unique one."""
-    fleet: str | None = None
-    """The path of a fleet file on the node's machine."""
-    files: dict[str, str] = {}
-    """Maps paths used in `module`, `stdin` and `fleet` to the SHA-256 of uploaded files."""
-    inputs: dict[str, str] = {}
-    """Read-only input files of a module: maps each guest path to a key of `files`."""
-    folder: str = "/"
-    """Base directory for relative paths."""
-    attach: bool = False
-    """Whether the client writes the standard input of the process."""
-    carry: bool = False
-    """Whether to copy the command's directory if another cluster node runs it."""
-    masked_files: list[str] = []
-    """Files, besides `.env`, whose provider keys a confined command must not see. Relative paths
-    start from the command's directory."""
-
-
-class Upload(msgspec.Struct, kw_only=True, frozen=True):
-    """The status of a file in the node's upload store."""
-
-    digest: str
-    """Hex SHA-256 of the file."""
-    bytes: int
-    is_here: bool
-
-
-class Process(msgspec.Struct, kw_only=True, frozen=True):
-    """The current or final status of a process."""
-
-    name: str
-    pid: int
-    """Process ID; a node never reuses one."""
-    account: str
-    state: ProcessState
-    kind: Literal["module", "command"]
-    what: str
-    """The module or command line, as submitted."""
-    submitted_at: str
-    """Submission time in UTC, ISO 8601."""
-    age_ms: int
-    """Time from submission until now, or until the process exited."""
-    balance_credits: int
-    """Credits remaining in the process's purse."""
-    paid_credits: int
-    earned_credits: int
-    energy_uj: int
-    power_mw: int
-    bid_ppm: int
-    price_ppm: int
-    memory_bytes: int
-    results: int = 0
-    bankrupt_in_ms: int | None = None
-    """Time until the purse is empty at the current rate; None if it is not falling."""
-    outcome: Outcome | None = None
-    """How the process ended; None while it is active."""
-    reason: str | None = None
-    exit_code: int | None = None
-    restarts: int = 0
-    """Number of times the process was restarted."""
-    node: str | msgspec.UnsetType = msgspec.UNSET
-    """The node that runs the process; set only in a cluster."""
-    used_uj: int = 0
-    """The energy that counts against `energy_max`: all charges and model calls of all attempts."""
-    models: tuple[ModelBill, ...] = ()
-    """The model calls of all attempts."""
-    spend_max_microusd: int | None = None
-    energy_max_uj: int | None = None
-    default_budget_uj: int | None = None
-    """The budget derived from its limits, if it was submitted without funds."""
-    limit_reached: bool = False
-    """Whether it exhausted a lifetime limit and will not be restarted."""
-    warnings: tuple[str, ...] = ()
-
-
-class Submitted(msgspec.Struct, kw_only=True, frozen=True):
-    """The response to a submission."""
-
-    processes: list[str]
-    """Names of the created processes."""
-
-
-class Account(msgspec.Struct, kw_only=True, frozen=True):
-    """An account that pays for processes."""
-
-    name: str
-    balance_credits: int
-    share_ppm: int
-    """The account's share of the node's income."""
-    processes: int
-    """Number of active processes that the account pays for."""
-
-
-class NewAccount(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request to open an account."""
-
-    name: str
-    share: str = "0 %"
-    """Share of the node's income, deducted from the `default` account's share."""
-    funds: str = "0 J"
-    """Opening balance, transferred from the `default` account."""
-
-
-class Grant(msgspec.Struct, kw_only=True, frozen=True):
-    """An energy budget that an account has delegated to the bearer of a token."""
-
-    id: str
-    holder: str
-    """Name of the intended recipient."""
-    account: str
-    """The account that funded the grant and is refunded when it ends."""
-    energy_uj: int
-    """Energy reserved for the grant, or the limit of a narrowed grant."""
-    left_uj: int
-    """Energy still available."""
-    cost_microusd: int | None = None
-    """Spending limit for model calls; None if unlimited."""
-    spent_microusd: int = 0
-    """Amount spent on model calls."""
-    expires_at: str
-    """Expiry time in UTC, ISO 8601."""
-    processes: int = 0
-    """Number of active processes that the grant pays for."""
-
-
-class NewGrant(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request to create a grant."""
-
-    energy: str
-    holder: str = "anybody"
-    """Name of the intended recipient."""
-    account: str = "default"
-    """The account that funds the grant."""
-    expires: str = "7 d"
-    """Duration until the grant expires."""
-    spend_max: str | None = None
-    """Spending limit for model calls, such as `1 USD`."""
-    modules: list[str] = []
-    """Allowed module digests, as `sha256:…`; empty allows any workload."""
-
-
-class MadeGrant(msgspec.Struct, kw_only=True, frozen=True):
-    """A newly created grant and its token."""
-
-    token: str
-    """The grant's bearer token, which is returned only once."""
-    grant: Grant
-
-
-class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A request to revoke a grant."""
-
-    grant: str
-    """A grant ID or token. A narrowed token revokes only that sub-grant."""
-
-
-class Fund(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A request to fund a process from its account, or an account from `default`."""
-
-    energy: str
-
-
-class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request to change a process's bid. Set either `price` or `urgency`."""
-
-    price: float | None = None
-    """Credits per microjoule."""
-    urgency: float | None = None
-    """0 to 1; the proxy bids urgency × purse / horizon."""
-
-
-class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request to terminate a process."""
-
-    reason: str = "ended by its owner"
-
-
-class Node(msgspec.Struct, kw_only=True, frozen=True):
-    """The status of a node."""
-
-    version: str
-    started_at: str
-    """Daemon start time in UTC, ISO 8601."""
-    uptime_ms: int
-    cells: int
-    power_cap_mw: int | None
-    """The power cap; None if the node runs on a fixed budget."""
-    power_mw: int
-    """Current power draw."""
-    price_ppm: int
-    """Mean price of the last slices, in millionths of a credit per microjoule."""
-    energy_uj: int
-    """Energy metered since the daemon started."""
-    provenance: str
-    """`silicon` if a hardware counter measures energy, otherwise `modelled`."""
-    minted_credits: int
-    burned_credits: int
-    processes: int
-    """Number of active processes."""
-    ended: int
-    """Number of processes that have exited since the daemon started."""
-    state: str
-    """Path of the state directory."""
-
-
-class Supply(msgspec.Struct, kw_only=True, frozen=True):
-    """The node's credit totals, cumulative across restarts."""
-
-    opening_credits: int
-    """Credits minted as the opening balance, on the operator's authority."""
-    budget_credits: int
-    """Credits minted by `--budget`, on the operator's authority."""
-    power_credits: int
-    """Credits minted from the part of the power cap available to processes."""
-    cap_uj: int
-    """Total energy that the power cap allowed: power multiplied by time."""
-    provenance: str
-    """Whether the joules are measured or modelled, as in `Node`."""
-    held_credits: int
-    """Credits held in accounts, excluding grants."""
-    granted_credits: int
-    """Credits held in grants."""
-    leased_credits: int
-    """Credits leased to processes."""
-    escrowed_credits: int
-    """Credits in escrow for sponsors and requests."""
-    burned_credits: int
-    """Credits burned to pay for energy."""
-    commons_credits: int
-    """Credits paid to the commons."""
-    expired_credits: int
-    """Credits that expired unspent."""
-
-
-class Moment(msgspec.Struct, kw_only=True, frozen=True):
-    """A historical sample of the node's price and power."""
-
-    at_ms: int
-    """Unix time in milliseconds."""
-    price_ppm: int
-    power_mw: int
-
-
-class Error(msgspec.Struct, kw_only=True, frozen=True):
-    """An API error response."""
-
-    code: str
-    """An error code such as `MX2002`, documented by `maxwell explain`."""
-    message: str
-    hint: str | None = None
-    more: list[Error] = []
-    """Additional errors in the same file."""
-
-
-class Sample(msgspec.Struct, kw_only=True, frozen=True):
-    """A snapshot of the node and its processes, sent to subscribers once a second."""
-
-    node: Node
-    processes: list[Process]
-
-
-What: TypeAlias = Literal["submitted", "started", "ended", "restarted"]
-"""The kinds of process lifecycle event."""
-
-
-class Change(msgspec.Struct, kw_only=True, frozen=True):
-    """A process lifecycle event."""
-
-    change: What
-    process: Process
+"""Re-exports `maxwell.api.models` under its released import path."""
+
+from maxwell.api.models import (
+    API,
+    LOGS_TYPE,
+    Account,
+    Bid,
+    Change,
+    Error,
+    Fund,
+    Grant,
+    Kill,
+    MadeGrant,
+    Moment,
+    NewAccount,
+    NewGrant,
+    Node,
+    Process,
+    Revocation,
+    Sample,
+    Submission,
+    Submitted,
+    Supply,
+    Upload,
+    What,
+)
+
+__all__ = [
+    "API",
+    "LOGS_TYPE",
+    "Account",
+    "Bid",
+    "Change",
+    "Error",
+    "Fund",
+    "Grant",
+    "Kill",
+    "MadeGrant",
+    "Moment",
+    "NewAccount",
+    "NewGrant",
+    "Node",
+    "Process",
+    "Revocation",
+    "Sample",
+    "Submission",
+    "Submitted",
+    "Supply",
+    "Upload",
+    "What",
+]

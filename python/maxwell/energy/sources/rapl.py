@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.energy.hours import HOUR_NS
+from maxwell.energy.counter_gaps import HOUR_NS
 from maxwell.energy.sources.delta import Sample, delta
 from maxwell.energy.sources.zones import Zone, find_zones
 from maxwell.errors import EnergyError
@@ -29,7 +29,7 @@ from maxwell.errors import EnergyError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.energy.host import HostPaths
+    from maxwell.energy.host_paths import HostPaths
 
 RAPL_INTERVAL_PPM: Final = 100_000
 """±10 %, an assumption of ours; see the module."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 import msgspec
 
 if TYPE_CHECKING:
-    from maxwell.energy.host import HostPaths
+    from maxwell.energy.host_paths import HostPaths
 
 ZONES_MAX: Final = 256
 """32 sockets with 8 zones each."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.asked import UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.json_values import as_count, as_object, as_objects, as_text, texts_of
+from maxwell.gateway.model_request import UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.protocols.base import (
     Api,
     StreamState,
@@ -16,7 +16,7 @@ from maxwell.gateway.protocols.base import (
     inspect_tools,
     read_whole,
 )
-from maxwell.gateway.published import read_usage
+from maxwell.gateway.published_rates import read_usage
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
-from maxwell.gateway.asked import UNBOUNDED_TOKENS, Attempt
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import TOKENS_MAX, Json, as_object, as_objects, as_text
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.model_request import UNBOUNDED_TOKENS, Attempt
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.gateway.asked import ModelRequest
+    from maxwell.gateway.model_request import ModelRequest
 
 CHOICES_MAX: Final = 128
 IMAGE_TOKENS: Final = 12_000

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, ModelRequest
 from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text
+from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, ModelRequest
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
     Api,
@@ -16,7 +16,7 @@ from maxwell.gateway.protocols.base import (
     hosted,
     read_whole,
 )
-from maxwell.gateway.published import read_usage
+from maxwell.gateway.published_rates import read_usage
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json

@@ -8,8 +8,8 @@ from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
 from maxwell.gateway.protocols.base import Api, StreamState, Usage, add_image, read_whole
 
 if TYPE_CHECKING:
-    from maxwell.gateway.asked import ModelRequest
     from maxwell.gateway.json_values import Json
+    from maxwell.gateway.model_request import ModelRequest
 
 
 class Generate(Api):

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.asked import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Attempt, ModelRequest
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects, as_text, texts_of
+from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
     Api,
@@ -19,8 +20,7 @@ from maxwell.gateway.protocols.base import (
     inspect_tools,
     read_whole,
 )
-from maxwell.gateway.published import read_usage
-from maxwell.gateway.refusal import Refusal
+from maxwell.gateway.published_rates import read_usage
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json

@@ -19,25 +19,25 @@ import msgspec
 import numpy as np
 
 from maxwell.heat.entry import entry_hash
-from maxwell.heat.records import Alarm as AlarmSaid
-from maxwell.heat.records import Distress as DistressSaid
-from maxwell.heat.records import Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
+from maxwell.heat.events import Alarm as AlarmSaid
+from maxwell.heat.events import Distress as DistressSaid
+from maxwell.heat.events import Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
-from maxwell.heat.sim.experiment import node_factory
-from maxwell.heat.sim.liar import ByzantineNode
+from maxwell.heat.sim.byzantine_node import ByzantineNode
 from maxwell.heat.sim.metrics import Metrics
 from maxwell.heat.sim.network import Network
 from maxwell.heat.sim.policy import Policy
+from maxwell.heat.sim.policy_node import node_factory
 from maxwell.heat.sim.scenarios import Scenario
 from maxwell.heat.sim.workload import Workload
-from maxwell.heat.thermal import Plant, PlantModel, band_matrix_row
+from maxwell.heat.thermal_model import Plant, PlantModel, band_matrix_row
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
     from maxwell.heat.entry import Entry, State
+    from maxwell.heat.events import Decision
     from maxwell.heat.node import HeatNode
-    from maxwell.heat.records import Decision
 
 TICK_MS: Final = 100
 READINGS_PER_S: Final = 2

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.heat.control.gossiping import MEAN_WINDOW_ROUNDS
+from maxwell.heat.control.gossip_rounds import MEAN_WINDOW_ROUNDS
 from maxwell.heat.entry import State
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.price import mean_share

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from maxwell.heat.sim.scenarios import Scenario
 
 OVERHEAD_BYTES: Final = 40 + 28
-"""Per-packet overhead of encryption (`maxwell.heat.seal`) and UDP over IPv4."""
+"""Per-packet overhead of encryption (`maxwell.heat.encryption`) and UDP over IPv4."""
 
 
 class Network:

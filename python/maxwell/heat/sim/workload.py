@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import exp
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.records import Hosted
+from maxwell.heat.events import Hosted
 
 if TYPE_CHECKING:
     from random import Random

@@ -8,15 +8,21 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.directory import KEY_REQUEST, RECORD, RECORDS_MAX, PeerDirectory, pack_address
+from maxwell.heat.peer_directory import (
+    KEY_REQUEST,
+    RECORD,
+    RECORDS_MAX,
+    PeerDirectory,
+    pack_address,
+)
 from maxwell.heat.wire import HEADER_BYTES, Kind, parse_header
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.heat.directory import Address
+    from maxwell.heat.encryption import PacketCipher
     from maxwell.heat.node import HeatNode
-    from maxwell.heat.seal import PacketCipher
+    from maxwell.heat.peer_directory import Address
 
 HELLO_MS: Final = 1_000
 HELLO_VIEW: Final = 3

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from maxwell.heat.directory import Address, PeerDirectory
+    from maxwell.heat.encryption import PacketCipher
+    from maxwell.heat.events import Decision, Timer
     from maxwell.heat.node import HeatNode
-    from maxwell.heat.records import Decision, Timer
-    from maxwell.heat.seal import PacketCipher
+    from maxwell.heat.peer_directory import Address, PeerDirectory
 
 
 class UdpTransport(DatagramLink, asyncio.DatagramProtocol):

@@ -1,0 +1,1 @@
+"""Types and file formats shared by the daemon and its clients."""

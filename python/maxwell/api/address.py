@@ -1,0 +1,167 @@
+"""Resolves a node address: a Unix socket in its state directory, or a URL with a token.
+
+A URL may end with `#sha256=…` to pin the node's certificate, so that no CA is needed. Browsers do
+not send the fragment to the server.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.api.state_dir import (
+    GRANT_VARIABLE,
+    NODE_VARIABLE,
+    SOCKET_FILE,
+    SOCKET_PATH_BYTES_MAX,
+    TOKEN_LENGTH_MAX,
+    TOKEN_VARIABLE,
+    default_state_dir,
+)
+from maxwell.errors import ConfigError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+_PORTS: Final = {"http": 80, "https": 443}
+_FINGERPRINT: Final = re.compile(r"sha256[=:]((?:[0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2})")
+_EXAMPLE: Final = "such as https://host:7654/?token=…#sha256=…, which `maxwell up --http` prints"
+
+
+class Address(NamedTuple):
+    """A node's endpoint (`socket`, or `host` and `port`) and the client's credentials."""
+
+    socket: str = ""
+    host: str = "localhost"
+    port: int = 80
+    token: str = ""
+    is_remote: bool = False
+    """Whether the node is remote and uses TLS."""
+    fingerprint: str = ""
+    """Hex SHA-256 of the pinned certificate; if empty, the system's CAs are used."""
+    grant: str = ""
+    """Grant token that pays for jobs. If set, it is sent instead of `token`."""
+
+    def __str__(self) -> str:
+        return self.socket or self.url
+
+    @property
+    def url(self) -> str:
+        """The base URL: scheme, host and port."""
+        return f"{'https' if self.is_remote else 'http'}://{self.netloc}"
+
+    @property
+    def full_url(self) -> str:
+        """The full URL with token and fingerprint, as accepted by `find_node`."""
+        from urllib.parse import quote
+
+        end = f"#sha256={self.fingerprint}" if self.fingerprint else ""
+        return f"{self.url}/?token={quote(self.token, safe='')}{end}"
+
+    @property
+    def netloc(self) -> str:
+        """The host and port in URL syntax."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return host if self.socket else f"{host}:{self.port}"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The authentication headers for each request."""
+        credential = self.grant or self.token
+        return {"Authorization": f"Bearer {credential}"} if credential else {}
+
+    @property
+    def requires_upload(self) -> bool:
+        """Whether files must be uploaded, because the client cannot use the node's paths."""
+        return self.is_remote or bool(self.grant and not self.socket)
+
+
+def find_node(
+    location: str | os.PathLike[str] | None = None,
+    environ: Mapping[str, str] | None = None,
+    *,
+    token: str | None = None,
+    grant: str | None = None,
+) -> Address:
+    """Resolves a node's address without connecting.
+
+    Args:
+        location: a state directory, socket or URL; defaults to `MAXWELL_NODE`, then the user's
+            node.
+        environ: defaults to `os.environ`.
+        token: used if the URL has no token; defaults to `MAXWELL_TOKEN`.
+        grant: a grant token to pay with; defaults to `MAXWELL_GRANT`.
+
+    Raises:
+        ConfigError: MX1000 if the address or the grant is malformed.
+    """
+    environ = os.environ if environ is None else environ
+    text = os.fspath(location) if location else environ.get(NODE_VARIABLE, "")
+    grant = (environ.get(GRANT_VARIABLE, "") if grant is None else grant).strip()
+    if grant and len(grant) <= TOKEN_LENGTH_MAX:
+        # A truncated grant would be treated as an API token, and the owner's account would pay.
+        raise ConfigError(
+            f"not a grant: {grant[:8]!r}… has {len(grant)} characters, and each has hundreds",
+            hint=f"was {GRANT_VARIABLE} copied to its end? `maxwell grant new` prints one",
+        )
+    if "://" in text:
+        token = environ.get(TOKEN_VARIABLE, "") if token is None else token
+        return _from_url(text, token)._replace(grant=grant)
+    path = Path(text).expanduser().absolute() if text else default_state_dir(environ)
+    if path.name != SOCKET_FILE and not path.is_socket():
+        path /= SOCKET_FILE
+    if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+        raise ConfigError(
+            f"the name of the node's socket is too long: {path}",
+            hint=f"the system takes {SOCKET_PATH_BYTES_MAX} bytes",
+        )
+    return Address(socket=str(path), grant=grant)
+
+
+def unreachable_error(address: Address, reason: str | None) -> NodeError:
+    """Returns the error for an unreachable node."""
+    why = f": {reason}" if reason and not address.socket else ""
+    hint = "`maxwell up` starts one; --node or MAXWELL_NODE names another"
+    if address.is_remote:
+        hint = "`maxwell up --http 7654` on that machine lets others in; is the port right?"
+    return NodeError(f"no node runs at {address}{why}", code="MX2001", hint=hint)
+
+
+def _from_url(text: str, token: str) -> Address:
+    from urllib.parse import parse_qs, urlsplit
+
+    from maxwell.daemon.http.listen import is_loopback
+
+    try:
+        url = urlsplit(text)
+        port = _PORTS.get(url.scheme, 0) if url.port is None else url.port
+    except ValueError:
+        url, port = urlsplit(""), 0
+    if url.scheme not in _PORTS or not url.hostname or not port:
+        raise ConfigError(f"not the address of a node: {_redact(text)!r}", hint=_EXAMPLE)
+    is_remote = url.scheme == "https"
+    if not is_remote and not is_loopback(url.hostname):
+        raise ConfigError(
+            f"{url.scheme}://{url.hostname}: the token would be readable on its way",
+            hint="write https://: a node speaks plain HTTP on its own machine alone",
+        )
+    fingerprint = _FINGERPRINT.fullmatch(url.fragment)
+    if url.fragment and fingerprint is None:
+        raise ConfigError(
+            f"not a fingerprint: {url.fragment[:80]!r}",
+            hint="`#sha256=` and 64 hexadecimal digits: was the address copied to its end?",
+        )
+    return Address(
+        host=url.hostname,
+        port=port,
+        token=parse_qs(url.query).get("token", [token])[0],
+        is_remote=is_remote,
+        fingerprint="" if fingerprint is None else fingerprint[1].replace(":", "").lower(),
+    )
+
+
+def _redact(text: str) -> str:
+    """Strips the query string, which may contain a token, for use in error messages."""
+    return text.partition("?")[0][:80]

@@ -1,0 +1,83 @@
+"""The daemon's API token, stored in a file that the owner can replace to rotate it."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ConfigError
+from maxwell.util.files import put_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+TOKEN_FILE: Final = "token"  # noqa: S105 - a file name
+TOKEN_BYTES: Final = 24
+TOKEN_PATTERN: Final = re.compile(r"[A-Za-z0-9._~+/-]{16,256}=*")
+"""Valid tokens: RFC 6750 bearer syntax, and long enough to resist guessing."""
+
+
+def load_or_create_token(path: Path) -> str:
+    """Reads the token file, generating it if missing.
+
+    Raises:
+        ConfigError: MX1000 if the file is inaccessible or its token is invalid.
+    """
+    try:
+        if not path.exists():
+            put_file(path, f"{secrets.token_urlsafe(TOKEN_BYTES)}\n".encode(), secret=True)
+        with suppress(PermissionError):  # The file may be a read-only secret of another user.
+            path.chmod(0o600)
+        return _read(path)
+    except OSError as error:
+        raise ConfigError(
+            f"the node's token cannot be kept: {path}: {error.strerror}",
+            hint="free some space there, or name another folder with --state",
+        ) from error
+
+
+class ReloadingToken:
+    """The current API token. Replacing its file invalidates the previous token.
+
+    Args:
+        text: the token at daemon startup.
+        path: the token file; None disables reloading.
+    """
+
+    def __init__(self, text: str, path: Path | None = None) -> None:
+        self._text = text
+        self._path = path
+        # Force a first read: the file may have changed since the daemon started.
+        self._stamp: tuple[int, int, int] | None = None
+
+    def __str__(self) -> str:
+        stamp = self._stat()
+        if self._path is not None and stamp != self._stamp:
+            # Keep the old token while the file is only partially written.
+            with suppress(OSError, ConfigError):
+                self._text = _read(self._path)
+                self._stamp = stamp
+        return self._text
+
+    def _stat(self) -> tuple[int, int, int] | None:
+        if self._path is None:
+            return None
+        try:
+            status = os.stat(self._path)
+        except OSError:
+            return None
+        return status.st_ino, status.st_mtime_ns, status.st_size
+
+
+def _read(path: Path) -> str:
+    with path.open("rb") as file:
+        text = file.read(1_024).decode("ascii", "replace").strip()
+    if TOKEN_PATTERN.fullmatch(text) is None:
+        raise ConfigError(
+            f"no token is in {path}: 16 to 256 letters, digits and any of ._~+/-",
+            hint="remove the file for a new one",
+        )
+    return text

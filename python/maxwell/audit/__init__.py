@@ -1,0 +1,1 @@
+"""`maxwell audit`: verifies a run's or a node's files against their signed receipts."""

@@ -1,0 +1,298 @@
+"""Implements `maxwell audit`: verifies a run directory against the node's signatures.
+
+The audit checks the summary's signature, the receipts, the summary against the receipts, and then
+the contents and hashes of `report.json` and `events.jsonl`. It stops at the first violation. The
+chart and the files in `output/` are not signed.
+
+An audit cannot prove that the metered energy was consumed, because the node meters itself. That
+requires comparing its totals with an independent meter.
+"""
+
+from __future__ import annotations
+
+from hashlib import file_digest, sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.audit.node import audit_records
+from maxwell.audit.overruns import overrun_warnings, overruns_in
+from maxwell.audit.report import ReceiptIndex, check_report
+from maxwell.audit.run_events import check_events
+from maxwell.errors import BadReceipt, ConfigError
+from maxwell.receipts.cose import check_sign1, read_sign1
+from maxwell.receipts.fields import CREDITS
+from maxwell.receipts.key import format_public_key
+from maxwell.receipts.statements import Summary, read_summary
+from maxwell.receipts.store import SUMMARY_BYTES_MAX, read_file
+from maxwell.receipts.verify import VerifiedState, Verifier
+from maxwell.records.run_directory import RunDirectory
+from maxwell.records.segments import find_records
+from maxwell.util import files
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.receipts.checkpoint import Checkpoint
+
+REPORT_BYTES_MAX: Final = 1 << 30
+_NS: Final = 1_000_000_000
+
+
+class Check(msgspec.Struct, frozen=True):
+    """An audit check that passed."""
+
+    name: str
+    detail: str
+
+
+class Violation(msgspec.Struct, frozen=True):
+    """The first audit check that failed."""
+
+    code: str
+    message: str
+
+
+class Audit(msgspec.Struct, kw_only=True):
+    """The result of an audit."""
+
+    folder: str
+    key: str | None = None
+    """The key that signed the run; None when it could not be read."""
+    pinned: bool = False
+    """Whether the auditor supplied the key. Otherwise the key in the records is trusted."""
+    run_id: str | None = None
+    checks: list[Check] = []
+    checkpoint: str | None = None
+    """For node records, a checkpoint that lets a later audit detect rewritten history."""
+    violation: Violation | None = None
+    warnings: list[str] = []
+    """Limit overruns found in the verified records."""
+
+    @property
+    def holds(self) -> bool:
+        """Whether the audit passed."""
+        return self.violation is None
+
+
+def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | None = None) -> Audit:
+    """Audits a run directory or a node's records.
+
+    Args:
+        path: the run or node directory.
+        key: the expected public key; None trusts the key in the records.
+        since: a checkpoint from an earlier audit, which the node's records must contain.
+
+    Raises:
+        ConfigError: MX1002 if there are no receipts, or `since` is given for a run directory.
+    """
+    folder = RunDirectory(path)
+    audit = Audit(folder=str(path), pinned=key is not None)
+    records = find_records(path)
+    if records is not None:
+        try:
+            audit_records(records, audit, key=key, since=since)
+        except BadReceipt as error:
+            audit.violation = Violation(error.code, error.message)
+        return audit
+    if since is not None:
+        raise ConfigError(
+            f"{path} is the folder of a run, and checkpoints are of a node's records",
+            code="MX1002",
+        )
+    if not any(file.exists() for file in (folder.receipts, folder.summary)):
+        raise ConfigError(
+            f"no receipts: {path} holds no {folder.receipts.name}",
+            code="MX1002",
+            hint="name the folder of a run, such as runs/fleet-1",
+        )
+    try:
+        _run_checks(folder, key, audit)
+    except BadReceipt as error:
+        audit.violation = Violation(error.code, error.message)
+    return audit
+
+
+def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
+    summary = read_summary_file(folder) if folder.summary.exists() else None
+    if not folder.receipts.exists():
+        count = 0 if summary is None else summary.receipts
+        raise BadReceipt(
+            f"{folder.receipts.name} is missing; the summary counts {count} receipts",
+            code="MX1612",
+        )
+    heads = {} if summary is None else {head.process: head.hash for head in summary.heads}
+    verifier = Verifier(key=key, heads=heads)
+    data = read_file(folder.receipts)
+    try:
+        verified = verifier.read(data)
+    except BadReceipt as error:
+        state = verifier.state
+        _add_receipt_checks(audit, state)
+        if error.code == "MX1610" and summary is not None and summary.lost_batches:
+            raise _incomplete(summary) from error
+        raise
+    _add_receipt_checks(audit, verified)
+    if summary is None:
+        raise BadReceipt(
+            f"{folder.summary.name} is missing: the run was ended from outside, or the file was "
+            f"removed; its receipts verify up to {verified.t_ns / _NS:g} s",
+            code="MX1611",
+        )
+    check_summary(summary, verified)
+    minted = summary.credits["minted"]
+    audit.checks.append(
+        Check("summary", f"heads, counts and sums agree; {minted} credits minted are conserved")
+    )
+    report = _read(folder.report, "MX1613")
+    # Compare values before the file hash, so that the error names the modified field.
+    accounts = ReceiptIndex(verified)
+    record = check_report(report, summary, verified, accounts)
+    _check_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
+    audit.checks.append(Check("report", f"{folder.report.name} is the one that was signed"))
+    audit.warnings = overrun_warnings(overruns_in(record))
+    if summary.events_hash is None:
+        if folder.events.is_file():
+            raise BadReceipt(
+                f"{folder.events.name} was not there when the summary was signed", code="MX1614"
+            )
+        audit.checks.append(Check("events", "the run kept none"))
+        return
+    if not folder.events.is_file():
+        raise BadReceipt(f"{folder.events.name} is missing", code="MX1614")
+    lines = check_events(folder.events, summary, verified, record, accounts)
+    with folder.events.open("rb") as file:
+        digest = file_digest(file, "sha256").digest()
+    _check_hash(digest, summary.events_hash, folder.events.name, "MX1614")
+    audit.checks.append(Check("events", f"{lines:,} lines of {folder.events.name} agree"))
+
+
+def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
+    if state is None:
+        return
+    audit.key = format_public_key(state.opening.public_key)
+    audit.run_id = state.run_id.hex()
+    trust = "the one that was given" if audit.pinned else "found in the folder; pin it with --key"
+    audit.checks.append(Check("key", f"{audit.key} ({trust})"))
+    audit.checks.append(
+        Check(
+            "receipts",
+            f"{state.receipts:,} receipts of {len(state.chains):,} processes in {state.batches:,} "
+            f"batches, until {state.t_ns / _NS:g} s: signatures, chains and sums hold",
+        )
+    )
+
+
+def read_summary_file(folder: RunDirectory) -> Summary:
+    """Reads a summary and checks its signature against the key that it names.
+
+    Raises:
+        BadReceipt: MX1602, MX1603 or MX1604.
+    """
+    what = folder.summary.name
+    data = _read(folder.summary, "MX1602", bytes_max=SUMMARY_BYTES_MAX)
+    signed = read_sign1(data, what=what)
+    summary = read_summary(signed.payload, what=what)
+    check_sign1(signed, summary.public_key, what=what)
+    return summary
+
+
+def check_summary(summary: Summary, verified: VerifiedState) -> None:
+    """Checks that a summary matches the verified receipts.
+
+    Raises:
+        BadReceipt: MX1604, MX1609, MX1610 or MX1612.
+    """
+    opening = verified.opening
+    if summary.public_key != opening.public_key:
+        raise BadReceipt(
+            f"the summary is signed by {format_public_key(summary.public_key)}, "
+            f"the receipts by {format_public_key(opening.public_key)}",
+            code="MX1604",
+        )
+    if summary.run_id != verified.run_id:
+        raise BadReceipt(
+            f"the summary is of run {summary.run_id.hex()[:16]}, "
+            f"the receipts are of run {verified.run_id.hex()[:16]}",
+            code="MX1609",
+        )
+    if summary.lost_batches:
+        raise _incomplete(summary)
+    _require(summary.batches, verified.batches, "batches")
+    _require(summary.receipts, verified.receipts, "receipts")
+    _require(summary.last.hex()[:16], verified.last.hex()[:16], "the last statement")
+    _require((summary.seed), opening.seed, "the seed")
+    _require(summary.fleet_hash.hex()[:16], opening.fleet_hash.hex()[:16], "the fleet")
+    heads = {head.process: head for head in summary.heads}
+    named = [head.process for head in summary.heads]
+    _require(named, sorted(verified.chains), "the processes")
+    for process, chain in verified.chains.items():
+        _require(heads[process].count, chain.count, f"the number of receipts of {chain.name!r}")
+        _require(heads[process].hash, chain.head, f"the last receipt of {chain.name!r}")
+        if chain.last.ending is None:
+            raise BadReceipt(f"{chain.name!r} has no last receipt", code="MX1612")
+    _check_sums(summary, verified)
+
+
+def _check_sums(summary: Summary, verified: VerifiedState) -> None:
+    last = [chain.last for chain in verified.chains.values()]
+    for field in CREDITS.fields:
+        total = sum(receipt.value(CREDITS.key, field.key) for receipt in last)
+        _require(summary.sums.get(field.key), total, f"the sum of {field.name}")
+    credits, energy = summary.credits, summary.energy
+    sums = {field.name: summary.sums[field.key] for field in CREDITS.fields}
+    parts = ("held", "leased", "escrowed", "burned", "commons", "expired")
+    inflow = sum(sums[name] for name in ("premium", "rent", "tax", "admission", "request_credits"))
+    for what, stated, expected in (
+        ("minted", credits["minted"], sum(credits[name] for name in parts)),
+        ("burned", credits["burned"], sums["burned"]),
+        ("the commons", credits["commons"], inflow - credits["income"]),
+        ("leased", credits["leased"], sums["balance"]),
+        ("what was sent", sums["sent"], sums["received"]),
+        (
+            "metered joules",
+            energy["metered"],
+            sum(energy[name] for name in ("processes", "idle", "system", "unattributed")),
+        ),
+        ("process joules", energy["processes"], sum(r.energy("energy_uj") for r in last)),
+        ("uncollected joules", energy["uncollected"], energy["processes"] - credits["burned"]),
+    ):
+        if stated != expected:
+            raise BadReceipt(f"not conserved: {what}: {stated} is not {expected}", code="MX1612")
+    if min(credits.values()) < 0:
+        raise BadReceipt("the summary has negative credits", code="MX1612")
+    if not summary.conserved:
+        raise BadReceipt("the node itself says that conservation failed", code="MX1612")
+
+
+def _require(stated: object, expected: object, what: str) -> None:
+    if stated != expected:
+        shown = [x.hex()[:16] if isinstance(x, bytes) else x for x in (stated, expected)]
+        raise BadReceipt(
+            f"{what}: the summary says {shown[0]}, the receipts {shown[1]}", code="MX1612"
+        )
+
+
+def _incomplete(summary: Summary) -> BadReceipt:
+    return BadReceipt(
+        f"receipts.cbor is incomplete: the node could not write {summary.lost_batches} of "
+        f"{summary.batches} batches",
+        code="MX1610",
+    )
+
+
+def _read(path: Path, code: str, *, bytes_max: int = REPORT_BYTES_MAX) -> bytes:
+    try:
+        return files.read_file(path, bytes_max)
+    except FileNotFoundError as error:
+        raise BadReceipt(f"{path.name} is missing", code=code) from error
+    except OSError as error:
+        raise BadReceipt(f"{path.name} cannot be read: {error.strerror}", code=code) from error
+
+
+def _check_hash(digest: bytes, expected: bytes, name: str, code: str) -> None:
+    if digest != expected:
+        raise BadReceipt(
+            f"{name} is not the file that was signed, though no figure that receipts know differs",
+            code=code,
+        )

@@ -1,0 +1,90 @@
+"""`maxwell account`: manages the accounts that fund a node's processes."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import terminal_width
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Account
+
+
+@click.group(subcommand_metavar="new|ls|fund|close ...")
+@common_options
+def command() -> None:
+    """Open, list, fund and close the accounts of a node.
+
+    The account `default` gets what no other has a share of, and pays for whom nobody else does.
+    """
+
+
+@command.command()
+@click.argument("name")
+@click.option("--share", default="0%", metavar="SHARE", help="Of the node's income, such as 20%.")
+@click.option("--funds", default="0J", metavar="ENERGY", help="From the account `default`.")
+@json_option
+@node_option
+@common_options
+def new(*, name: str, share: str, funds: str, json: bool, node: str | None) -> int:
+    """Open an account."""
+    with connect(node) as client:
+        _show([client.open_account(name, share=share, funds=funds)], json=json)
+    return 0
+
+
+@command.command()
+@json_option
+@node_option
+@common_options
+def ls(*, json: bool, node: str | None) -> int:
+    """List the accounts."""
+    with connect(node) as client:
+        accounts = client.accounts()
+    if json:
+        print_json(accounts)
+    else:
+        _show(accounts, json=False)
+    return 0
+
+
+@command.command()
+@click.argument("name")
+@click.argument("energy")
+@json_option
+@node_option
+@common_options
+def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
+    """Move energy from the account `default` into another."""
+    with connect(node) as client:
+        _show([client.fund_account(name, energy)], json=json)
+    return 0
+
+
+@command.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@json_option
+@node_option
+@common_options
+def close(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
+    """Close accounts on which nothing runs; what they hold goes to the account `default`."""
+    with connect(node) as client:
+        for name in names:
+            _show([client.close_account(name)], json=json)
+    return 0
+
+
+def _show(accounts: list[Account], *, json: bool) -> None:
+    if json:
+        print_json(accounts[0])
+        return
+    from maxwell.observe.processes import account_lines
+
+    sys.stdout.writelines(
+        f"{line}\n" for line in account_lines(accounts, terminal_width(sys.stdout))
+    )

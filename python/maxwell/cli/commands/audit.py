@@ -1,0 +1,114 @@
+"""`maxwell audit`: verifies the signed records of a run or node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.run_fleet import RUNS_FOLDER
+from maxwell.cli.ui.console import print_data, print_error
+from maxwell.errors import ConfigError
+from maxwell.records.run_directory import latest_run_directory
+
+if TYPE_CHECKING:
+    from maxwell.audit.run import Audit
+    from maxwell.receipts.checkpoint import Checkpoint
+
+EXIT_VIOLATION: Final = 1
+SCHEMA: Final = "maxwell.audit/1"
+
+
+@click.command()
+@click.argument("folder", type=click.Path(path_type=Path), required=False, metavar="[DIR]")
+@click.option("--key", metavar="KEY", help="The node's public key, as `maxwell key` prints it.")
+@click.option(
+    "--since",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Of a node: a checkpoint; nothing before it may have been rewritten.",
+)
+@click.option(
+    "--checkpoint",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Of a node: write one, if all holds.",
+)
+@click.option("--json", is_flag=True, help="Print what was found as JSON.")
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    folder: Path | None,
+    key: str | None,
+    since: Path | None,
+    checkpoint: Path | None,
+    json: bool,
+) -> int:
+    """Check that the folder of a run or a node is what was signed.
+
+    Signatures, chains, sums, conservation, the report and the events, from the folder's files
+    alone (the newest run in ./runs by default). Names the first violation and exits with 1.
+    Without --key it trusts the key that it finds in the folder. A node may run meanwhile.
+    """
+    from maxwell.audit.run import audit_folder
+    from maxwell.receipts.key import read_public_key
+
+    public_key = None if key is None else read_public_key(key)
+    path = latest_run_directory(RUNS_FOLDER).path if folder is None else folder
+    audit = audit_folder(path, key=public_key, since=None if since is None else _read(since))
+    if checkpoint is not None and audit.holds:
+        _write(checkpoint, audit)
+    if json:
+        import msgspec
+
+        fields = {"schema": SCHEMA, "ok": audit.holds, **msgspec.structs.asdict(audit)}
+        click.echo(msgspec.json.format(msgspec.json.encode(fields), indent=2).decode())
+    else:
+        _show(audit, settings)
+    return 0 if audit.holds else EXIT_VIOLATION
+
+
+def _read(path: Path) -> Checkpoint:
+    from maxwell.receipts.checkpoint import read_checkpoint
+
+    try:
+        return read_checkpoint(path.read_text("utf-8", "replace"))
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}", code="MX1002") from error
+
+
+def _write(path: Path, audit: Audit) -> None:
+    from maxwell.util.files import write_file
+
+    if audit.checkpoint is None:
+        raise ConfigError(f"{audit.folder} is of a run: checkpoints are of a node", code="MX1002")
+    try:
+        write_file(path, f"{audit.checkpoint}\n".encode())
+    except OSError as error:
+        raise ConfigError(f"cannot write {path}: {error.strerror}", code="MX1000") from error
+
+
+def _show(audit: Audit, settings: Settings) -> None:
+    from rich.table import Table
+    from rich.text import Text
+
+    if not settings.quiet:
+        table = Table.grid(padding=(0, 2, 0, 0))
+        table.add_column(style="bold", no_wrap=True)
+        table.add_column(no_wrap=True)
+        table.add_column(overflow="fold")
+        for check in audit.checks:
+            table.add_row(check.name, Text("ok", "green"), check.detail)
+        for warning in audit.warnings:
+            table.add_row("limits", Text("exceeded", "yellow"), Text(warning))
+        print_data(table)
+    if audit.violation is not None:
+        print_error(
+            f"{audit.folder} does not verify: {audit.violation.message}",
+            f"`maxwell explain {audit.violation.code}` says what that can mean",
+            code=audit.violation.code,
+        )

@@ -1,0 +1,139 @@
+"""`maxwell calibrate`: measures the host's energy costs or thermal constants."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.options.quantities import WATTS
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.ui.console import print_data, print_note, print_warning
+from maxwell.errors import EnergyError
+
+if TYPE_CHECKING:
+    from maxwell.energy.calibrate import Calibration
+
+PERIOD_S: Final = 1.0
+HALF_S: Final = 30
+"""Duration of each alternating load and idle phase that varies the temperature."""
+
+SECONDS: Final = 180
+INLET_C: Final = 24.0
+CORE_W: Final = 5.0
+
+
+@click.command()
+@click.option("--thermal", is_flag=True, help="Fit thermal resistance and capacity.")
+@click.option(
+    "--seconds",
+    type=click.IntRange(30, 3_600),
+    default=SECONDS,
+    show_default=True,
+    help="How long readings are taken.",
+)
+@click.option(
+    "--inlet",
+    "inlet_c",
+    type=float,
+    default=INLET_C,
+    show_default=True,
+    help="Inlet temperature, °C, where the host does not show it.",
+)
+@click.option(
+    "--core-power",
+    "core_w",
+    type=WATTS,
+    default=CORE_W,
+    show_default=True,
+    help="Watts of one busy core.",
+)
+@click.option("--json", is_flag=True, help="Print as JSON.")
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings, *, thermal: bool, seconds: int, inlet_c: float, core_w: float, json: bool
+) -> int:  # fmt: skip
+    """Measure constants of this machine.
+
+    Without an option: what a second of work and a switch between guests cost, and with energy
+    counters what idling does. Runs use what was measured last; this measures anew and keeps it.
+
+    `--thermal` loads one core by turns of 30 s, reads the processor's sensor each second, and fits
+    R and C. Power is modelled: cores in use times their power.
+    """
+    if not thermal:
+        if (seconds, inlet_c, core_w) != (SECONDS, INLET_C, CORE_W):
+            raise click.UsageError("--seconds, --inlet and --core-power are for --thermal")
+        from maxwell.engine.drivers.wasm.calibration import recalibrate
+
+        _show_energy(recalibrate(), json=json)
+        return 0
+    import msgspec
+
+    from maxwell.heat.calibrate import fit_rc
+    from maxwell.heat.host_sensors import processor_thermometer
+
+    sensor = processor_thermometer()
+    last_c = sensor()
+    if not math.isfinite(last_c):
+        raise EnergyError(
+            "this host shows no temperature",
+            code="MX1402",
+            hint="sensors are hidden in most virtual machines; run on the host itself",
+        )
+    if not settings.quiet:
+        print_note(f"reading {sensor.name} for {seconds} s")
+    start = time.monotonic()
+    t_s: list[float] = []
+    t_c: list[float] = []
+    power_w: list[float] = []
+    while (elapsed := time.monotonic() - start) < seconds:
+        cpu = time.process_time()
+        busy = int(elapsed) // HALF_S % 2 == 0
+        until = time.monotonic() + PERIOD_S
+        while time.monotonic() < until:
+            if not busy:
+                time.sleep(max(0.0, until - time.monotonic()))
+        spent = (time.monotonic() - start) - elapsed
+        t_s.append(elapsed)
+        now_c = sensor()
+        last_c = now_c if math.isfinite(now_c) else last_c
+        t_c.append(last_c)
+        power_w.append(core_w * (time.process_time() - cpu) / spent)
+    fit = fit_rc(t_s, t_c, power_w, [inlet_c] * len(t_s))
+    if json:
+        data = {
+            "schema": "maxwell.thermal/1",
+            "sensor": sensor.name,
+            "power": "modelled",
+            "fit": fit,
+        }
+        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+    else:
+        print_data(
+            f"{sensor.name}: R {fit.resistance_k_per_w:.3g} K/W, C {fit.capacity_j_per_k:.3g} J/K, "
+            f"time constant {fit.tau_s:.3g} s (power modelled, {fit.samples} readings)"
+        )
+    return 0
+
+
+def _show_energy(found: Calibration, *, json: bool) -> None:
+    if json:
+        import msgspec
+
+        data = {"schema": "maxwell.calibration/1", **msgspec.to_builtins(found)}
+        data["model"] = found.model()
+        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+        return
+    from maxwell.cli.doctor_checks import model_text
+    from maxwell.engine.drivers.wasm.calibration import is_cached
+
+    print_data(model_text(found))
+    if found.disturbed and is_cached(found):
+        print_warning(
+            "others worked on this machine meanwhile: the figures hold for an hour, then a run "
+            "measures again"
+        )

@@ -1,0 +1,98 @@
+"""`maxwell demo`: runs the bundled samples as a competing fleet."""
+
+from __future__ import annotations
+
+import tomllib
+from decimal import Decimal
+from importlib.resources import files
+from pathlib import Path
+
+import click
+
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.run_fleet import fleet_folder, run_and_show
+from maxwell.cli.ui.logging_setup import start_logging
+from maxwell.errors import ConfigError
+
+
+@click.command()
+@click.option(
+    "--nodes",
+    type=click.IntRange(2, 9),
+    metavar="N",
+    help="Instead: so many nodes as a cluster on this machine, of which one gets hot.",
+)
+@click.option("--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Seed of the auction.")
+@click.option("--cells", type=click.IntRange(1), metavar="N", help="Cores that guests run on.")
+@click.option("--deterministic", is_flag=True, help="Equal runs give equal results, bit by bit.")
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="The run's folder; an earlier run in it is replaced, other files are refused.  "
+    "[default: runs/demo-N]",
+)
+@click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
+@click.option("--print-fleet", is_flag=True, help="Print the demo's fleet file and stop.")
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    nodes: int | None,
+    seed: int | None,
+    cells: int | None,
+    deterministic: bool,
+    out: Path | None,
+    json: bool,
+    print_fleet: bool,
+) -> int:
+    """Run the samples against each other for six seconds.
+
+    A scientist earns its way, a hash miner and an endless loop go bankrupt, a memory hog is
+    evicted by rent, a sleeper costs almost nothing. Needs no network and no other files.
+    """
+    from maxwell.config import parse_fleet
+
+    start_logging(settings)
+    if nodes is not None:
+        if any((seed, cells, deterministic, out, json, print_fleet)):
+            raise click.UsageError("--nodes goes with no other option")
+        return _show_cluster(nodes)
+    text = demo_text()
+    if print_fleet:
+        click.echo(text, nl=False)
+        return 0
+    overrides: dict[str, object] = {
+        key: value
+        for key, value in (
+            ("seed", seed),
+            ("cells", cells),
+            ("deterministic", deterministic or None),
+        )
+        if value is not None
+    }
+    config = parse_fleet(
+        tomllib.loads(text, parse_float=Decimal), Path.cwd(), node_overrides=overrides
+    )
+    return run_and_show(config, "the demo", fleet_folder(out, "demo"), settings, json=json)
+
+
+def _show_cluster(nodes: int) -> int:
+    """Runs a local cluster that demonstrates moving load off a hot node."""
+    from importlib.util import find_spec
+
+    from maxwell.util.extras import extra_command
+
+    if find_spec("nats") is None:
+        raise ConfigError(
+            "--nodes needs the extra `cluster`", hint=f"`{extra_command('cluster')}` adds it"
+        )
+    from maxwell.cluster.demo import run_demo
+
+    return 0 if run_demo(nodes, click.echo) else 1
+
+
+def demo_text() -> str:
+    """Returns the demo's fleet file."""
+    return files("maxwell.cli").joinpath("demo.toml").read_text(encoding="utf-8")

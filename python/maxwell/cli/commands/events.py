@@ -1,0 +1,42 @@
+"""`maxwell events`: streams a node's events."""
+
+from __future__ import annotations
+
+import sys
+from datetime import datetime
+
+import click
+
+from maxwell.cli.daemon_connection import connect, node_option
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import printable
+
+
+@click.command()
+@click.option("--json", is_flag=True, help="One JSON object a line.")
+@click.option("--samples", is_flag=True, help="With --json: all figures once a second too.")
+@node_option
+@common_options
+def command(*, json: bool, samples: bool, node: str | None) -> int:
+    """Tell what becomes of the processes of a node, until Ctrl-C."""
+    import msgspec
+
+    from maxwell.api.models import Change
+    from maxwell.observe.processes import ending_text
+
+    if samples and not json:
+        raise click.UsageError("--samples needs --json; `maxwell top` is a table of them")
+    with connect(node) as client:
+        for event in client.events(samples=samples):
+            if json:
+                line = msgspec.json.encode(event).decode()
+            elif isinstance(event, Change):
+                process = event.process
+                is_end = event.change == "ended"
+                what = ending_text(process) if is_end else f"{process.name} {event.change}"
+                line = f"{datetime.now().astimezone():%H:%M:%S}  {printable(what)}"
+            else:
+                continue
+            sys.stdout.write(f"{line}\n")
+            sys.stdout.flush()
+    return 0

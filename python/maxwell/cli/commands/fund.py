@@ -1,0 +1,28 @@
+"""`maxwell fund`: adds energy to a process's purse."""
+
+from __future__ import annotations
+
+import click
+
+from maxwell.cli.daemon_connection import (
+    connect,
+    json_option,
+    name_argument,
+    node_option,
+    print_process,
+)
+from maxwell.cli.options.settings import common_options
+
+
+@click.command()
+@name_argument
+@click.argument("energy")
+@json_option
+@node_option
+@common_options
+def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
+    """Move energy such as 2J from a process's account into its purse."""
+    with connect(node) as client:
+        process = client.process(name).fund(energy)
+    print_process(process, json=json)
+    return 0

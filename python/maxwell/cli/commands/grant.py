@@ -1,0 +1,219 @@
+"""`maxwell grant`: manages tokens that delegate an energy budget."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import terminal_width
+from maxwell.errors import ConfigError, MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Grant as Standing
+    from maxwell.grants.token import Grant
+
+_spend_option = click.option(
+    "--spend-max", metavar="COST", help="What model calls may cost in all, such as 1USD."
+)
+_module_option = click.option(
+    "--module", "modules", multiple=True, metavar="sha256:…", help="What it may run, and only that."
+)
+
+
+@click.group(subcommand_metavar="new|narrow|show|ls|revoke ...")
+@common_options
+def command() -> None:
+    """Hand energy over, narrow it, and take it back.
+
+    A grant is a token. Whoever has it in MAXWELL_GRANT submits work that it pays for, and needs
+    nothing else of the node; who hands it on can take something away first, and asks nobody.
+
+    \b
+      maxwell grant new 50J --for alice --expires 7d
+      MAXWELL_GRANT=… maxwell submit --wait agent.wasm
+    """  # noqa: D301 - click reads the character, which a raw text would not have
+
+
+@command.command()
+@click.argument("energy")
+@click.option("--for", "holder", default="anybody", metavar="NAME", help="Whom it is for.")
+@click.option(
+    "--expires",
+    default="7d",
+    show_default=True,
+    metavar="TIME",
+    help="What is left then comes back.",
+)
+@click.option("--account", default="default", show_default=True, metavar="NAME", help="Who pays.")
+@_spend_option
+@_module_option
+@json_option
+@node_option
+@common_options
+def new(
+    *,
+    energy: str,
+    holder: str,
+    expires: str,
+    account: str,
+    spend_max: str | None,
+    modules: tuple[str, ...],
+    json: bool,
+    node: str | None,
+) -> int:
+    """Set energy apart, and print the token that it can be spent with."""
+    from maxwell.api.models import NewGrant
+
+    terms = NewGrant(
+        energy=energy,
+        holder=holder,
+        expires=expires,
+        account=account,
+        spend_max=spend_max,
+        modules=list(modules),
+    )
+    with connect(node) as client:
+        made = client.make_grant(terms)
+    if json:
+        print_json(made)
+    else:
+        sys.stdout.write(f"{made.token}\n")
+    return 0
+
+
+@command.command()
+@click.argument("token", required=False)
+@click.option("--energy", metavar="ENERGY", help="The most that it may spend, such as 5J.")
+@click.option("--expires", metavar="TIME", help="From now on, such as 1h.")
+@_spend_option
+@_module_option
+@common_options
+def narrow(
+    *,
+    token: str | None,
+    energy: str | None,
+    expires: str | None,
+    spend_max: str | None,
+    modules: tuple[str, ...],
+) -> int:
+    """Print a token that allows less than another one; no node is asked.
+
+    TOKEN is that of MAXWELL_GRANT when it is left out. What is spent with the new one is spent of
+    the old one, too: several together never spend more than that.
+    """
+    from maxwell.grants.token import Terms, read_modules
+    from maxwell.grants.token import narrow as narrowed
+    from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
+
+    lasts_ns = None if expires is None else parse_duration_ns(expires, what="--expires")
+    terms = Terms(
+        energy_uj=None if energy is None else parse_energy_uj(energy, what="--energy"),
+        cost_microusd=(
+            None if spend_max is None else parse_cost_microusd(spend_max, what="--spend-max")
+        ),
+        expires_s=None if lasts_ns is None else int(time.time() + lasts_ns / 1e9),
+        modules=read_modules(modules),
+    )
+    sys.stdout.write(f"{narrowed(_given(token), terms)}\n")
+    return 0
+
+
+@command.command()
+@click.argument("token", required=False)
+@json_option
+@node_option
+@common_options
+def show(*, token: str | None, json: bool, node: str | None) -> int:
+    """Show what a grant allows, and what is left of it if its node answers."""
+    from maxwell.api.address import find_node
+    from maxwell.client.sync import SyncNode
+    from maxwell.grants.token import read_grant
+
+    text = _given(token)
+    grant = read_grant(text)
+    standing, refusal = None, ""
+    try:
+        with SyncNode(find_node(node)._replace(grant=text)) as client:
+            (standing,) = client.grants()
+    except MaxwellError as error:
+        refusal = error.message
+    if json:
+        print_json({"token": grant, "node": standing, "refusal": refusal or None})
+    else:
+        sys.stdout.writelines(f"{line}\n" for line in _lines(grant, standing, refusal))
+    return 0
+
+
+@command.command()
+@json_option
+@node_option
+@common_options
+def ls(*, json: bool, node: str | None) -> int:
+    """List the grants of a node; with MAXWELL_GRANT, that one."""
+    with connect(node) as client:
+        grants = client.grants()
+    if json:
+        print_json(grants)
+        return 0
+    from maxwell.observe.grants import grant_lines
+
+    sys.stdout.writelines(f"{line}\n" for line in grant_lines(grants, terminal_width(sys.stdout)))
+    return 0
+
+
+@command.command()
+@click.argument("grant", metavar="ID|TOKEN")
+@json_option
+@node_option
+@common_options
+def revoke(*, grant: str, json: bool, node: str | None) -> int:
+    """End a grant, and whatever runs on it; what is left goes back to who has paid.
+
+    The token of a narrowed one ends that part alone.
+    """
+    with connect(node) as client:
+        ended = client.revoke_grant(grant)
+    if json:
+        print_json(ended)
+    else:
+        sys.stdout.write(f"{ended.id}\n")
+    return 0
+
+
+def _given(token: str | None) -> str:
+    from maxwell.api.state_dir import GRANT_VARIABLE
+
+    text = token or os.environ.get(GRANT_VARIABLE, "")
+    if not text.strip():
+        raise ConfigError(
+            "no grant was given", code="MX1003", hint=f"name its token, or export {GRANT_VARIABLE}"
+        )
+    return text.strip()
+
+
+def _lines(grant: Grant, standing: Standing | None, refusal: str) -> list[str]:
+    from maxwell.grants.token import common_modules
+    from maxwell.units import format_cost, format_energy
+
+    modules = common_modules(grant.blocks)
+    cost = grant.cost_microusd
+    ends = datetime.fromtimestamp(grant.expires_s, UTC).isoformat(sep=" ", timespec="minutes")
+    parts = len(grant.blocks) - 1
+    lines = [
+        f"grant    {grant.id}, for {grant.holder}"
+        + (f", narrowed {parts} time{'s' * (parts > 1)}" if parts else ""),
+        f"energy   at most {format_energy(grant.energy_uj)}",
+        f"models   {'no limit of their own' if cost is None else f'at most {format_cost(cost)}'}",
+        f"until    {ends}",
+        f"runs     {'anything' if modules is None else ', '.join(modules) or 'nothing'}",
+    ]
+    if standing is None:
+        return [*lines, f"left     unknown: {refusal}"]
+    return [*lines, f"left     {format_energy(standing.left_uj)}"]

@@ -1,0 +1,62 @@
+"""`maxwell guest`: lets a running job report results to its node."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+@click.group()
+@common_options
+def command() -> None:
+    """Speak with the node from a command that it runs."""
+
+
+@command.command()
+@click.argument("lines", metavar="[LINE]...", nargs=-1)
+@common_options
+@click.pass_obj
+def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
+    """Hand results in, for which a reward pays; without a LINE those of standard input.
+
+    \b
+      maxwell guest report 2000000000003
+      python search.py | maxwell guest report
+    """  # noqa: D301 - click reads the character, which a raw text would not have
+    del settings
+    # The variable name and size limit are duplicated from the node's result listener, which is slow
+    # to import.
+    path = os.environ.get("MAXWELL_GUEST")
+    if path is None:
+        raise NodeError(
+            "nobody here pays for results",
+            code="MX2006",
+            hint="a command of a fleet file with `rewards = [...]` can hand them in",
+        )
+    given: Iterable[bytes] = [os.fsencode(line) for line in lines] if lines else sys.stdin.buffer
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as node:
+        try:
+            node.connect(path)
+            for line in given:
+                node.send(line.rstrip(b"\r\n")[:_SENT_BYTES_MAX])
+        except OSError as error:
+            raise NodeError(
+                f"the node does not listen any more: {error.strerror}",
+                code="MX2006",
+                hint="results count while the command lives that was started with them in mind",
+            ) from error
+    return 0
+
+
+_SENT_BYTES_MAX = 4_097
+"""The line limit plus one byte, so that the node can detect oversized lines."""

@@ -1,0 +1,174 @@
+"""`maxwell lab information|jevons|economy`: market experiments in virtual time."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.lab_output import prepare_folder, save_files
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.logging_setup import start_logging
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from rich.table import Table
+
+    from maxwell.lab.finding import Finding
+
+FILES: Final = ("figures.json", "table.md", "figure.svg")
+SEEDS_MAX: Final = 100
+
+
+def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
+    """Returns a decorator that adds `--json`, `--out` and `--seeds`."""
+
+    def add(function: Callable[..., int]) -> Callable[..., int]:
+        for option in (
+            click.option("--json", is_flag=True, help="Print the figures as JSON."),
+            click.option(
+                "--out",
+                type=click.Path(path_type=Path, file_okay=False),
+                metavar="DIR",
+                help="Where figures.json, figure.svg and table.md are written.",
+            ),
+            click.option("--seeds", default=seeds, show_default=True, metavar="S,S,…"),
+        ):
+            function = option(function)
+        return function
+
+    return add
+
+
+@click.command("information")
+@_options("1,2,3")
+@click.option(
+    "--money",
+    type=click.Choice(("results", "elsewhere")),
+    default="results",
+    show_default=True,
+    help="Whether results are paid, or nearly nothing for them.",
+)
+@click.option(
+    "--temperature-log2",
+    type=click.IntRange(0, 4),
+    default=2,
+    show_default=True,
+    metavar="N",
+    help="The auction's temperature is 2 to minus this.",
+)
+@common_options
+@click.pass_obj
+def information(
+    settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object
+) -> int:
+    """Verified bits per joule with bids weighed by them, and without.
+
+    Five agents of different skill write small programs that must pass hidden tests, on real cells
+    in virtual time: under equal shares, a lottery, the market, and the market with weights. About
+    a minute.
+    """
+    from maxwell.lab.research import information as experiment
+
+    return _run(settings, experiment, seeds, out, json=json, **keys)
+
+
+@click.command("jevons")
+@_options("1")
+@click.option("--epochs", type=click.IntRange(20, 10_000), default=100, show_default=True)
+@common_options
+@click.pass_obj
+def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+    """Double all efficiencies: joules with a cap on them, and without.
+
+    The node under a power cap, and a simulated plant whose demand is more or less elastic. Seconds.
+    """
+    from maxwell.lab.jevons import jevons as experiment
+
+    return _run(settings, experiment, seeds, out, json=json, **keys)
+
+
+@click.command("economy")
+@_options("1")
+@click.option(
+    "--turns",
+    type=click.IntRange(1_000, 1_000_000),
+    default=20_000,
+    show_default=True,
+    help="Slices that each plant sells.",
+)
+@common_options
+@click.pass_obj
+def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+    """Equal and unequal incomes; and whether a strategy earns more than honesty.
+
+    A simulated plant with the node's auction, and stride scheduling as the control. Seconds.
+    """
+    from maxwell.lab.economy import economy as experiment
+
+    return _run(settings, experiment, seeds, out, json=json, **keys)
+
+
+def _run(
+    settings: Settings,
+    experiment: Callable[..., Finding],
+    seeds: str,
+    out: Path | None,
+    *,
+    json: bool,
+    **keys: object,
+) -> int:
+    start_logging(settings)
+    words = [word.strip() for word in seeds.split(",") if word.strip()]
+    fits = all(word.isascii() and word.isdigit() and len(word) <= 9 for word in words)
+    if not fits or not 1 <= len(words) <= SEEDS_MAX:
+        raise ConfigError(
+            f"--seeds: not a list of numbers: {seeds[:80]!r}", code="MX1006", hint="such as 1,2,3"
+        )
+    if out is not None:
+        prepare_folder(out, FILES)
+
+    def on_run(case: str, seed: int) -> None:
+        if settings.progress and not settings.quiet:
+            print_note(f"lab: {case}, seed {seed}")
+
+    found = experiment([int(word) for word in words], on_run=on_run, **keys)
+    figures = _json_text(found)
+    if out is not None:
+        from maxwell.lab.finding_plot import figure_svg
+
+        contents = (figures.encode(), found.markdown().encode(), figure_svg(found))
+        save_files(out, dict(zip(FILES, contents, strict=True)))
+    if json:
+        sys.stdout.write(figures)
+        return 0
+    print_data(table(found))
+    print_data("")
+    for line in found.says:
+        print_data(line)
+    for line in found.limits:
+        print_data(f"limit: {line}")
+    return 0
+
+
+def table(found: Finding) -> Table:
+    from rich.table import Table
+
+    made = Table(box=None, pad_edge=False)
+    made.add_column("", no_wrap=True)
+    for column in found.columns:
+        made.add_column(column.title, justify="right")
+    for cells in found.cells():
+        made.add_row(*cells)
+    return made
+
+
+def _json_text(found: Finding) -> str:
+    import msgspec
+
+    return msgspec.json.format(msgspec.json.encode(found.to_json()), indent=2).decode() + "\n"

@@ -1,0 +1,108 @@
+"""`maxwell logs`: prints a process's captured output."""
+
+from __future__ import annotations
+
+import sys
+from codecs import getincrementaldecoder
+from typing import TYPE_CHECKING, Final, TextIO
+
+import click
+
+from maxwell.api.logs import STDERR, STDOUT
+from maxwell.cli.commands.why import chosen_run, complete_process, process_of_node, run_option
+from maxwell.cli.daemon_connection import node_option
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.ui.console import printable
+from maxwell.errors import ConfigError, choices_hint
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.records.run_directory import RunDirectory
+
+CHUNK_BYTES: Final = 1 << 20
+
+
+@click.command()
+@click.argument("process", shell_complete=complete_process)
+@click.option("-f", "--follow", is_flag=True, help="Of a node: go on until the process ends.")
+@run_option
+@node_option
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings, *, process: str, follow: bool, run: Path | None, node: str | None
+) -> int:
+    """Print what a process wrote.
+
+    Its standard output goes to standard output, its standard error to standard error. A fleet run
+    keeps 16 MiB of each, a node 16 MiB of both; a single module's output is passed through and not
+    kept.
+    """
+    living = process_of_node(process, run, node, settings)
+    if living is not None:
+        writers = {STDOUT: Writer(sys.stdout), STDERR: Writer(sys.stderr)}
+        for stream, data in living.output(follow=follow):
+            writers.get(stream, writers[STDERR]).write(data)
+        for writer in writers.values():
+            writer.finish()
+        return 0
+    if follow:
+        raise click.UsageError("--follow is for a process of a node; a run's output is in files")
+    folder = chosen_run(run, settings)
+    files = [(folder.output_file(process, name), name) for name in ("stdout", "stderr")]
+    kept = [(file, name) for file, name in files if file.is_file()]
+    if not kept:
+        raise _nothing(folder, process)
+    for file, name in kept:
+        _copy(file, sys.stdout if name == "stdout" else sys.stderr)
+    return 0
+
+
+class Writer:
+    """Writes process output, escaping control characters on a terminal."""
+
+    def __init__(self, target: TextIO) -> None:
+        self._target = target
+        # A UTF-8 sequence may span two chunks.
+        self._decoder = getincrementaldecoder("utf-8")("replace")
+
+    def write(self, data: bytes) -> None:
+        """Writes and flushes a chunk."""
+        if self._target.isatty():
+            self._target.write(printable(self._decoder.decode(data)))
+        else:
+            self._target.buffer.write(data)
+        self._target.flush()
+
+    def finish(self) -> None:
+        """Flushes any incomplete UTF-8 sequence."""
+        self._target.write(self._decoder.decode(b"", final=True))
+        self._target.flush()
+
+
+def _copy(file: Path, target: TextIO) -> None:
+    writer = Writer(target)
+    with file.open("rb") as source:
+        while data := source.read(CHUNK_BYTES):
+            writer.write(data)
+    writer.finish()
+
+
+def _nothing(folder: RunDirectory, process: str) -> ConfigError:
+    """Builds the error for a process that has no output or does not exist."""
+    from maxwell.observe.report import Report
+
+    if folder.report.is_file():
+        Report.load(folder.path).process(process)
+        return ConfigError(
+            f"no output of {process!r} in {folder.path}: it wrote nothing, or it ran as a single "
+            "module, whose output is passed through",
+            hint=f"`maxwell why {process}` tells its life",
+        )
+    wrote = sorted(file.stem for file in folder.output.glob("*.std*"))
+    return ConfigError(
+        f"no output of {process!r} in {folder.path}",
+        code="MX1001",
+        hint=choices_hint(process, wrote) if wrote else "no process of this run wrote anything",
+    )

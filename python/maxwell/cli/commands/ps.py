@@ -1,0 +1,41 @@
+"""`maxwell ps`: the processes of a node."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import terminal_width
+
+if TYPE_CHECKING:
+    from maxwell.cli.options.settings import Settings
+
+
+@click.command()
+@click.option("-a", "--all", "ended", is_flag=True, help="Those that have ended too.")
+@json_option
+@node_option
+@common_options
+@click.pass_obj
+def command(settings: Settings, *, ended: bool, json: bool, node: str | None) -> int:
+    """List the processes of a node: what they burn, what they have, when they are broke.
+
+    With --quiet their names alone: `maxwell kill $(maxwell ps -q)` ends them all.
+    """
+    with connect(node) as client:
+        processes = client.processes(ended=ended)
+    if json:
+        print_json(processes)
+    elif settings.quiet:
+        sys.stdout.writelines(f"{process.name}\n" for process in processes)
+    else:
+        from maxwell.observe.processes import process_lines
+
+        sys.stdout.writelines(
+            f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))
+        )
+    return 0

@@ -1,0 +1,277 @@
+"""`maxwell receipt`: verifies, shows and exports receipts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.ui.console import print_data, print_note
+from maxwell.records.run_directory import RunDirectory
+from maxwell.util.files import write_file
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.receipts.receipt import Receipt
+    from maxwell.records.json_integers import JsonValue
+
+SINGLE_BYTES_MAX: Final = 1 << 20
+"""Size limit for a standalone receipt, which is typically 800 bytes."""
+_TENTH_NS: Final = 100_000_000
+
+
+@click.group(subcommand_metavar="verify|show ...")
+@common_options
+def command() -> None:
+    """Verify, show and export receipts.
+
+    A run leaves `receipts.cbor` in its folder, a node one in each segment of its records: for each
+    process and settlement epoch what it had used and paid, signed by the node. The format is
+    documented under "Receipts".
+    """
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--key", metavar="KEY", help="The node's public key, as `maxwell key` prints it.")
+@click.option("--json", is_flag=True, help="Print what was found as JSON.")
+@common_options
+@click.pass_obj
+def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> int:
+    """Verify a receipt file, or one receipt that was exported.
+
+    Exits with 1 and names the first violation when it does not verify. Says what the processes in
+    it have spent of grants, and with --json of accounts, too. `maxwell audit` also compares a run's
+    report and events with its receipts.
+    """
+    from maxwell.audit.grants import spent_by
+    from maxwell.grants.token import grant_of
+    from maxwell.receipts.key import format_public_key, read_public_key
+    from maxwell.units import format_energy
+
+    public_key = None if key is None else read_public_key(key)
+    found: dict[str, JsonValue]
+    path = _files(file)[0]
+    single = _read_single(path)
+    if single is not None:
+        from maxwell.receipts.single import verify_standalone
+
+        one = verify_standalone(single, key=public_key, what=str(path))
+        found = {
+            "receipts": 1,
+            "key": format_public_key(one.opening.public_key),
+            **_plain(one.receipt),
+        }
+        text = f"receipt {one.receipt.number} of {one.receipt.identity.name!r} verifies"
+        spent = spent_by([one.receipt])
+    else:
+        from maxwell.audit.node import format_timestamp
+        from maxwell.receipts.store import read_file
+        from maxwell.receipts.verify import Verifier
+
+        state = Verifier(key=public_key, what=str(path)).read(read_file(path))
+        found = {
+            "receipts": state.receipts,
+            "key": format_public_key(state.opening.public_key),
+            "batches": state.batches,
+            "processes": [*sorted({chain.name for chain in state.chains.values()})],
+        }
+        spent = spent_by(chain.last for chain in state.chains.values())
+        text = (
+            f"{state.receipts:,} receipts of {len(state.chains):,} processes verify, until "
+            f"{format_timestamp(state.t_ns)}"
+        )
+    found["spent_credits"] = {payer: str(credits) for payer, credits in spent.items()}
+    grants: JsonValue = {p: str(credits) for p, credits in spent.items() if grant_of(p)}
+    if grants:
+        found["grants"] = grants
+    if json:
+        _echo_json({"schema": "maxwell.receipt/1", "ok": True, "pinned": key is not None, **found})
+        return 0
+    print_data(text)
+    for payer, credits in spent.items():
+        if grant_of(payer):
+            print_data(f"of {payer} {format_energy(credits)} were spent")
+    if not settings.quiet:
+        trust = "the one that was given" if key else "found in the file; pin it with --key"
+        print_note(f"key: {found['key']} ({trust})")
+    return 0
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path), metavar="FILE|DIR")
+@click.argument("process", required=False)
+@click.option("--number", type=click.IntRange(0), metavar="N", help="Which; the last by default.")
+@click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Export it.")
+@click.option("--json", is_flag=True, help="Print as JSON.")
+@common_options
+@click.pass_obj
+def show(
+    settings: Settings,
+    *,
+    file: Path,
+    process: str | None,
+    number: int | None,
+    out: Path | None,
+    json: bool,
+) -> int:
+    """Show a process's receipt, or the processes of a file; verifies nothing.
+
+    With --out it writes the receipt with its proof of inclusion, which `maxwell receipt verify`
+    takes on its own.
+    """
+    from maxwell.errors import ConfigError
+    from maxwell.receipts.single import is_standalone, iter_receipts, read_standalone
+    from maxwell.receipts.store import read_file
+
+    paths = _files(file)
+    path = paths[0]
+    if process is None:
+        if number is not None or out is not None:
+            raise ConfigError("--number and --out need a process", hint="name it after the file")
+        data = read_file(path)
+        if is_standalone(data):
+            one = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
+            _show_all([one], json=True) if json else _show_one(one)
+            return 0
+        found = iter_receipts(data, what=str(path))
+        last = {placed.receipt.identity.process: placed.receipt for placed in found}
+        _show_all(list(last.values()), json=json)
+        return 0
+    receipt, single = _find(paths, process, number)
+    if out is not None:
+        try:
+            write_file(out, single)
+        except OSError as error:
+            raise ConfigError(
+                f"cannot write {out}: {error.strerror}", hint="choose another file with `--out`"
+            ) from error
+        if not settings.quiet:
+            print_note(f"receipt {receipt.number} of {process!r}: {out}")
+    if json:
+        _echo_json({"schema": "maxwell.receipt/1", **_plain(receipt)})
+    elif out is None:
+        _show_one(receipt)
+    return 0
+
+
+def _files(path: Path) -> list[Path]:
+    """Returns the receipt files of a folder, the newest first, or the file itself."""
+    if not path.is_dir():
+        return [path]
+    from maxwell.audit.node import segment_files
+    from maxwell.records.segments import find_records
+
+    records = find_records(path)
+    return [RunDirectory(path).receipts] if records is None else segment_files(records)
+
+
+def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt, bytes]:
+    """Returns a receipt of a process and its standalone form, out of the newest file with it.
+
+    Raises:
+        ConfigError: MX1001 when there is no such receipt.
+    """
+    from maxwell.errors import ConfigError
+    from maxwell.receipts.single import find_receipt
+    from maxwell.receipts.store import read_file
+
+    for path in paths[:-1]:
+        try:
+            return find_receipt(read_file(path), process, number, what=str(path))
+        except ConfigError:
+            pass  # Try the next older segment.
+    return find_receipt(read_file(paths[-1]), process, number, what=str(paths[-1]))
+
+
+def _read_single(path: Path) -> bytes | None:
+    """Reads a standalone receipt, or returns None for a multi-receipt file.
+
+    Raises:
+        ConfigError: MX1002 if the file is unreadable.
+    """
+    from maxwell.receipts.single import is_standalone
+    from maxwell.receipts.store import read_file
+
+    data = read_file(path)
+    return data[:SINGLE_BYTES_MAX] if is_standalone(data) else None
+
+
+def _show_all(receipts: list[Receipt], *, json: bool) -> None:
+    from rich.table import Table
+
+    from maxwell.audit.node import format_timestamp
+    from maxwell.units import format_energy
+
+    if json:
+        rows: list[JsonValue] = [_plain(receipt) for receipt in receipts]
+        _echo_json({"schema": "maxwell.receipts/1", "last": rows})
+        return
+    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    for title in ("process", "receipts", "until", "ended", "energy", "burned", "balance"):
+        table.add_column(title, justify="left" if title in {"process", "ended"} else "right")
+    for receipt in receipts:
+        table.add_row(
+            receipt.identity.name,
+            str(receipt.number + 1),
+            format_timestamp(receipt.to_ns // _TENTH_NS * _TENTH_NS),
+            receipt.ending or "",
+            format_energy(receipt.energy("energy_uj")),
+            format_energy(receipt.credits("burned")),
+            format_energy(receipt.credits("balance")),
+        )
+    print_data(table)
+
+
+def _show_one(receipt: Receipt) -> None:
+    from rich.table import Table
+
+    table = Table.grid(padding=(0, 2, 0, 0))
+    table.add_column(style="bold", no_wrap=True)
+    table.add_column(no_wrap=True)
+    table.add_column(justify="right")
+    for key, value in _plain(receipt).items():
+        if isinstance(value, dict):
+            for name, figure in value.items():
+                table.add_row(key, name, str(figure))
+        else:
+            table.add_row(key, "", "" if value is None else str(value))
+    print_data(table)
+
+
+def _plain(receipt: Receipt) -> dict[str, JsonValue]:
+    """Returns a receipt as JSON data: integers with a unit are decimal strings."""
+    from maxwell.receipts.fields import BY_KEY
+    from maxwell.records.json_integers import to_json
+
+    identity = receipt.identity
+    fields: dict[str, object] = {
+        "process": identity.name,
+        "account": identity.account,
+        "number": receipt.number,
+        "from_ns": receipt.from_ns,
+        "to_ns": receipt.to_ns,
+        "ending": receipt.ending,
+        "module_digest": f"sha256:{identity.module_digest.hex()}",
+        "engine": identity.engine,
+        "price_table": identity.price_table,
+        "previous": receipt.previous.hex(),
+    }
+    for key, values in receipt.figures.items():
+        component = BY_KEY.get(key)
+        names = {f.key: f.name for f in component.fields} if component else {}
+        fields[component.name if component else str(key)] = {
+            names.get(number, str(number)): value for number, value in values.items()
+        }
+    plain = to_json(fields)
+    assert isinstance(plain, dict)
+    return plain
+
+
+def _echo_json(fields: Mapping[str, JsonValue]) -> None:
+    import msgspec
+
+    click.echo(msgspec.json.format(msgspec.json.encode(fields), indent=2).decode())

@@ -1,0 +1,84 @@
+"""`maxwell report`: shows daily usage per account."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+import click
+
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.options.dates import parse_days
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import terminal_width
+from maxwell.errors import ConfigError, NodeError
+
+if TYPE_CHECKING:
+    from datetime import date
+
+    from maxwell.api.usage import AccountDay
+
+
+@click.command()
+@click.option(
+    "--since",
+    default="30d",
+    show_default=True,
+    metavar="DAY",
+    help="The first day, such as 2026-11-02, 2026-11, monday or 7d.",
+)
+@click.option("--until", default="today", metavar="DAY", help="The last day.  [default: today]")
+@click.option("--csv", is_flag=True, help="Print for spreadsheets, with exact figures.")
+@json_option
+@node_option
+@common_options
+def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) -> int:
+    """Show what each account used, day by day: energy, money, results, calls of models.
+
+    Days are those of UTC. It reads from a node that runs, and from the folder of one that does not.
+    The report of a run is `report.json` in its folder; `maxwell why` explains one.
+
+    \b
+      maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
+    """  # noqa: D301 - click reads the character, which a raw text would not have
+    if csv and json:
+        raise click.UsageError("--csv and --json exclude each other")
+    first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]
+    if first > last:
+        raise ConfigError(
+            f"--since {first} is after --until {last}", code="MX1006", hint="exchange the two"
+        )
+    days = _days(node, first, last)
+    if json:
+        print_json(days)
+    elif csv:
+        from maxwell.observe.usage import csv_text
+
+        sys.stdout.write(csv_text(days))
+    elif days:
+        from maxwell.observe.usage import usage_lines
+
+        sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
+    else:
+        sys.stderr.write(f"maxwell: nobody used anything from {first} to {last}\n")
+    return 0
+
+
+def _days(node: str | None, since: date, until: date) -> list[AccountDay]:
+    """Fetches usage from the daemon, or from its database if it is stopped."""
+    from maxwell.api.models import API
+    from maxwell.api.state_dir import DATABASE_FILE
+    from maxwell.api.usage import AccountDay, read_daily_usage
+    from maxwell.client.requests import ApiRequest
+
+    query = urlencode({"since": since.isoformat(), "until": until.isoformat()})
+    with connect(node) as client:
+        try:
+            return client.ask(ApiRequest("GET", f"{API}/usage?{query}", list[AccountDay]))
+        except NodeError as error:
+            database = Path(client.address.socket).parent / DATABASE_FILE
+            if error.code != "MX2001" or not client.address.socket or not database.exists():
+                raise
+    return read_daily_usage(database, since, until)

@@ -1,0 +1,373 @@
+"""`maxwell run`: a fleet file, one module, or a command."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.options.job import (
+    energy_max_option,
+    env_file_option,
+    read_variables,
+    spend_max_option,
+)
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.target import TargetCommand, is_fleet, names_command
+from maxwell.cli.options.variables import parse_variables
+from maxwell.cli.run_command import run_script, run_words
+from maxwell.cli.run_fleet import (
+    EXIT_OURS,
+    EXIT_PIPE,
+    claim,
+    fleet_folder,
+    power_text,
+    run_and_show,
+    save,
+    single_exit_code,
+)
+from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.live import WaitingLine
+from maxwell.cli.ui.logging_setup import start_logging
+from maxwell.records.run_directory import RunDirectory
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.config import FleetConfig
+
+BUDGET_DEFAULT: Final = "10 J"
+"""Default budget for a single module: one to two seconds of CPU time."""
+
+INTERRUPTED_S: Final = 1.0
+"""Timeout for flushing output after an interrupt."""
+
+
+@click.command(cls=TargetCommand)
+@click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")
+@click.argument("args", nargs=-1, metavar="[-- ARGS]...")
+@click.option(
+    "--budget",
+    metavar="ENERGY",
+    help="Energy minted once, such as 5J.  [default: --energy-max, else 10kJ of CPU time with "
+    "--spend-max, else 10J; what a fleet file says]",
+)
+@click.option(
+    "--power",
+    metavar="POWER",
+    help="Rate of minting instead of a budget, such as 10W, less idle and system power; accounts "
+    "get it by their income_share, a module all of it.",
+)
+@click.option("--duration", metavar="TIME", help="When the run ends at the latest, such as 75s.")
+@click.option("--cells", type=click.IntRange(1), metavar="N", help="Cores that guests run on.")
+@click.option("--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Seed of the auction.")
+@click.option("--deterministic", is_flag=True, help="Equal runs give equal results, bit by bit.")
+@click.option(
+    "--heat",
+    metavar="SENSOR",
+    help="Prices and power cap follow a temperature: auto, a file, a folder as /sys/class, or "
+    "simulated (a model that the node's own power heats).",
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="The run's folder; an earlier run in it is replaced, other files are refused.  "
+    "[default: runs/NAME-N; none for a module]",
+)
+@click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
+@click.option(
+    "--prometheus",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Fleet: keep figures in a text file for Prometheus, once a second.",
+)
+@spend_max_option
+@energy_max_option
+@click.option(
+    "--confine",
+    is_flag=True,
+    help="Command: it sees its working folder and the system, and no network but model calls. A "
+    "SCRIPT.py always is confined.",
+)
+@click.option(
+    "--wasm",
+    is_flag=True,
+    help="SCRIPT.py: on CPython for WebAssembly, in the sandbox of a module.",
+)
+@click.option(
+    "--env",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Module, command: a variable; NAME alone lets one of yours through to a confined command.",
+)
+@env_file_option
+@click.option("--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: a folder.")
+@click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB.")
+@click.option("--name", metavar="NAME", help="Module: the process's name.")
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    target: str,
+    args: tuple[str, ...],
+    budget: str | None,
+    power: str | None,
+    duration: str | None,
+    cells: int | None,
+    seed: int | None,
+    deterministic: bool,
+    heat: str | None,
+    out: Path | None,
+    json: bool,
+    prometheus: Path | None,
+    spend_max: str | None,
+    energy_max: str | None,
+    env_files: tuple[str, ...],
+    confine: bool,
+    wasm: bool,
+    env: tuple[str, ...],
+    dirs: tuple[str, ...],
+    memory_max: str | None,
+    name: str | None,
+) -> int:
+    """Run a fleet file, one WebAssembly module, or a Linux command.
+
+    A fleet shows a live table and ends with a report and a run folder (runs/NAME-N, or --out). A
+    module gets the terminal to itself: its output and exit code are passed through, and a receipt
+    follows on standard error. Modules are paths, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. What
+    stands after `--` with nothing before it is a command: it runs as in a shell, metered with all
+    that it starts, and ends when its budget is spent. A Python file is a confined command.
+
+    \b
+      maxwell run fleet.toml --power 12W
+      maxwell run agent.wasm --budget 5J -- --verbose input.txt
+      maxwell run --budget 50J -- python agent.py
+      maxwell run agent.py --budget 50J
+    """  # noqa: D301 - click reads the character, which a raw text would not have
+    start_logging(settings)
+    if budget is not None and power is not None:
+        raise click.UsageError("--budget and --power exclude each other")
+    context = click.get_current_context()
+    is_script = target.endswith(".py") and not names_command(context, target, args)
+    if wasm and confine:
+        raise click.UsageError("--wasm and --confine exclude each other: choose one sandbox")
+    if wasm and not is_script:
+        raise click.UsageError("--wasm is for a SCRIPT.py, named before any `--`")
+    if is_script and not wasm:
+        return run_script(context, settings)
+    if names_command(context, target, args):
+        return run_words(context, settings)
+    if confine:
+        raise click.UsageError("--confine is for a command: modules always are in a sandbox")
+    if spend_max is not None:
+        raise click.UsageError("--spend-max is for a command; in a fleet file, set spend_max")
+    node: dict[str, object] = {
+        key: value
+        for key, value in (
+            ("budget", budget),
+            ("power", power),
+            ("duration", duration),
+            ("cells", cells),
+            ("seed", seed),
+            ("deterministic", deterministic or None),
+        )
+        if value is not None
+    }
+    if wasm:
+        from maxwell.cli.run_script import sandboxed
+        from maxwell.config import process_name
+
+        name = name or process_name(target)
+        target, args, more_env, more_dirs = sandboxed(target, args)
+        env, dirs = (*more_env, *env), (*more_dirs, *dirs)
+    if is_fleet(target):
+        if args or env or dirs or memory_max or name or env_files or energy_max is not None:
+            raise click.UsageError(
+                "--energy-max, --env-file, --env, --dir, --memory-max, --name and ARGS are for a "
+                "module; a fleet file says them for each process"
+            )
+        return _run_fleet_file(
+            Path(target), node, out, settings, heat=heat, json=json, metrics=prometheus
+        )
+    if prometheus is not None:
+        raise click.UsageError("--prometheus is for a fleet")
+    variables = read_variables((), env_files) | parse_variables(env)
+    config = _single_config(target, args, node, variables, dirs, memory_max, energy_max, name)
+    return _run_single(_with_heat(config, heat), out, settings, json=json)
+
+
+def _with_heat(config: FleetConfig, sensor: str | None) -> FleetConfig:
+    """Replaces the sensor of `[heat]`; its other keys stay."""
+    if sensor is None:
+        return config
+    import msgspec
+
+    from maxwell.config import HeatConfig, check_fleet, sensor_path
+
+    path = sensor_path(sensor, Path.cwd())
+    heat = HeatConfig(sensor=path)
+    if config.heat is not None:
+        heat = msgspec.structs.replace(config.heat, sensor=path)
+    changed = msgspec.structs.replace(config, heat=heat)
+    check_fleet(changed)
+    return changed
+
+
+def _run_fleet_file(
+    path: Path,
+    node: dict[str, object],
+    out: Path | None,
+    settings: Settings,
+    *,
+    heat: str | None,
+    json: bool,
+    metrics: Path | None,
+) -> int:
+    from maxwell.config import load_fleet
+
+    config = _with_heat(load_fleet(path, node_overrides=node), heat)
+    if not settings.quiet:
+        _announce_commands(config)
+    folder = fleet_folder(out, path.stem)
+    return run_and_show(config, path.name, folder, settings, json=json, metrics=metrics)
+
+
+def _announce_commands(config: FleetConfig) -> None:
+    """Prints the default budgets and start-up warnings of a fleet's commands."""
+    commands = [process for process in config.processes if process.command]
+    if not commands:
+        return
+    from maxwell.engine.drivers.process.call_warnings import (
+        budget_notes,
+        fleet_wide,
+        start_warnings,
+    )
+    from maxwell.engine.engine import command_environment
+
+    for note in fleet_wide((process.name, budget_notes(process)) for process in commands):
+        print_note(note)
+    for text in fleet_wide((p.name, start_warnings(p, command_environment(p))) for p in commands):
+        print_warning(text)
+
+
+def _single_config(
+    module: str,
+    args: tuple[str, ...],
+    node: dict[str, object],
+    env: dict[str, str],
+    dirs: tuple[str, ...],
+    memory_max: str | None,
+    energy_max: str | None,
+    name: str | None,
+) -> FleetConfig:
+    """Builds the fleet of one process.
+
+    Raises:
+        ConfigError: An option's value is not usable.
+    """
+    from maxwell.config import single_module
+    from maxwell.config.node import parse_energy_max
+    from maxwell.modules import resolve_module
+
+    # Fail early if the module does not exist.
+    resolve_module(module, Path.cwd())
+    if energy_max is not None:
+        parse_energy_max(energy_max)  # reports a bad value under its own name, not as the budget
+    limits = {"memory_max": memory_max, "energy_max": energy_max}
+    if "budget" not in node and "power" not in node:
+        node = {**node, "budget": energy_max or BUDGET_DEFAULT}
+    return single_module(
+        module,
+        args=args,
+        env=env,
+        dirs=dirs,
+        name=name,
+        process={key: value for key, value in limits.items() if value is not None},
+        node=node,
+    )
+
+
+def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, json: bool) -> int:
+    """Runs one module in the foreground with stdio passed through."""
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.runner.hypervisor import run_fleet
+
+    folder = None if out is None else RunDirectory(out)
+    replaced = None if folder is None else claim(folder, settings)
+    waiting = WaitingLine(settings)
+    # With --json, stdout is reserved for the report.
+    streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)
+
+    def pass_through(process: str, stream: str, data: bytes, lost_bytes: int = 0) -> None:
+        del process, lost_bytes
+        waiting.clear()
+        streams.write(stream, data)
+
+    def start() -> None:
+        if folder is None:
+            return
+        folder.clear()
+        if replaced is not None:
+            waiting.clear()
+            print_note(replaced)
+
+    # After an interrupt, do not block indefinitely on a stalled reader.
+    patience_s: float | None = INTERRUPTED_S
+    try:
+        report = run_fleet(
+            config,
+            out=out,
+            on_view=lambda view: waiting.clear(),
+            on_output=pass_through,
+            on_compile=waiting.on_compile,
+            on_measure=waiting.on_measure,
+            on_start=start,
+            streams=streams,
+        )
+        if not report.record.interrupted:
+            patience_s = None
+    except BaseException:
+        if folder is not None:
+            folder.remove_unused()
+        raise
+    finally:
+        waiting.clear()
+        unread = streams.close(patience_s=patience_s)
+    report = report.with_warnings(stream_warnings(unread, streams.failures))
+    saved = save(report, out)
+    if folder is not None:
+        folder.release()
+    if json:
+        sys.stdout.write(report.to_text())
+    if not settings.quiet:
+        from maxwell.observe.exit_summary import exit_summary_lines
+
+        for line in exit_summary_lines(report):
+            print_note(f"maxwell: {line}")
+        power = power_text(config, report)
+        if power is not None:
+            print_note(f"maxwell: power {power}")
+    for warning in report.warnings:
+        print_warning(warning)
+    if any(isinstance(error, BrokenPipeError) for error in streams.failures.values()):
+        return EXIT_PIPE
+    is_whole = saved and "stdout" not in streams.failures
+    return single_exit_code(report) if is_whole else EXIT_OURS
+
+
+def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple[str, ...]:
+    """Returns warnings about lost guest output, ignoring broken pipes."""
+    from maxwell.units import format_bytes
+
+    warnings = [
+        f"its {stream} could not be written: {error.strerror}"
+        for stream, error in failures.items()
+        if not isinstance(error, BrokenPipeError)
+    ]
+    if unread_bytes:
+        warnings.append(f"{format_bytes(unread_bytes)} of its output were not read")
+    return tuple(warnings)

@@ -1,0 +1,277 @@
+"""`maxwell top`: an interactive process table, refreshed every second."""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import signal
+import sys
+import termios
+import tty
+from contextlib import contextmanager, suppress
+from threading import Thread
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.api.models import Sample
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json, rebid
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import printable, stdout_console, terminal_width
+from maxwell.cli.ui.screen import Screen
+from maxwell.errors import MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+    from maxwell.api.models import Process
+    from maxwell.client.sync import SyncNode
+
+KEYS: Final = "arrows choose  k kill  f fund  b bid  w why  / filter  ? all keys  q quit"
+_BACK: Final = "any key goes back"
+_ENTER: Final = "\x1b[?1049h\x1b[H"
+_LEAVE: Final = "\x1b[?1049l"
+_KEY: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z~]|\x1bO[A-Za-z]|.", re.DOTALL)
+_NAMED: Final = {
+    "\x1b[A": "up", "\x1bOA": "up", "\x1b[B": "down", "\x1bOB": "down",
+    "\x1b[5~": "page up", "\x1b[6~": "page down", "\x1b[H": "home", "\x1b[F": "end",
+    "\x1b[11~": "?", "\x1bOP": "?", "\x1b[14~": "/", "\x1bOS": "/",
+    "\x1b[20~": "k", "\x1b[21~": "q",
+    "\x1b": "escape", "\r": "enter", "\n": "enter", "\x7f": "back", "\x08": "back",
+}  # fmt: skip
+"""Maps escape sequences to key names. F1, F4, F9 and F10 match htop."""
+_MOVES: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(1 << 30),
+                 "end": 1 << 30}  # fmt: skip
+
+
+def _key_lines() -> list[str]:
+    """Returns one help line per key binding."""
+    from maxwell.cli.ui.top_view import ORDERS
+
+    keys = [
+        ("arrows", "choose a process; page up, page down, home and end too"),
+        ("k, F9", "end it"),
+        ("f", "give it more energy"),
+        ("b", "change what it bids for a slice"),
+        ("w, enter", "say why it stands as it does"),
+        ("/, F4", "show only what has a word in its name, its account or what it runs"),
+        *((order.key, f"sort by {order.name}") for order in ORDERS),
+        ("I", "turn the order round"),
+        ("q, F10", "quit"),
+    ]
+    return [f"{key:<10}{what}" for key, what in keys]
+
+
+@click.command()
+@json_option
+@node_option
+@common_options
+def command(*, json: bool, node: str | None) -> int:
+    """Watch the processes of a node, and act on them.
+
+    Keys are those of htop: arrows choose a process, k ends it, f funds it, b changes its bid, w
+    says why it stands as it does; / filters; P, E, M, T, U, B and N sort by power, energy, memory,
+    time, purse, time to bankruptcy and name; ? shows them all, q quits. Without a terminal, and
+    with --json, it prints the figures of one second.
+    """
+    with connect(node) as client:
+        if json or not (sys.stdout.isatty() and sys.stdin.isatty()):
+            sample = next(
+                event for event in client.events(samples=True) if isinstance(event, Sample)
+            )
+            if json:
+                print_json(sample)
+            else:
+                from maxwell.observe.processes import process_lines
+
+                lines = process_lines(sample.processes, terminal_width(sys.stdout))
+                sys.stdout.writelines(f"{line}\n" for line in lines)
+            return 0
+        Top(client).run()
+    return 0
+
+
+class Top:
+    """Terminal event loop for `maxwell top`."""
+
+    def __init__(self, node: SyncNode) -> None:
+        from maxwell.cli.ui.top_view import TopView
+
+        self._node = node
+        self._view = TopView()
+        self._console = stdout_console()
+        self._screen = Screen(self._console)
+        self._wakeup_read_fd, self._wakeup_write_fd = os.pipe()
+        self._samples: list[Sample] = []
+        self._failure: MaxwellError | None = None
+        self._prompt: tuple[str, Callable[[str], object]] | None = None
+        self._is_yes_or_no = False
+        """Whether the prompt takes a single keypress."""
+        self._typed = ""
+        self._status = ""
+        """Status message that replaces the footer until the next keypress."""
+        self._page = ""
+        """Text that replaces the table until the next keypress."""
+
+    def run(self) -> None:
+        """Runs until the user quits; raises `MaxwellError` if the node disconnects."""
+        Thread(target=self._listen, daemon=True).start()
+        with self._terminal():
+            while True:
+                self._draw()
+                ready, _, _ = select.select([0, self._wakeup_read_fd], [], [])
+                if self._wakeup_read_fd in ready:
+                    os.read(self._wakeup_read_fd, 1 << 10)
+                    while self._samples:
+                        self._view.update(self._samples.pop(0))
+                if self._failure is not None:
+                    break
+                if 0 in ready:
+                    data = os.read(0, 1 << 10)
+                    if not data or not self._press(data.decode("utf-8", "replace")):
+                        break
+        if self._failure is not None:
+            raise self._failure
+
+    def _listen(self) -> None:
+        try:
+            for event in self._node.events(samples=True):
+                if isinstance(event, Sample):
+                    self._samples.append(event)
+                    self._wake()
+            self._failure = NodeError("the node has ended", hint="`maxwell up` starts one")
+        except MaxwellError as error:
+            self._failure = error
+        self._wake()
+
+    def _wake(self, *_: object) -> None:
+        with suppress(BlockingIOError):  # A wakeup is already pending.
+            os.write(self._wakeup_write_fd, b"x")
+
+    def _draw(self) -> None:
+        width, height = self._console.size
+        if self._page:
+            self._screen.draw(self._page)
+            return
+        footer = self._status or KEYS
+        if self._prompt is not None:
+            footer = f"{self._prompt[0]}{self._typed}▏"
+        self._screen.draw(self._view.draw(width=width, height=height, footer=printable(footer)))
+
+    def _press(self, text: str) -> bool:
+        """Handles keyboard input; returns False to quit."""
+        for sent in _KEY.findall(text):
+            key = _NAMED.get(sent) or str(sent)
+            self._status = ""
+            if self._page:
+                self._page = ""
+            elif self._prompt is not None:
+                self._edit(self._prompt, key)
+            elif key == "q":
+                return False
+            else:
+                self._handle_key(key)
+        return True
+
+    def _edit(self, prompt: tuple[str, Callable[[str], object]], key: str) -> None:
+        """Handles a keypress while a prompt is open."""
+        if self._is_yes_or_no:
+            self._prompt = None
+            if key in ("y", "Y"):
+                self._try(lambda: prompt[1](key))
+        elif key == "back":
+            self._typed = self._typed[:-1]
+        elif key in ("enter", "escape"):
+            answer, self._typed, self._prompt = self._typed, "", None
+            if key == "enter" and answer:
+                self._try(lambda: prompt[1](answer))
+        elif len(key) == 1 and key.isprintable():
+            self._typed += key
+
+    def _handle_key(self, key: str) -> None:
+        view = self._view
+        name = view.selected
+        if key in _MOVES:
+            view.move(_MOVES[key])
+        elif key == "I":
+            view.inverted = not view.inverted
+            view.arrange()
+        elif key == "/":
+            self._ask("filter: ", self._filter)
+        elif key == "escape":
+            self._filter("")
+        elif key in ("?", "h"):
+            self._page = "\n".join([*_key_lines(), "", _BACK])
+        elif view.sort_by(key) or name is None:
+            return
+        elif key == "k":
+            self._ask(f"end {name}? y/n ", lambda _: self._node.process(name).kill(), one_key=True)
+        elif key == "f":
+            self._ask(
+                f"energy for {name}, such as 2J: ",
+                lambda answer: self._show_bid(self._node.process(name).fund(answer)),
+            )
+        elif key == "b":
+            self._ask(
+                f"bid of {name} in credits/µJ, such as 1.5: ",
+                lambda answer: self._show_bid(rebid(self._node.process(name), float(answer))),
+            )
+        elif key in ("w", "enter"):
+            self._try(lambda: self._explain(name))
+
+    def _ask(self, question: str, then: Callable[[str], object], *, one_key: bool = False) -> None:
+        self._prompt = question, then
+        self._is_yes_or_no = one_key
+
+    def _show_bid(self, process: Process) -> None:
+        """Shows a process's balance and bid in the status line."""
+        from maxwell.observe.processes import bid_text
+
+        self._status = bid_text(process)
+
+    def _try(self, do: Callable[[], object]) -> None:
+        """Runs an action and shows any error in the status line."""
+        try:
+            do()
+        except MaxwellError as error:
+            self._status = f"error: {error.message}" + (f" ({error.hint})" if error.hint else "")
+        except ValueError:
+            self._status = "error: not a number"
+
+    def _filter(self, text: str) -> None:
+        self._view.filter = text
+        self._view.arrange()
+
+    def _explain(self, name: str) -> None:
+        self._page = printable(self._node.process(name).why()).rstrip() + f"\n\n{_BACK}"
+
+    @contextmanager
+    def _terminal(self) -> Generator[None]:
+        """Temporarily switches the terminal to cbreak mode and the alternate screen."""
+        from maxwell.runner.job_control import stops
+
+        before = termios.tcgetattr(0)
+        os.set_blocking(self._wakeup_write_fd, False)
+
+        def enter() -> None:
+            tty.setcbreak(0)
+            self._write(_ENTER)
+
+        def leave() -> None:
+            self._screen.clear()
+            self._write(_LEAVE)
+            termios.tcsetattr(0, termios.TCSADRAIN, before)
+
+        resized = signal.signal(signal.SIGWINCH, self._wake)
+        enter()
+        try:
+            with stops(leave, enter):
+                yield
+        finally:
+            leave()
+            signal.signal(signal.SIGWINCH, resized)
+
+    def _write(self, text: str) -> None:
+        sys.stdout.write(text)
+        sys.stdout.flush()

@@ -1,0 +1,52 @@
+"""`maxwell wait`: waits for processes to exit."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from maxwell.cli.daemon_connection import (
+    connect,
+    for_each,
+    json_option,
+    names_argument,
+    node_option,
+    print_json,
+)
+from maxwell.cli.options.settings import common_options
+from maxwell.cli.ui.console import print_warning, printable
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+
+
+@click.command()
+@names_argument
+@json_option
+@node_option
+@common_options
+def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
+    """Wait until processes have ended, and say how.
+
+    Exits as the last one did, as a shell's `wait` does; `maxwell run` has the same exit codes.
+    """
+    from maxwell.client.requests import returncode
+    from maxwell.observe.processes import ending_text
+
+    with connect(node) as client:
+
+        def wait(name: str) -> Process:
+            ending = client.process(name).wait()
+            if not json:
+                sys.stdout.write(f"{printable(ending_text(ending))}\n")
+                sys.stdout.flush()
+                for warning in ending.warnings:
+                    print_warning(f"{name}: {warning}")
+            return ending
+
+        endings, code = for_each(names, wait)
+    if json:
+        print_json(endings)
+    return code or returncode(endings[-1]) or 0

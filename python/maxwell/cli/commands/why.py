@@ -1,0 +1,218 @@
+"""`maxwell why`: explains a process's exit or current state."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+from click.shell_completion import CompletionItem
+
+from maxwell.cli.daemon_connection import complete_node_process, connect, node_option, print_json
+from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.run_fleet import RUNS_FOLDER, format_timestamp
+from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
+from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
+from maxwell.records.run_directory import RunDirectory, latest_run_directory
+from maxwell.records.segments import find_records
+
+if TYPE_CHECKING:
+    from maxwell.client.sync import SyncProcess
+
+RUNS_NAMED: Final = 8
+"""Maximum number of recent runs listed in a hint."""
+
+run_option = click.option(
+    "--run",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="The folder of the run, or of a node that has ended.  [default: the newer of a node's "
+    "process of this name, and the run in this folder, else the newest in ./runs]",
+)
+"""Option that selects the run directory to read."""
+
+
+def complete_process(
+    context: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Completes process names from the selected run or node, or both by default."""
+    from maxwell.observe.report import Report
+
+    run = context.params.get("run")
+    offered = [] if run is not None else complete_node_process(context, parameter, incomplete)
+    if context.params.get("node") is not None:
+        return offered
+    try:
+        report = Report.load(_run_folder(run).path)
+    except MaxwellError:
+        return offered
+    known = {item.value for item in offered}
+    return offered + [
+        CompletionItem(process.name, help=process.outcome)
+        for process in report.record.processes
+        if process.name.startswith(incomplete) and process.name not in known
+    ]
+
+
+@click.command()
+@click.argument("process", shell_complete=complete_process)
+@run_option
+@click.option("--json", is_flag=True, help="Print the explanation as JSON.")
+@node_option
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings, *, process: str, run: Path | None, json: bool, node: str | None
+) -> int:
+    """Explain how a process ended, or how one of a node lives.
+
+    Its outcome, the rule behind it with the figures, its last bids and prices, the course of its
+    purse, what it spent, and what would have kept it alive.
+    """
+    living = process_of_node(process, run, node, settings)
+    if living is not None:
+        text = living.why()
+        if json:
+            print_json({"process": living.info(), "why": text})
+        else:
+            click.echo("\n".join(map(str.rstrip, printable(text).rstrip().split("\n"))))
+        return 0
+    from maxwell.observe.explain import (
+        explain_process,
+        explain_record,
+        explain_unfinished,
+        explanation_json,
+    )
+    from maxwell.observe.explain_text import explanation_view
+    from maxwell.observe.report import Report
+
+    records = None if run is None else find_records(run)
+    if records is not None:
+        from maxwell.observe.exited_processes import past_process
+
+        explanation = explain_record(*past_process(records, process))
+    else:
+        folder = chosen_run(run, settings)
+        if folder.events.is_file() and not folder.report.exists():
+            print_note(f"{folder.path}: no report: the run was killed, or is still under way")
+            explanation = explain_unfinished(folder.events, process)
+        else:
+            explanation = explain_process(Report.load(folder.path), process)
+    if explanation.log_gap:
+        print_warning(explanation.log_gap)
+    if json:
+        import msgspec
+
+        data = msgspec.json.encode(explanation_json(explanation))
+        click.echo(msgspec.json.format(data, indent=2).decode())
+    else:
+        print_data(explanation_view(explanation, width=stdout_console().width))
+    return 0
+
+
+def process_of_node(
+    name: str, run: Path | None, node: str | None, settings: Settings
+) -> SyncProcess | None:
+    """Resolves a name to a daemon process, or None if a run should be read instead.
+
+    Without `--run` or `--node`, selects the newer match and prints the choice.
+
+    Raises:
+        NodeError: The selected node is unreachable or has no such process.
+    """
+    if run is not None:
+        if node is not None:
+            raise click.UsageError("--run and --node exclude each other")
+        return None
+    client = click.get_current_context().with_resource(connect(node))
+    process = client.process(name)
+    if node is not None:
+        process.info()
+        return process
+    folder = _newest_run()
+    try:
+        found = process.info()
+    except MaxwellError as error:
+        # With no run to fall back on, report the error of a running node.
+        if folder is None and error.code != "MX2001":
+            raise
+        if folder is not None and error.code == "MX2002" and not _has(folder, name):
+            known = {p.name for p in client.processes(ended=True)} | set(_names(folder))
+            raise NodeError(
+                f"no process {name!r}, neither on the node nor in {folder.path}",
+                code="MX2002",
+                hint=choices_hint(name, sorted(known)),
+            ) from error
+        return None
+    submitted_ns = int(datetime.fromisoformat(found.submitted_at).timestamp() * 1e9)
+    if folder is not None and (folder.earlier_run_ns() or 0) > submitted_ns and _has(folder, name):
+        return None
+    if not settings.quiet:
+        print_note(f"node: {name}, submitted at {format_timestamp(submitted_ns)}")
+    return process
+
+
+def _newest_run() -> RunDirectory | None:
+    try:
+        folder = _run_folder(None)
+    except ConfigError:
+        return None
+    return None if folder.earlier_run_ns() is None else folder
+
+
+def _has(folder: RunDirectory, name: str) -> bool:
+    """Returns whether a run contains the process; assumes so if it has no report."""
+    return not folder.report.is_file() or name in _names(folder)
+
+
+def _names(folder: RunDirectory) -> list[str]:
+    """Returns the processes of a run that has a report."""
+    from maxwell.observe.report import Report
+
+    return [process.name for process in Report.load(folder.path).record.processes]
+
+
+def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
+    """Returns the run directory, printing its path if it was chosen by default.
+
+    Raises:
+        ConfigError: No run was found (MX1002 if the path was explicit).
+    """
+    folder = _run_folder(run)
+    if run is not None and not (folder.report.is_file() or folder.events.is_file()):
+        raise _no_run(run)
+    written_ns = folder.earlier_run_ns()
+    if run is None and written_ns is not None and not settings.quiet:
+        print_note(f"run: {folder.path} ({format_timestamp(written_ns)})")
+    return folder
+
+
+def _run_folder(run: Path | None) -> RunDirectory:
+    """Resolves a run directory from its path, one of its files or the default."""
+    if run is not None:
+        named = RunDirectory(run.parent)
+        is_report = run.name == named.report.name
+        return named if is_report or run.is_file() else RunDirectory(run)
+    here = RunDirectory(Path())
+    if here.report.is_file():
+        return here
+    # The working directory may be `runs` itself.
+    inside = Path.cwd().name == RUNS_FOLDER.name and not RUNS_FOLDER.is_dir()
+    return latest_run_directory(Path() if inside else RUNS_FOLDER)
+
+
+def _no_run(named: Path) -> ConfigError:
+    """Builds the error for an invalid run directory, suggesting sibling runs."""
+    if not named.exists():
+        what = f"no such run folder: {named}"
+    elif named.is_dir():
+        what = f"no run in {named}: it holds neither report.json nor events.jsonl"
+    else:
+        what = f"not a file of a run: {named}"
+    parent = named.parent
+    beside = [RunDirectory(entry) for entry in parent.iterdir()] if parent.is_dir() else []
+    runs = sorted((written, str(run.path)) for run in beside if (written := run.earlier_run_ns()))
+    newest = [name for _, name in runs[-RUNS_NAMED:]]
+    hint = choices_hint(str(named), newest) if newest else "name the folder that `--out` named"
+    return ConfigError(what, code="MX1002", hint=hint)

@@ -1,0 +1,115 @@
+"""Shared options and helpers for subcommands that connect to a daemon."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+from click.shell_completion import CompletionItem
+
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api.models import Process
+    from maxwell.client.sync import SyncNode, SyncProcess
+
+node_option = click.option(
+    "--node",
+    metavar="NODE",
+    help="The node's folder, socket or address.  [default: MAXWELL_NODE, else yours]",
+)
+"""Option that selects the node to connect to."""
+json_option = click.option("--json", is_flag=True, help="Print as JSON.")
+
+
+def complete_node_process(
+    context: click.Context, param: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Completes process names, including exited ones for `logs`, `why` and `wait`."""
+    del param
+    try:
+        with connect(context.params.get("node")) as node:
+            listed = node.processes(ended=context.info_name in ("logs", "why", "wait"))
+    except MaxwellError:
+        return []
+    return [
+        CompletionItem(process.name, help=process.outcome or process.state)
+        for process in listed
+        if process.name.startswith(incomplete)
+    ]
+
+
+names_argument = click.argument(
+    "names",
+    metavar="NAME...",
+    nargs=-1,
+    required=True,
+    shell_complete=complete_node_process,
+)
+name_argument = click.argument("name", shell_complete=complete_node_process)
+
+
+def connect(node: str | None) -> SyncNode:
+    """Creates a client for the selected node without sending a request."""
+    from maxwell.client.sync import connect_sync
+
+    return connect_sync(node)
+
+
+def print_json(data: object) -> None:
+    """Prints indented JSON to stdout."""
+    text = msgspec.json.format(msgspec.json.encode(data), indent=2).decode()
+    sys.stdout.write(f"{text}\n")
+
+
+def rebid(process: SyncProcess, price: float | None, urgency: float | None = None) -> Process:
+    """Changes a process's bid and returns its updated state."""
+    answer = process.bid(price, urgency=urgency)
+    if price is None:
+        return answer
+    # The response still has the old bid; the new one applies from the next slice.
+    return msgspec.structs.replace(answer, bid_ppm=round(price * 1_000_000))
+
+
+def print_process(process: Process, *, json: bool) -> None:
+    """Prints a process's balance and bid."""
+    if json:
+        print_json(process)
+        return
+    from maxwell.observe.processes import bid_text
+
+    sys.stdout.write(f"{bid_text(process)}\n")
+
+
+def print_names(processes: list[Process], *, json: bool) -> None:
+    """Prints process names, or full records as JSON."""
+    if json:
+        print_json(processes)
+        return
+    for process in processes:
+        sys.stdout.write(f"{process.name}\n")
+
+
+def for_each(names: tuple[str, ...], do: Callable[[str], Process]) -> tuple[list[Process], int]:
+    """Applies an action to each process, continuing after per-process errors.
+
+    Returns the successful results and the last error's exit code, or 0.
+    """
+    from maxwell.cli.ui.console import print_maxwell_error
+
+    done: list[Process] = []
+    code = 0
+    for name in names:
+        try:
+            done.append(do(name))
+        except MaxwellError as error:
+            if error.code == "MX2001" or len(names) == 1:
+                raise
+            sys.stdout.flush()
+            print_maxwell_error(error)
+            code = error.exit_code
+    return done, code

@@ -1,0 +1,341 @@
+"""Host diagnostics for `maxwell doctor`."""
+
+from __future__ import annotations
+
+import math
+import os
+import platform
+import resource
+import shutil
+import time
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal
+
+import msgspec
+
+from maxwell.energy import EnergyModel, HostPaths
+from maxwell.units import format_bytes
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from maxwell.energy.calibrate import Calibration
+
+Status = Literal["ok", "note", "warning", "failed"]
+
+OPEN_FILES_MIN: Final = 1_024
+"""File descriptors needed for the pipes and files of 256 processes."""
+
+SHARED_MEMORY_BYTES_MIN: Final = 16 << 20
+"""Minimum free shared memory: a 512-byte slot per process, plus headroom."""
+
+CACHE_BYTES_MIN: Final = 512 << 20
+"""A large module compiles to about 200 MiB."""
+
+CLOCK_READS: Final = 10_000
+CLOCK_NS_MAX: Final = 1_000
+"""Clock read latency above which a read costs more than a scheduling decision."""
+
+
+class Check(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one diagnostic check."""
+
+    name: str
+    status: Status
+    detail: str
+    hint: str | None = None
+
+
+def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
+    """Runs all checks in display order."""
+    where = HostPaths() if host is None else host
+    checks: tuple[Callable[[], Check], ...] = (
+        check_engine,
+        check_cores,
+        lambda: check_rapl(where),
+        lambda: check_hwmon(where),
+        lambda: check_temperature(where),
+        check_model,
+        lambda: check_kvm(Path("/dev/kvm")),
+        lambda: check_clock(where),
+        check_open_files,
+        lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
+        lambda: check_cgroup(where),
+        check_confine,
+        check_samples,
+        check_cache,
+    )
+    for check in checks:
+        yield check()
+
+
+def check_engine() -> Check:
+    """Checks that the native extension can be imported."""
+    python = f"Python {platform.python_version()}"
+    try:
+        native = import_module("maxwell._native")
+    except ImportError as error:
+        return Check(
+            name="engine",
+            status="failed",
+            detail=f"maxwell {__version__}, {python}, no native module: {error}",
+            hint="reinstall Maxwell, or run `make build` in a checkout",
+        )
+    engine = getattr(native, "ENGINE_VERSION", None)
+    parts = [f"maxwell {__version__}", python, *([str(engine)] if engine else [])]
+    return Check(name="engine", status="ok", detail=", ".join(parts))
+
+
+def check_cores() -> Check:
+    """Reports how many cores are available for cells."""
+    usable = sorted(os.sched_getaffinity(0))
+    everyone = os.cpu_count() or len(usable)
+    detail = f"{len(usable)} of {everyone} cores usable: at most {len(usable)} cells"
+    if len(usable) == 1:
+        return Check(
+            name="cores",
+            status="note",
+            detail=detail,
+            hint="the control plane shares the one core with the guests",
+        )
+    return Check(name="cores", status="ok", detail=detail)
+
+
+def check_rapl(host: HostPaths) -> Check:
+    """Checks that RAPL energy counters are readable and advancing."""
+    from maxwell.energy.sources.rapl import STUCK_TIMEOUT_NS, RaplSource
+    from maxwell.errors import EnergyError
+
+    try:
+        source = RaplSource(host, time.monotonic_ns)
+    except EnergyError:
+        pass
+    else:
+        time.sleep(2 * STUCK_TIMEOUT_NS / 1e9)
+        reading = source.read()
+        detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
+        if reading.energy_uj is None:
+            hint = f"without a figure just now, so that joules are modelled: {reading.gaps[0]}"
+            return Check(name="RAPL", status="note", detail=detail, hint=hint)
+        return Check(name="RAPL", status="ok", detail=detail)
+    folder = host.powercap
+    hidden = [entry for entry in _entries(folder) if entry.name.startswith("intel-rapl")]
+    if hidden:
+        return Check(
+            name="RAPL",
+            status="note",
+            detail=f"present but not readable: {folder}",
+            hint="reading it takes root; without it joules are modelled",
+        )
+    return Check(
+        name="RAPL",
+        status="note",
+        detail="none: usual in virtual machines; joules are modelled, and every figure says so",
+    )
+
+
+def check_hwmon(host: HostPaths) -> Check:
+    """Lists hwmon power and energy sensors."""
+    found = [
+        _text(folder / "name") or folder.name
+        for folder in _entries(host.sysfs / "class" / "hwmon")
+        if any(folder.glob("power*_input")) or any(folder.glob("energy*_input"))
+    ]
+    if not found:
+        return Check(name="hwmon", status="note", detail="no power or energy sensor")
+    return Check(
+        name="hwmon",
+        status="note",
+        detail=f"found, not used in this version: {', '.join(sorted(found))}",
+    )
+
+
+def check_temperature(host: HostPaths) -> Check:
+    """Reports the CPU temperature and its sensor."""
+    from maxwell.heat.host_sensors import processor_thermometer
+
+    sensor = processor_thermometer(host.sysfs / "class")
+    t_c = sensor()
+    if math.isfinite(t_c):
+        return Check(name="temperature", status="ok", detail=f"{t_c:.0f} °C, {sensor.name}")
+    detail = "none: usual in virtual machines; `--heat simulated` stands in"
+    return Check(name="temperature", status="note", detail=detail)
+
+
+def check_model() -> Check:
+    """Reports the energy model, its uncertainty and its calibration time."""
+    try:
+        from maxwell.engine.drivers.wasm.calibration import calibration
+    except ImportError:
+        model = EnergyModel.modelled(cells=len(os.sched_getaffinity(0)))
+        return Check(name="energy model", status="ok", detail=f"{model.source}; not measured")
+    found = calibration()
+    return Check(
+        name="energy model",
+        status="ok",
+        detail=model_text(found),
+        hint="others worked on this machine while it was measured: `maxwell calibrate` does so anew"
+        if found.disturbed
+        else None,
+    )
+
+
+def model_text(found: Calibration) -> str:
+    """Formats the energy model with its source and calibration time."""
+    from maxwell.cli.run_fleet import format_timestamp
+    from maxwell.engine.drivers.wasm.calibration import is_cached
+
+    kept = "and kept" if is_cached(found) else "and not kept, as the cache cannot be written to"
+    model = found.model(cells=len(os.sched_getaffinity(0)))
+    return (
+        f"{model.provenance}, ±{model.relative_interval_ppm / 10_000:.0f} %: {model.source}; "
+        f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {kept}: "
+        f"α {model.alpha_pj_per_fuel} pJ/fuel, β {model.beta_pj_per_ns} pJ/ns, "
+        f"{model.picoseconds_per_fuel} ps/fuel, switch {model.switch_pj / 1e6:.2f} µJ"
+    )
+
+
+def check_kvm(device: Path) -> Check:
+    """Checks whether the KVM device is accessible."""
+    if not device.exists():
+        detail = "absent: guests are WebAssembly only, which is all that this version runs"
+    elif os.access(device, os.R_OK | os.W_OK):
+        # Access is not sufficient: some hosts create a vCPU, but every guest hangs.
+        detail = f"{device} may be opened, no guest was tried: this version runs WebAssembly only"
+    else:
+        detail = f"{device} present, not accessible; not needed in this version"
+    return Check(name="KVM", status="note", detail=detail)
+
+
+def check_clock(host: HostPaths) -> Check:
+    """Measures the cost of reading the monotonic clock."""
+    source = _text(host.sysfs / "devices/system/clocksource/clocksource0/current_clocksource")
+    started = time.perf_counter_ns()
+    for _ in range(CLOCK_READS):
+        time.monotonic_ns()
+    cost = (time.perf_counter_ns() - started) // CLOCK_READS
+    resolution = round(time.get_clock_info("monotonic").resolution * 1e9)
+    detail = f"{source or 'unknown source'}, {resolution} ns steps, {cost} ns to read from Python"
+    if cost > CLOCK_NS_MAX:
+        return Check(
+            name="clock",
+            status="warning",
+            detail=detail,
+            hint="reading the clock is a system call here: slices are metered at a higher cost",
+        )
+    return Check(name="clock", status="ok", detail=detail)
+
+
+def check_open_files() -> Check:
+    """Checks the file descriptor limit."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    detail = f"{soft:,} (hard limit {hard:,})"
+    if soft < OPEN_FILES_MIN:
+        hint = f"raise it with `ulimit -n {OPEN_FILES_MIN}`"
+        return Check(name="open files", status="warning", detail=detail, hint=hint)
+    return Check(name="open files", status="ok", detail=detail)
+
+
+def check_shared_memory(folder: Path) -> Check:
+    """Checks free space for the slots shared between the parent and its cells."""
+    try:
+        free = shutil.disk_usage(folder).free
+    except OSError as error:
+        detail = f"{folder}: {error.strerror}"
+        return Check(name="shared memory", status="failed", detail=detail, hint="mount a tmpfs")
+    detail = f"{format_bytes(free)} free in {folder}"
+    if free < SHARED_MEMORY_BYTES_MIN:
+        hint = "in a container: `--shm-size=64m`"
+        return Check(name="shared memory", status="warning", detail=detail, hint=hint)
+    return Check(name="shared memory", status="ok", detail=detail)
+
+
+def check_cgroup(host: HostPaths) -> Check:
+    """Reports cgroup CPU and memory limits."""
+    from maxwell.limits import group_limits
+
+    found = group_limits(host)
+    limits: list[str] = []
+    if found.memory_bytes is not None:
+        limits.append(f"memory {format_bytes(found.memory_bytes)}")
+    if found.cores is not None:
+        limits.append(f"{float(found.cores):.2f} cores")
+    if not limits:
+        return Check(name="cgroup", status="ok", detail="no limit on memory or CPU time seen")
+    return Check(
+        name="cgroup",
+        status="note",
+        detail=f"limited to {' and '.join(limits)}",
+        hint="throttled time counts as idle; cells beyond the quota gain nothing",
+    )
+
+
+def check_confine() -> Check:
+    """Checks sandbox support by starting an empty sandbox."""
+    from maxwell.errors import ConfigError
+    from maxwell.executor.confine.probe import SandboxProbe
+
+    try:
+        with SandboxProbe() as attempt:
+            attempt.check()
+    except ConfigError as error:
+        return Check(name="--confine", status="note", detail=error.message, hint=error.hint)
+    detail = f"bubblewrap at {attempt.bubblewrap[0]} makes namespaces for this user"
+    return Check(name="--confine", status="ok", detail=detail)
+
+
+def check_samples() -> Check:
+    """Checks that the sample modules are installed."""
+    from importlib.resources import files
+
+    try:
+        entries = [entry.name for entry in files("maxwell").joinpath("samples").iterdir()]
+    except OSError:
+        entries = []
+    names = sorted(name.removesuffix(".wasm") for name in entries if name.endswith(".wasm"))
+    if not names:
+        return Check(
+            name="samples",
+            status="warning",
+            detail="none found: `maxwell demo` cannot run",
+            hint="reinstall Maxwell, or run `make samples` in a checkout",
+        )
+    return Check(name="samples", status="ok", detail=", ".join(names))
+
+
+def check_cache() -> Check:
+    """Checks that the module cache is writable and has enough free space."""
+    from maxwell.errors import ConfigError
+    from maxwell.modules import CACHE_VARIABLE, cache_dir, make_cache
+
+    folder = cache_dir(os.environ)
+    existing = next((path for path in (folder, *folder.parents) if path.exists()), Path("/"))
+    detail = f"{folder}, {format_bytes(shutil.disk_usage(existing).free)} free"
+    try:
+        make_cache(existing)
+    except ConfigError as error:
+        detail = error.message
+        # Fail only if the user configured this directory.
+        status = "failed" if os.environ.get(CACHE_VARIABLE) else "warning"
+        return Check(name="cache", status=status, detail=detail, hint=error.hint)
+    if shutil.disk_usage(existing).free < CACHE_BYTES_MIN:
+        return Check(name="cache", status="warning", detail=detail, hint="free some space")
+    return Check(name="cache", status="ok", detail=detail)
+
+
+def _entries(folder: Path) -> list[Path]:
+    """Lists a directory, or returns an empty list if it is unreadable."""
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []
+
+
+def _text(path: Path) -> str | None:
+    """Reads a sysfs file, or returns None if it is unreadable."""
+    try:
+        return path.read_text(encoding="utf-8", errors="replace").strip()
+    except OSError:
+        return None

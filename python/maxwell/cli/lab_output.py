@@ -1,0 +1,51 @@
+"""Writes experiment results without overwriting unrelated files."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from pathlib import Path
+
+
+def prepare_folder(folder: Path, names: Iterable[str]) -> None:
+    """Creates and checks the output directory before a long experiment starts.
+
+    Raises:
+        ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if the directory
+            cannot be created.
+    """
+    from maxwell.records.overwrite_check import check_files
+
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ConfigError(
+            f"cannot make folder: {folder}: {error.strerror}",
+            code="MX1002",
+            hint="give a folder that you may write to",
+        ) from error
+    check_files(folder, names, what="cannot write the results")
+
+
+def save_files(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Writes result files, replacing earlier results.
+
+    Raises:
+        ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if a write fails.
+    """
+    from maxwell.util.files import write_file
+
+    prepare_folder(folder, files)
+    try:
+        for name, data in files.items():
+            write_file(folder / name, data)
+    except OSError as error:
+        raise ConfigError(
+            f"cannot write to {folder}: {error.strerror}",
+            code="MX1002",
+            hint="give a folder that you may write to",
+        ) from error

@@ -1,0 +1,60 @@
+"""Options that `run` and `submit` share: lifetime limits and the environment."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from maxwell.cli.options.variables import parse_variables
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+spend_max_option: Final = click.option(
+    "--spend-max",
+    metavar="COST",
+    help="Command: lifetime limit on the cost of model calls, such as 0.50USD.",
+)
+energy_max_option: Final = click.option(
+    "--energy-max",
+    metavar="ENERGY",
+    help="Lifetime limit on everything the job pays for, model calls included, such as 100kJ.",
+)
+env_file_option: Final = click.option(
+    "--env-file",
+    "env_files",
+    multiple=True,
+    metavar="FILE",
+    help="Read variables from a file such as .env; --env overrides them.",
+)
+
+
+def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]:
+    """Returns the variables of `--env-file` and `--env`; later ones win.
+
+    A name without a value passes the caller's own variable on.
+
+    Raises:
+        ConfigError: MX1004 when there is no such variable; any error of `read_env_file`.
+    """
+    variables: dict[str, str] = {}
+    for file in files:
+        from maxwell.config.env_file import read_env_file
+
+        variables |= read_env_file(Path(file))
+    for name in (text for text in texts if "=" not in text):
+        if name not in os.environ:
+            raise ConfigError(
+                f"--env: no such variable: {name!r}", code="MX1004", hint="NAME=VALUE makes one"
+            )
+        variables[name] = os.environ[name]
+    return variables | parse_variables(text for text in texts if "=" in text)
+
+
+def files_to_mask(files: Sequence[str]) -> tuple[str, ...]:
+    """Returns the real paths of the `--env-file` arguments that are regular files."""
+    return tuple(path for path in map(os.path.realpath, files) if os.path.isfile(path))

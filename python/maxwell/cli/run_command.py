@@ -1,0 +1,165 @@
+"""`maxwell run -- COMMAND`: runs a metered Linux command in the foreground."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+import click
+
+from maxwell.cli.options.job import files_to_mask, read_variables
+from maxwell.cli.ui.console import print_note
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from maxwell.cli.options.settings import Settings
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.observe.report import Report
+    from maxwell.records.run_directory import RunDirectory
+
+EXIT_OURS: Final = 125
+_REFUSED: Final = {
+    "deterministic": "--deterministic: a Linux command reads real clocks and cannot be replayed",
+    "dirs": "--dir is for a module and --wasm: a command has a working folder",
+    "seed": "--seed is for an auction: a command is alone in its run",
+    "heat": "--heat is for modules and fleets",
+    "prometheus": "--prometheus is for a fleet",
+}
+
+
+def run_words(context: click.Context, settings: Settings) -> int:
+    """Runs the command that the command line names; returns its exit code, or ours.
+
+    Raises:
+        ConfigError: An option's value is not usable.
+        MaxwellError: The command cannot be executed.
+    """
+    options = cast("dict[str, object]", context.params)
+    argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
+    confined = "no network but model calls" if options["confine"] else ""
+    return _run(options, settings, argv, confined=confined)
+
+
+def run_script(context: click.Context, settings: Settings) -> int:
+    """Runs a Python file confined, on the user's own Python; returns its exit code, or ours.
+
+    Raises:
+        ConfigError: An option's value is not usable.
+        MaxwellError: There is no such file, or no Python.
+    """
+    from maxwell.cli.run_script import find_python, find_script
+    from maxwell.config import process_name
+
+    options = cast("dict[str, object]", context.params)
+    script = find_script(cast("str", options["target"]))
+    python = find_python(os.environ)
+    argv = (str(python), script, *cast("tuple[str, ...]", options["args"]))
+    options = {**options, "name": options["name"] or process_name(script)}
+    return _run(options, settings, argv, confined=f"no network but model calls, on {python}")
+
+
+def _run(
+    options: Mapping[str, object], settings: Settings, argv: tuple[str, ...], *, confined: str
+) -> int:
+    """Runs a command. A non-empty `confined` enables the sandbox and describes it."""
+    for name, why in _REFUSED.items():
+        if options[name] not in (None, ()) and options[name] is not False:
+            raise click.UsageError(why)
+    from maxwell.runner.command.launch import Command, run_command
+
+    files = cast("tuple[str, ...]", options["env_files"])
+    variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
+    confinement = None
+    if confined:
+        from maxwell.executor.confine.policy import Confinement
+
+        kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
+        confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
+    folder = replaced = None
+    if options["out"] is not None:
+        from maxwell.cli.run_fleet import claim
+        from maxwell.records.run_directory import RunDirectory
+
+        folder = RunDirectory(cast("Path", options["out"]))
+        replaced = claim(folder, settings)
+    node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
+    command = Command(
+        argv=argv,
+        node={key: value for key, value in node.items() if value is not None},
+        name=cast("str | None", options["name"]),
+        memory_max=cast("str | None", options["memory_max"]),
+        environ={**os.environ, **variables} if variables else None,
+        out=None if folder is None else folder.path,
+        spend_max=cast("str | None", options["spend_max"]),
+        energy_max=cast("str | None", options["energy_max"]),
+        confinement=confinement,
+    )
+    as_json = bool(options["json"])
+
+    def begin(entry: ProcessEntry) -> None:
+        from maxwell.engine.drivers.process.call_warnings import budget_notes
+
+        if not settings.quiet:
+            how = f"confined: sees this folder, {confined}" if confined else "not confined"
+            _say(f"{entry.name}: metered by its {entry.metered_by}, {how}")
+            for note in budget_notes(entry.config):
+                _say(note)
+            for warning in entry.warnings:
+                _say(f"warning: {warning}")
+
+    def start() -> None:
+        if folder is not None:
+            folder.clear()
+        if replaced is not None:
+            print_note(replaced)
+
+    try:
+        # With --json, stdout is reserved for the report.
+        ended = run_command(
+            command,
+            streams=(None, 2 if as_json else None, None),
+            on_ready=begin,
+            in_foreground=True,
+            on_start=start,
+        )
+    except BaseException:
+        if folder is not None:
+            folder.remove_unused()
+        raise
+    saved = _show(ended.report, settings, folder, as_json=as_json)
+    if not (saved and ended.report.conservation_ok):
+        return EXIT_OURS
+    # Follow the shell convention of 128 + signal number.
+    return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
+
+
+def _show(
+    report: Report, settings: Settings, folder: RunDirectory | None, *, as_json: bool
+) -> bool:
+    """Saves the report and prints the bill; returns whether it could be saved."""
+    from maxwell.observe.exit_summary import exit_summary_lines
+
+    saved = True
+    if folder is not None:
+        from maxwell.cli.run_fleet import save
+
+        saved = save(report, folder.path)
+        folder.release()
+    if as_json:
+        sys.stdout.write(report.to_text())
+    if not settings.quiet:
+        for line in exit_summary_lines(report):
+            _say(line)
+    for warning in report.warnings:
+        print_note(f"warning: {warning}")
+    return saved
+
+
+def _say(line: str) -> None:
+    """Writes a line to stderr, ignoring errors from a closed terminal."""
+    with suppress(OSError):
+        print_note(f"maxwell: {line}")

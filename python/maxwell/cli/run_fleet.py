@@ -1,0 +1,247 @@
+"""Fleet execution and report output shared by `run` and `demo`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.cli.ui.console import (
+    print_data,
+    print_hint,
+    print_maxwell_error,
+    print_note,
+    print_warning,
+    stdout_console,
+)
+from maxwell.cli.ui.live import header, observer_for
+from maxwell.errors import MaxwellError
+from maxwell.observe.number_format import joules, watts
+from maxwell.records.output import OutputFiles
+from maxwell.records.run_directory import RunDirectory, next_run_directory
+from maxwell.records.states import exit_code
+
+if TYPE_CHECKING:
+    from maxwell.cli.options.settings import Settings
+    from maxwell.config import FleetConfig
+    from maxwell.observe.report import Report
+    from maxwell.records.view import NodeView
+
+RUNS_FOLDER: Final = Path("runs")
+"""Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""
+
+EXIT_OK: Final = 0
+EXIT_OURS: Final = 125
+EXIT_INTERRUPTED: Final = 130
+EXIT_PIPE: Final = 141
+"""128 + SIGPIPE: the reader closed stdout."""
+
+ABNORMAL_OUTCOMES: Final = frozenset({"bankrupt", "trapped", "out_of_memory", "lost"})
+"""Abnormal outcomes that get a `maxwell why` hint."""
+
+HINTS_MAX: Final = 3
+"""Maximum number of `maxwell why` hints per report."""
+
+OnOutput = Callable[[str, str, bytes, int], None]
+"""Takes process, stream, data, and how many bytes were lost before it."""
+
+
+def run_and_show(
+    config: FleetConfig,
+    name: str,
+    folder: RunDirectory,
+    settings: Settings,
+    *,
+    json: bool,
+    metrics: Path | None = None,
+) -> int:
+    """Runs a fleet with a run folder, shows it, and returns the exit code.
+
+    Raises:
+        ConfigError: The folder cannot be written to; nothing has run then.
+    """
+    from maxwell.runner.hypervisor import priced_fleet, run_fleet
+
+    exported = None
+    if metrics is not None:
+        from maxwell.observe.prometheus import PrometheusFile
+
+        exported = PrometheusFile(metrics)
+    replaced = claim(folder, settings)
+    title = header(name, len(config.processes), config.node.duration_ns)
+    if replaced is not None and settings.progress:
+        title = f"{replaced}\n{title}"
+    outputs = OutputFiles(folder)
+
+    def start() -> None:
+        folder.clear()
+        if replaced is not None and not settings.progress:
+            print_note(replaced)
+
+    try:
+        with observer_for(settings, title) as observer:
+
+            def on_view(view: NodeView) -> None:
+                observer.on_view(view)
+                if exported is not None:
+                    exported.on_view(view)
+
+            config = priced_fleet(
+                config,
+                on_compile=observer.on_compile,
+                on_measure=observer.on_measure,
+                on_trial=observer.on_trial,
+            )
+            report = run_fleet(
+                config,
+                out=folder.path,
+                on_view=on_view,
+                on_output=outputs.write,
+                on_compile=observer.on_compile,
+                on_measure=observer.on_measure,
+                on_start=start,
+            )
+            observer.on_end(report.record)
+            if exported is not None:
+                exported.on_end(report.record)
+    except BaseException:
+        folder.remove_unused()
+        raise
+    finally:
+        outputs.close()
+    report = report.with_warnings(outputs.warnings())
+    saved = save(report, folder.path)
+    folder.release()
+    show_report(
+        report,
+        settings,
+        power=power_text(config, report),
+        rewards=rewards_text(config),
+        json=json,
+    )
+    return fleet_exit_code(report) if saved else EXIT_OURS
+
+
+def fleet_folder(out: Path | None, name: str) -> RunDirectory:
+    """Returns the folder that was named, or the next number of `runs/NAME-N`."""
+    return RunDirectory(out) if out is not None else next_run_directory(RUNS_FOLDER, name)
+
+
+def claim(folder: RunDirectory, settings: Settings) -> str | None:
+    """Creates and locks a run directory; returns a notice if it replaces a run.
+
+    Raises:
+        ConfigError: The directory is unusable.
+    """
+    earlier_ns = folder.earlier_run_ns()
+    folder.claim()
+    if earlier_ns is None or settings.quiet:
+        return None
+    return f"{folder.path}: replacing the run of {format_timestamp(earlier_ns)}"
+
+
+def format_timestamp(time_ns: int) -> str:
+    """Formats a timestamp as local HH:MM, adding the date unless it is today."""
+    then = datetime.fromtimestamp(time_ns / 1e9).astimezone()
+    today = then.date() == datetime.now().astimezone().date()
+    return then.strftime("%H:%M" if today else "%Y-%m-%d %H:%M")
+
+
+def power_text(config: FleetConfig, report: Report) -> str | None:
+    """Describes the credits minted under the power cap, or returns None without one."""
+    cap_mw = config.node.power_mw
+    if cap_mw is None:
+        return None
+    opening = config.opening_uj + config.escrows_uj
+    minted = report.credits.minted - opening
+    return (
+        f"cap {watts(cap_mw)}: minted {joules(minted)} as income, "
+        f"besides {joules(opening)} of opening funds and escrows"
+    )
+
+
+def rewards_text(config: FleetConfig) -> str | None:
+    """Describes the payouts of rewards priced by their measured cost."""
+    parts = [
+        f"{reward.name} paid {joules(reward.pays_credits)} for what costs "
+        f"{joules(reward.cost_credits)} on this machine"
+        for reward in config.rewards
+        if reward.cost_credits is not None
+    ]
+    return "; ".join(parts) or None
+
+
+def save(report: Report, folder: Path | None) -> bool:
+    """Saves a report. On failure, prints the error and returns False.
+
+    It does not raise, so the caller can still show the run's cost.
+    """
+    if folder is None:
+        return True
+    try:
+        report.save(folder)
+    except MaxwellError as error:
+        print_maxwell_error(error)
+        return False
+    return True
+
+
+def show_report(
+    report: Report,
+    settings: Settings,
+    *,
+    json: bool,
+    power: str | None = None,
+    rewards: str | None = None,
+) -> None:
+    """Prints a fleet report as tables or JSON, followed by warnings and hints.
+
+    `power` and `rewards` are summary lines from `power_text` and `rewards_text`.
+    """
+    if json:
+        sys.stdout.write(report.to_text())
+    else:
+        from maxwell.observe.table import report_table, run_line, summary
+
+        width = stdout_console().width
+        print_data(run_line(report.record))
+        print_data("")
+        print_data(report_table(report, width=width))
+        print_data("")
+        print_data(summary(report, power=power, rewards=rewards))
+    # Preserve ordering when stdout and stderr are the same file.
+    sys.stdout.flush()
+    for warning in report.warnings:
+        print_warning(warning)
+    if report.run_dir is None or settings.quiet:
+        return
+    print_note(f"run folder: {report.run_dir}")
+    failed = [p.name for p in report.record.processes if p.outcome in ABNORMAL_OUTCOMES]
+    for name in failed[:HINTS_MAX]:
+        print_hint(f"`maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
+
+
+def fleet_exit_code(report: Report) -> int:
+    """Returns 0 unless the run was interrupted or failed its conservation check."""
+    if not report.conservation_ok:
+        return EXIT_OURS
+    return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
+
+
+def single_exit_code(report: Report) -> int:
+    """Returns the guest's exit code, or the code mapped to its outcome."""
+    if not report.conservation_ok:
+        return EXIT_OURS
+    if report.record.interrupted:
+        return EXIT_INTERRUPTED
+    process = report.record.processes[0]
+    return exit_code(process.outcome, process.exit_code)
+
+
+def quoted(word: str) -> str:
+    """Quotes a word for a shell."""
+    from shlex import quote
+
+    return quote(word)

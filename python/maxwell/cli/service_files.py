@@ -1,0 +1,97 @@
+"""`maxwell up` options that print a systemd unit or a Grafana dashboard."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import wraps
+from typing import TYPE_CHECKING, Final, ParamSpec, cast
+
+import click
+from click.core import ParameterSource
+
+from maxwell.cli.options.settings import Settings
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+P = ParamSpec("P")
+_ASKED: Final = "maxwell.service"
+
+
+def service_options(command: Callable[P, int]) -> Callable[P, int]:
+    """Adds `--unit`, `--system` and `--board` to `maxwell up`."""
+
+    @wraps(command)
+    def run(*args: P.args, **kwargs: P.kwargs) -> int:
+        context = click.get_current_context()
+        asked: set[str] = context.meta.get(_ASKED, set())
+        if "board" in asked:
+            from maxwell.observe.grafana_dashboard import dashboard_json
+
+            sys.stdout.write(dashboard_json())
+        elif "unit" in asked:
+            _print_unit(context, system="system" in asked)
+        elif "system" in asked:
+            raise click.UsageError("--system says whose unit --unit prints")
+        else:
+            return command(*args, **kwargs)
+        return 0
+
+    for name, text in (
+        ("--board", "Print a board for Grafana instead, over the node's metrics."),
+        ("--system", "With --unit: one for the machine, and not for your login."),
+        ("--unit", "Print a systemd unit that starts a node with these options."),
+    ):
+        option = click.option(name, is_flag=True, expose_value=False, callback=_note, help=text)
+        run = option(run)
+    return run
+
+
+def _note(context: click.Context, parameter: click.Parameter, given: bool) -> None:
+    if given:
+        asked: set[str] = context.meta.setdefault(_ASKED, set())
+        asked.add(str(parameter.name))
+
+
+def _print_unit(context: click.Context, *, system: bool) -> None:
+    from maxwell.daemon.systemd_unit import unit_text
+
+    options = [*_settings(context.find_object(Settings)), *_given(context)]
+    text = unit_text(options, system=system, has_state="--state" in options)
+    sys.stdout.write(text)
+
+
+def _settings(settings: Settings | None) -> Iterator[str]:
+    """Yields the verbosity flag for the service's command line."""
+    if settings is not None and settings.verbose:
+        yield f"-{'v' * min(settings.verbose, 2)}"
+
+
+def _given(context: click.Context) -> Iterator[str]:
+    """Reconstructs the command-line arguments with absolute paths."""
+    for option in context.command.params:
+        name = option.name
+        if isinstance(option, click.Argument) and context.params[str(name)] is not None:
+            yield os.path.abspath(str(context.params[str(name)]))
+        if (
+            not isinstance(option, click.Option)
+            or name not in context.params
+            or context.get_parameter_source(str(name)) != ParameterSource.COMMANDLINE
+        ):
+            continue
+        value: object = context.params[name]
+        word = max(option.opts, key=len)
+        if option.is_flag:
+            yield word if value else option.secondary_opts[0]
+            continue
+        values = cast("tuple[object, ...]", value) if option.multiple else (value,)
+        for one in values:
+            is_path = isinstance(option.type, click.Path)
+            yield word
+            yield os.path.abspath(str(one)) if is_path else str(one)
+
+
+def is_journal() -> bool:
+    """Returns whether stderr goes to the systemd journal, which others may read."""
+    return "INVOCATION_ID" in os.environ and not sys.stderr.isatty()

@@ -1,0 +1,150 @@
+"""`maxwell submit --wait`: attaches local stdio to a submitted process."""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.logs import STDERR, STDOUT
+from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
+from maxwell.cli.ui.notices import announce, print_bill
+from maxwell.client.requests import returncode
+from maxwell.errors import MaxwellError, NodeError
+from maxwell.util import fdio
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+    from types import FrameType
+
+    from maxwell.api.models import Submission
+    from maxwell.cli.options.settings import Settings
+    from maxwell.client.sync import SyncNode, SyncProcess
+
+EXIT_INTERRUPTED: Final = 130
+EXIT_PIPE: Final = 141
+"""128 + SIGPIPE: the reader closed stdout."""
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_READ_BYTES: Final = 1 << 16
+
+
+class InterruptHandler:
+    """Kills submitted processes on the first signal and stops waiting on the second."""
+
+    def __init__(self) -> None:
+        self._processes: list[SyncProcess] | None = None
+        self.interrupted = False
+
+    def watch(self, processes: list[SyncProcess]) -> None:
+        """Registers the processes to kill; kills them now if a signal already arrived."""
+        self._processes = processes
+        if self.interrupted:
+            self._end()
+
+    @contextmanager
+    def installed(self) -> Generator[None]:
+        """Installs temporary handlers for SIGINT, SIGTERM and SIGHUP."""
+        before = {number: signal.getsignal(number) for number in _SIGNALS}
+        # Preserve ignored signals, for example in a background job.
+        heard = [number for number, handler in before.items() if handler != signal.SIG_IGN]
+        for number in heard:
+            signal.signal(number, self._on_signal)
+        try:
+            yield
+        finally:
+            for number in heard:
+                signal.signal(number, before[number])
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        del number, frame
+        if self.interrupted:
+            raise KeyboardInterrupt
+        self.interrupted = True
+        if self._processes is not None:
+            # Use a thread: the signal may have interrupted a response read.
+            threading.Thread(target=self._end, daemon=True).start()
+
+    def _end(self) -> None:
+        for process in self._processes or ():
+            with suppress(MaxwellError):  # The process already exited.
+                process.kill("interrupted by its owner")
+
+
+def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
+    """Submits work and waits for it, forwarding stdio unless it is a fleet.
+
+    Returns the exit code that `maxwell run` would return for the same target.
+    """
+    is_fleet = work.fleet is not None
+    reads = work.process is not None and "stdin" not in work.process and _has_input()
+    if reads and work.carry:
+        # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
+        reads = not stat.S_ISCHR(os.fstat(0).st_mode)
+        if reads:
+            print_warning(
+                "--carry is ignored because --wait passes standard input through; "
+                "use --input FILE, or redirect from /dev/null"
+            )
+    interruption = InterruptHandler()
+    with interruption.installed():
+        processes = node.send(msgspec.structs.replace(work, attach=reads))
+        interruption.watch(processes)
+        if not settings.quiet:
+            announce(node, work, [process.name for process in processes], settings)
+        is_read = True
+        if not is_fleet:
+            if reads:
+                threading.Thread(target=_feed, args=(processes[0],), daemon=True).start()
+            is_read = _pass_output(processes[0])
+        endings = [process.wait() for process in processes]
+    for ending in endings:
+        print_bill(node, ending, settings)
+    if not is_read:
+        return EXIT_PIPE
+    if interruption.interrupted:
+        return EXIT_INTERRUPTED
+    return 0 if is_fleet else returncode(endings[0]) or 0
+
+
+def _has_input() -> bool:
+    """Returns whether stdin can be read without triggering SIGTTIN."""
+    try:
+        return not os.isatty(0) or os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return False
+
+
+def _feed(process: SyncProcess) -> None:
+    def pieces() -> Iterator[bytes]:
+        with suppress(OSError):  # Treat a read error as EOF.
+            while data := fdio.read(0, _READ_BYTES):
+                yield data
+
+    try:
+        process.write(pieces())
+    except NodeError:
+        pass  # The process exited before reading all input.
+    except MaxwellError as error:
+        print_maxwell_error(error)
+
+
+def _pass_output(process: SyncProcess) -> bool:
+    """Forwards process output; on a broken pipe, kills it and returns False."""
+    targets = {STDOUT: sys.stdout.fileno(), STDERR: sys.stderr.fileno()}
+    for stream, data in process.output():
+        if stream not in targets:
+            print_note(f"maxwell: {data.decode('utf-8', 'replace').strip()}")
+            continue
+        try:
+            fdio.write_all(targets[stream], data)
+        except BrokenPipeError:
+            with suppress(MaxwellError):
+                process.kill("nobody reads its output any more")
+            return False
+    return True

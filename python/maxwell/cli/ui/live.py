@@ -1,0 +1,285 @@
+"""Progress display for a run: a live table, plain lines or no output."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Final, Protocol, Self
+
+from maxwell.cli.ui.console import print_note, stderr_console
+from maxwell.cli.ui.screen import Screen
+from maxwell.observe.number_format import ended, joules, price, seconds, watts
+from maxwell.runner.job_control import stops
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from types import TracebackType
+
+    from maxwell.cli.options.settings import Settings
+    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.view import HeatView, NodeView, ProcessView
+    from maxwell.runner.trial import Trying
+
+NS: Final = 1_000_000_000
+
+REFRESH_NS: Final = 200_000_000
+"""The table is drawn five times a second: 3 ms each, 1.5 % of one core."""
+
+LINE_NS: Final = NS
+"""Interval between progress lines when there is no terminal."""
+
+PRICES_MAX: Final = 240
+"""Length of the price history in epochs (24 s)."""
+
+ROWS_MAX: Final = 40
+FRAME_ROWS: Final = 9
+"""Terminal rows reserved for the header and footer."""
+
+
+MEASURING: Final = "measuring this machine, once: what a second of work costs here"
+
+
+class Observer(Protocol):
+    """Receives progress events from a run."""
+
+    def on_measure(self) -> None:
+        """Called when host calibration starts."""
+        ...
+
+    def on_compile(self, module: Compiling) -> None:
+        """Called for each module compiled before the first epoch."""
+        ...
+
+    def on_trial(self, trial: Trying) -> None:
+        """Called when a worker's trial run starts."""
+        ...
+
+    def on_view(self, view: NodeView) -> None:
+        """Called with the node's state after each epoch."""
+        ...
+
+    def on_end(self, record: RunRecord) -> None:
+        """Called when the run finishes."""
+        ...
+
+    def __enter__(self) -> Self: ...
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Stops the display and restores the terminal."""
+        ...
+
+
+class SilentObserver:
+    """An observer that ignores all events."""
+
+    def on_measure(self) -> None:
+        """Ignores calibration."""
+
+    def on_compile(self, module: Compiling) -> None:
+        """Ignores compilation."""
+
+    def on_trial(self, trial: Trying) -> None:
+        """Ignores trial runs."""
+
+    def on_view(self, view: NodeView) -> None:
+        """Ignores epoch updates."""
+
+    def on_end(self, record: RunRecord) -> None:
+        """Ignores the end of the run."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Does nothing."""
+
+
+class LineObserver(SilentObserver):
+    """Prints one progress line per second and one per process exit.
+
+    `title` is printed only once the run starts, so a rejected fleet never shows it.
+    """
+
+    def __init__(self, title: str) -> None:
+        self._title = title
+        self._next_ns = LINE_NS
+        self._dead: set[str] = set()
+
+    def on_measure(self) -> None:
+        print_note(MEASURING)
+
+    def on_compile(self, module: Compiling) -> None:
+        print_note(compiling(module))
+
+    def on_trial(self, trial: Trying) -> None:
+        print_note(trial_message(trial))
+
+    def on_view(self, view: NodeView) -> None:
+        self._write_title(view.heat)
+        self._note_deaths(view.elapsed_ns, view.processes)
+        if view.elapsed_ns >= self._next_ns:
+            self._next_ns = (view.elapsed_ns // LINE_NS + 1) * LINE_NS
+            from maxwell.observe.table import heat_text
+
+            alive = len(view.processes) - len(self._dead)
+            print_note(
+                f"{view.elapsed_ns / NS:7.1f} s  price {price(view.price_ppm)}  "
+                f"power {watts(view.power_mw)}  processes {joules(view.energy.processes)}  "
+                f"alive {alive} of {len(view.processes)}"
+                + ("" if view.heat is None else f"  heat {heat_text(view.heat)}")
+            )
+
+    def on_end(self, record: RunRecord) -> None:
+        """Prints process exits that occurred after the last epoch update."""
+        self._write_title()
+        self._note_deaths(record.wall_ns, record.processes)
+
+    def _write_title(self, heat: HeatView | None = None) -> None:
+        if self._title:
+            print_note(self._title + sensor_suffix(heat))
+            self._title = ""
+
+    def _note_deaths(
+        self, now_ns: int, processes: Sequence[ProcessView] | Sequence[ProcessRecord]
+    ) -> None:
+        """Prints each process exit that has not been reported yet."""
+        for process in processes:
+            if process.outcome is not None and process.name not in self._dead:
+                self._dead.add(process.name)
+                outcome = ended(process.outcome)
+                reason = f": {process.reason}" if process.reason else ""
+                print_note(f"{now_ns / NS:7.1f} s  {process.name} {outcome}{reason}")
+
+
+class TableObserver(SilentObserver):
+    """Redraws a live table below `title` and erases it when the run ends."""
+
+    def __init__(self, title: str) -> None:
+        self._title = title
+        self._console = stderr_console()
+        self._screen = Screen(self._console)
+        self._prices: deque[int] = deque(maxlen=PRICES_MAX)
+        self._drawn_ns = -REFRESH_NS
+        self._stops = ExitStack()
+
+    def on_measure(self) -> None:
+        self._screen.draw(MEASURING)
+
+    def on_compile(self, module: Compiling) -> None:
+        self._screen.draw(compiling(module))
+
+    def on_trial(self, trial: Trying) -> None:
+        self._screen.draw(trial_message(trial))
+
+    def on_view(self, view: NodeView) -> None:
+        self._prices.append(view.price_ppm)
+        if view.elapsed_ns - self._drawn_ns < REFRESH_NS:
+            return
+        self._drawn_ns = view.elapsed_ns
+        self._write_title(view.heat)
+        from maxwell.observe.table import live_table
+
+        size = self._console.size
+        table = live_table(
+            view,
+            list(self._prices),
+            width=size.width,
+            rows_max=max(1, min(ROWS_MAX, size.height - FRAME_ROWS)),
+        )
+        self._screen.draw(table)
+
+    def on_end(self, record: RunRecord) -> None:
+        """Writes the title of a run that was too short to be drawn."""
+        self._write_title()
+
+    def __enter__(self) -> Self:
+        """Arranges for the table to be erased on Ctrl-Z."""
+        self._stops.enter_context(stops(self._screen.clear, lambda: None))
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Removes the table."""
+        self._stops.close()
+        self._screen.clear()
+
+    def _write_title(self, heat: HeatView | None = None) -> None:
+        if self._title:
+            self._screen.clear()
+            print_note(self._title + sensor_suffix(heat))
+            self._title = ""
+
+
+class WaitingLine:
+    """A transient terminal status line shown while a single module starts."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._wanted = settings.progress and not settings.quiet
+        self._screen: Screen | None = None
+
+    def on_measure(self) -> None:
+        self._draw(MEASURING)
+
+    def on_compile(self, module: Compiling) -> None:
+        self._draw(compiling(module))
+
+    def _draw(self, text: str) -> None:
+        if self._screen is None and self._wanted:
+            console = stderr_console()
+            self._wanted = console.is_terminal and not console.is_dumb_terminal
+            self._screen = Screen(console) if self._wanted else None
+        if self._screen is not None:
+            self._screen.draw(text)
+
+    def clear(self) -> None:
+        """Removes the line."""
+        if self._screen is not None:
+            self._screen.clear()
+
+
+def observer_for(settings: Settings, title: str) -> Observer:
+    """Selects the progress display. Verbose mode avoids the table, which logs corrupt."""
+    if settings.quiet:
+        return SilentObserver()
+    if not settings.progress:
+        return SilentObserver()
+    console = stderr_console()
+    in_place = console.is_terminal and not console.is_dumb_terminal and not settings.verbose
+    return TableObserver(title) if in_place else LineObserver(title)
+
+
+def compiling(module: Compiling) -> str:
+    """Formats the progress message for a compilation."""
+    kept = "" if module.cache is None else f", kept in {module.cache}"
+    return f"compiling {module.file} ({module.number} of {module.total}{kept})"
+
+
+def trial_message(trial: Trying) -> str:
+    """Formats the progress message for a trial run."""
+    return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
+
+
+def header(name: str, processes: int, duration_ns: int | None) -> str:
+    """Formats the title line of a run."""
+    limit = "" if duration_ns is None else f", at most {seconds(duration_ns / NS)}"
+    return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
+
+
+def sensor_suffix(heat: HeatView | None) -> str:
+    """Returns a title suffix naming the temperature sensor, if any."""
+    return "" if heat is None or heat.sensor is None else f", following {heat.sensor}"

@@ -1,0 +1,53 @@
+"""Prints a node's notes, warnings and bills for submitted processes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.client import requests
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import Process, Submission
+    from maxwell.cli.options.settings import Settings
+    from maxwell.client.sync import SyncNode
+
+
+def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: Settings) -> None:
+    """Prints the default budgets and the warnings of processes that were just submitted."""
+    if work.process is not None and "command" not in work.process:
+        return
+    from maxwell.engine.drivers.process.call_warnings import budget_notes, fleet_wide
+
+    try:
+        if len(names) == 1:
+            processes = [node.ask(requests.process(names[0]))]
+        else:
+            latest = {process.name: process for process in node.processes(ended=True)}
+            processes = [latest[name] for name in names if name in latest]
+    except MaxwellError:
+        return  # the submission itself succeeded, and the bill repeats the warnings
+    if not settings.quiet:
+        for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
+            print_note(f"maxwell: {note}")
+    for text in fleet_wide((process.name, process.warnings) for process in processes):
+        print_warning(text)
+
+
+def print_bill(node: SyncNode, ending: Process, settings: Settings) -> None:
+    """Prints the bill and the warnings of an exited process."""
+    from maxwell.observe.processes import bill_text, ending_text
+
+    if not settings.quiet:
+        try:
+            lines = node.ask(requests.bill(ending.name)).splitlines()
+        except MaxwellError:
+            # Its node has stopped or is unreachable.
+            lines = [ending_text(ending), bill_text(ending)]
+        for line in lines:
+            print_note(f"maxwell: {line}")
+    for text in ending.warnings:
+        print_warning(f"{ending.name}: {text}")

@@ -1,0 +1,113 @@
+"""Handles closed, full or non-blocking standard streams and limited encodings.
+
+Python would otherwise raise on the next write. A closed stream's descriptor would also be reused by
+the next file opened.
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+import os
+import sys
+from typing import TYPE_CHECKING, Final, TextIO, cast
+
+from maxwell.util import fdio
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
+
+STDOUT: Final = 1
+STDERR: Final = 2
+
+PLAINLY: Final = "maxwell.plainly"
+PLAIN: Final = {
+    "µ": "u", "±": "+-", "·": "*", "×": "x", "−": "-", "–": "-", "…": "...", "→": "->",
+    "≤": "<=", "≥": ">=", "²": "^2", "°": " deg ", "█": "#",
+}  # fmt: skip
+"""ASCII fallbacks for characters that the locale cannot encode."""
+
+
+class _Output(io.FileIO):
+    """Raw stdout or stderr writer that never closes its descriptor.
+
+    If `unbuffered` is set, partial writes are retried until complete.
+    """
+
+    def __init__(self, descriptor: int, *, unbuffered: bool) -> None:
+        super().__init__(descriptor, "w", closefd=False)
+        self._unbuffered = unbuffered
+
+    def write(self, data: Buffer, /) -> int:
+        """Writes once the stream is ready, ignoring stderr errors other than EPIPE.
+
+        Raises:
+            BrokenPipeError: The reader closed the pipe.
+            MaxwellError: MX1903 if writing to stdout fails.
+        """
+        size = memoryview(data).nbytes
+        try:
+            if not self._unbuffered:
+                return fdio.write(self.fileno(), data)
+            fdio.write_all(self.fileno(), data)
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            if self.fileno() == STDOUT:
+                from maxwell.errors import MaxwellError
+
+                raise MaxwellError(
+                    f"cannot write to standard output: {error.strerror}",
+                    code="MX1903",
+                    hint="free some space, or send it elsewhere; what was printed is incomplete",
+                ) from error
+        return size
+
+
+def drop_output() -> None:
+    """Redirects stdout to /dev/null so that Python's flush at exit cannot fail."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), STDOUT)
+
+
+def open_streams() -> None:
+    """Reopens closed standard streams on /dev/null and wraps stdout and stderr."""
+    for descriptor in range(3):
+        try:
+            os.fstat(descriptor)
+        except OSError:
+            # open() returns the lowest free descriptor, which is the closed one.
+            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
+    if sys.stdin is None:
+        sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115
+    codecs.register_error(PLAINLY, _encode_plainly)
+    sys.stdout = _text(STDOUT, sys.stdout)
+    sys.stderr = _text(STDERR, sys.stderr)
+
+
+def _text(descriptor: int, before: TextIO | None) -> io.TextIOWrapper:
+    """Returns a text stream with the encoding and buffering of `before`, if any."""
+    like = cast("io.TextIOWrapper | None", before if hasattr(before, "write_through") else None)
+    unbuffered = like is not None and like.write_through
+    raw = _Output(descriptor, unbuffered=unbuffered)
+    return io.TextIOWrapper(
+        raw if unbuffered else io.BufferedWriter(raw),
+        encoding="utf-8" if like is None else like.encoding,
+        errors=PLAINLY,
+        newline="\n",
+        line_buffering=descriptor == STDERR or (like is not None and like.line_buffering),
+        write_through=unbuffered,
+    )
+
+
+def _encode_plainly(error: UnicodeError) -> tuple[bytes, int]:
+    """Codec error handler that preserves file name bytes and falls back to ASCII."""
+    assert isinstance(error, UnicodeEncodeError), f"BUG: {error!r}; please report"
+    return b"".join(map(_plain, error.object[error.start : error.end])), error.end
+
+
+def _plain(character: str) -> bytes:
+    """Returns the fallback bytes for an unencodable character."""
+    try:
+        return character.encode("ascii", "surrogateescape")
+    except UnicodeEncodeError:
+        return PLAIN.get(character, character).encode("ascii", "backslashreplace")

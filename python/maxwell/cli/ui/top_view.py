@@ -1,0 +1,177 @@
+"""Sorting, filtering, selection and rendering for `maxwell top`."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.observe.columns import Column, build_table
+from maxwell.observe.number_format import joules, seconds, watts
+from maxwell.observe.table import (
+    OUTCOME_STYLES,
+    STATE_STYLES,
+    head_line,
+    live_columns,
+    price_parts,
+)
+from maxwell.records.view import ProcessView
+from maxwell.units import format_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from rich.console import RenderableType
+
+    from maxwell.api.models import Node, Process, Sample
+
+PRICES_MAX: Final = 240
+"""Length of the price history in seconds."""
+FRAME_ROWS: Final = 5
+"""Terminal rows reserved for the header and footer."""
+
+
+class SortOrder(NamedTuple):
+    """A sort order for the process table."""
+
+    key: str
+    """Key binding, matching htop where possible."""
+    name: str
+    field: str
+    """Process attribute to sort by. None sorts as the largest value."""
+    falls: bool = True
+    """Whether the largest comes first."""
+
+
+ORDERS: Final = (
+    SortOrder("P", "power", "power_mw"),
+    SortOrder("E", "energy", "energy_uj"),
+    SortOrder("M", "memory", "memory_bytes"),
+    SortOrder("T", "time", "age_ms"),
+    SortOrder("U", "purse", "balance_credits"),
+    SortOrder("B", "broke in", "bankrupt_in_ms", falls=False),
+    SortOrder("N", "name", "name", falls=False),
+)
+_NEVER: Final = 1 << 62
+
+
+class TopView:
+    """Process table state, independent of the terminal.
+
+    Attributes:
+        filter: Substring to match in a process's name, account or command.
+        selected: Name of the selected process, or None if the table is empty.
+        order: Current sort order.
+        inverted: Whether the sort order is reversed.
+    """
+
+    def __init__(self) -> None:
+        self.filter = ""
+        self.selected: str | None = None
+        self.order = ORDERS[0]
+        self.inverted = False
+        self._node: Node | None = None
+        self._processes: list[Process] = []
+        self._shown: list[Process] = []
+        self._prices: deque[int] = deque(maxlen=PRICES_MAX)
+
+    def update(self, sample: Sample) -> None:
+        """Updates the table from a metrics sample."""
+        self._node = sample.node
+        self._processes = sample.processes
+        self._prices.append(sample.node.price_ppm)
+        self.arrange()
+
+    def arrange(self) -> None:
+        """Reapplies the filter and sort order, preserving the selection if visible."""
+        order, word = self.order, self.filter.casefold()
+        row = self._row()
+        self._shown = sorted(
+            (p for p in self._processes if word in f"{p.name} {p.account} {p.what}".casefold()),
+            key=lambda p: p.name,
+        )
+
+        def rank(process: Process) -> int | str:
+            value: int | str | None = getattr(process, order.field)
+            return _NEVER if value is None else value
+
+        self._shown.sort(key=rank, reverse=order.falls != self.inverted)
+        if not any(p.name == self.selected for p in self._shown):
+            self._choose(row)
+
+    def sort_by(self, key: str) -> bool:
+        """Selects the sort order bound to `key`; returns False if there is none."""
+        for order in ORDERS:
+            if order.key == key:
+                self.order = order
+                self.arrange()
+                return True
+        return False
+
+    def move(self, rows: int) -> None:
+        """Moves the selection by `rows`."""
+        self._choose(self._row() + rows)
+
+    def draw(self, *, width: int, height: int, footer: str) -> RenderableType:
+        """Renders the header, table and footer."""
+        from rich.console import Group
+        from rich.text import Text
+
+        if self._node is None:
+            return Text("waiting for the node's figures …")
+        rows = max(1, height - FRAME_ROWS)
+        first = max(0, min(self._row() - rows // 2, len(self._shown) - rows))
+        shown = self._shown[first : first + rows]
+        styles = [
+            "reverse"
+            if process.name == self.selected
+            else OUTCOME_STYLES.get(process.outcome or "", "")
+            or STATE_STYLES.get(process.state, "")
+            for process in shown
+        ]
+        return Group(
+            head_line(self._head(self._node, width), width=width),
+            "",
+            build_table(_columns(shown, self._processes), styles=styles, width=width),
+            Text(footer, style="dim", no_wrap=True, overflow="ellipsis"),
+        )
+
+    def _head(self, node: Node, width: int) -> list[tuple[str, str]]:
+        cap = "" if node.power_cap_mw is None else f" of {watts(node.power_cap_mw)}"
+        hidden = len(self._processes) - len(self._shown)
+        return [
+            ("up", f"{seconds(node.uptime_ms / 1_000):>6}"),
+            *price_parts(node.price_ppm, list(self._prices), width=width),
+            ("power", f"{watts(node.power_mw) + cap:<{7 + len(cap)}}"),
+            ("energy", f"{joules(node.energy_uj):<7}"),
+            ("living", f"{node.processes:,}" + (f" ({hidden:,} hidden)" if hidden else "")),
+        ]
+
+    def _row(self) -> int:
+        names = (index for index, p in enumerate(self._shown) if p.name == self.selected)
+        return next(names, 0)
+
+    def _choose(self, row: int) -> None:
+        last = len(self._shown) - 1
+        self.selected = self._shown[max(0, min(row, last))].name if self._shown else None
+
+
+def _columns(shown: Sequence[Process], everyone: Sequence[Process]) -> list[Column]:
+    """Makes the columns of a run's live table, and one for memory."""
+    columns = live_columns([_as_view(p) for p in shown], [_as_view(p) for p in everyone])
+    memory = [format_bytes(p.memory_bytes) for p in shown]
+    columns.insert(-2, Column(title="memory", cells=memory, rank=4, fixed=9))
+    return columns
+
+
+def _as_view(process: Process) -> ProcessView:
+    """Converts an API process to the live table's row type."""
+    given = {
+        name: getattr(process, name)
+        for name in ProcessView.__struct_fields__
+        if hasattr(process, name)
+    }
+    broke_ms = process.bankrupt_in_ms
+    given["bankrupt_in_s"] = None if broke_ms is None else broke_ms / 1_000
+    return msgspec.convert({"cell": 0, **given}, ProcessView)

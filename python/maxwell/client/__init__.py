@@ -1,0 +1,1 @@
+"""Synchronous and asynchronous Python clients for a node's HTTP API."""

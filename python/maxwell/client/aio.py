@@ -1,0 +1,345 @@
+"""The asyncio client for the daemon: `maxwell.connect()`."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import aiohttp
+from yarl import URL
+
+from maxwell.api.address import Address, find_node, unreachable_error
+from maxwell.api.logs import FrameDecoder
+from maxwell.api.models import (
+    Account,
+    Change,
+    Grant,
+    MadeGrant,
+    NewAccount,
+    NewGrant,
+    Node,
+    Process,
+    Sample,
+    Submission,
+    Supply,
+)
+from maxwell.client import requests
+from maxwell.client.handle import Handle
+from maxwell.client.output import LineDecoder, OutputCollector
+from maxwell.client.submission import Terms, fleet_submission, submission
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    import os
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterable,
+        AsyncIterator,
+        Generator,
+        Sequence,
+    )
+    from typing import Self, Unpack
+
+    from maxwell.client.upload import UploadFile
+
+T = TypeVar("T")
+ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
+"""Timeout for requests that the daemon should answer immediately."""
+STREAM_TIMEOUT: Final = aiohttp.ClientTimeout(sock_connect=10)
+LINE_BYTES_MAX: Final = 64 << 20
+"""Maximum size of an event line; a sample lists every process."""
+
+
+class AsyncNode:
+    """An asyncio client for a node. Connects lazily; `async with` closes its connections."""
+
+    def __init__(self, address: Address) -> None:
+        self.address: Final = address
+        self._session: aiohttp.ClientSession | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes open connections. The node keeps running, and later requests reconnect."""
+        session, self._session = self._session, None
+        if session is not None:
+            await session.close()
+
+    async def info(self) -> Node:
+        """Returns the node's status."""
+        return await self.ask(requests.node_info())
+
+    async def submit(
+        self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
+    ) -> AsyncProcess:
+        """Submits a job and returns once the node has admitted it.
+
+        Args:
+            target: a module path, or a command as an argument list.
+            terms: job options; see `maxwell.client.submission.Terms`.
+
+        Raises:
+            MaxwellError: the node rejected the job; the subclass matches the error code.
+            NodeError: MX2001 if the node is unreachable.
+        """
+        return (await self.send(submission(target, terms, is_away=self.address.is_remote)))[0]
+
+    async def submit_fleet(self, path: str | os.PathLike[str]) -> list[AsyncProcess]:
+        """Submits every process in a fleet file."""
+        return await self.send(fleet_submission(path))
+
+    async def send(self, work: Submission) -> list[AsyncProcess]:
+        """Sends a raw API submission, first uploading any files that the node needs."""
+        if self.address.requires_upload or work.inputs:
+            from maxwell.client.upload import pack
+
+            work, files = await asyncio.to_thread(pack, work, is_away=self.address.requires_upload)
+            for digest, content in files.items():
+                await self._upload(digest, content)
+        names = (await self.ask(requests.submit(work))).processes
+        return [AsyncProcess(self, name) for name in names]
+
+    def process(self, name: str) -> AsyncProcess:
+        """Returns a handle for the named process, without checking that it exists."""
+        return AsyncProcess(self, name)
+
+    async def processes(self, *, ended: bool = False) -> list[Process]:
+        """Lists active processes, and also exited ones if `ended` is true."""
+        return await self.ask(requests.processes(ended=ended))
+
+    async def accounts(self) -> list[Account]:
+        """Lists the node's accounts."""
+        return await self.ask(requests.accounts())
+
+    async def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
+        """Opens an account that receives `share` of the node's income."""
+        return await self.ask(
+            requests.open_account(NewAccount(name=name, share=share, funds=funds))
+        )
+
+    async def close_account(self, name: str) -> Account:
+        """Closes an account and moves its balance to the `default` account."""
+        return await self.ask(requests.close_account(name))
+
+    async def fund_account(self, name: str, energy: str) -> Account:
+        """Transfers energy from the `default` account to the named account."""
+        return await self.ask(requests.fund_account(name, energy))
+
+    async def supply(self) -> Supply:
+        """Returns the node's credit totals by source and by current holder."""
+        return await self.ask(requests.supply())
+
+    async def make_grant(self, terms: NewGrant) -> MadeGrant:
+        """Reserves energy for a new grant and returns its bearer token."""
+        return await self.ask(requests.make_grant(terms))
+
+    async def grants(self) -> list[Grant]:
+        """Lists grants. A client that authenticates with a grant sees only that grant."""
+        return await self.ask(requests.grants())
+
+    async def revoke_grant(self, grant: str) -> Grant:
+        """Revokes a grant by ID or token and refunds its remaining balance."""
+        return await self.ask(requests.revoke_grant(grant))
+
+    async def events(self, *, samples: bool = False) -> AsyncIterator[Change | Sample]:
+        """Streams process events indefinitely; `samples` adds metrics once a second."""
+        async with self.opened("GET", requests.events_path(samples=samples)) as response:
+            with _translate_errors(self.address):
+                while line := await response.content.readuntil(b"\n"):
+                    yield requests.decode_event(line)
+
+    async def ask(self, call: requests.ApiRequest[T]) -> T:
+        """Sends an API request, retrying an idempotent one once if the connection breaks."""
+        try:
+            reply = await self._exchange(call)
+        except NodeError as error:
+            if not call.is_idempotent or error.code != NodeError.default_code:
+                raise
+            reply = await self._exchange(call)
+        return requests.decode_response(call, self.address, reply)
+
+    async def _upload(self, digest: str, content: UploadFile) -> None:
+        """Uploads a file unless the node already has it."""
+        if (await self.ask(requests.upload(digest, content.size))).is_here:
+            return
+        blocks = content.blocks()
+
+        async def read() -> AsyncIterator[bytes]:
+            while block := await asyncio.to_thread(next, blocks, b""):
+                yield block
+
+        async with self.opened("PUT", requests.upload_path(digest), read(), length=content.size):
+            pass
+
+    @asynccontextmanager
+    async def opened(
+        self,
+        method: str,
+        path: str,
+        body: bytes | AsyncIterable[bytes] | None = None,
+        *,
+        length: int | None = None,
+    ) -> AsyncGenerator[aiohttp.ClientResponse]:
+        """Sends a request and yields the streaming response."""
+        headers = None if length is None else {"Content-Length": str(length)}
+        with _translate_errors(self.address):
+            response = await self._get_session().request(
+                method, self._url(path), data=body, headers=headers, timeout=STREAM_TIMEOUT
+            )
+        try:
+            if response.status >= requests.ERROR_STATUS_MIN:
+                raise requests.decode_error(self.address, await _reply(response))
+            yield response
+        finally:
+            response.close()
+
+    async def _exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
+        timeout = STREAM_TIMEOUT if call.is_long_poll else ANSWER
+        headers = {"Content-Type": "application/json"} if call.body else None
+        url = self._url(call.path)
+        with _translate_errors(self.address):
+            async with self._get_session().request(
+                call.method, url, data=call.body or None, headers=headers, timeout=timeout
+            ) as response:
+                return await _reply(response)
+
+    def _get_session(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            address = self.address
+            # Each stream occupies a connection until it ends, so the pool is unlimited.
+            if address.socket:
+                connector = aiohttp.UnixConnector(address.socket, limit=0)
+            elif address.is_remote:
+                from maxwell.client.tls import context_for
+
+                connector = aiohttp.TCPConnector(limit=0, ssl=context_for(address))
+            else:
+                connector = aiohttp.TCPConnector(limit=0)
+            self._session = aiohttp.ClientSession(
+                connector=connector, headers=address.headers, read_bufsize=LINE_BYTES_MAX
+            )
+        return self._session
+
+    def _url(self, path: str) -> URL:
+        return URL(f"{self.address.url}{path}", encoded=True)
+
+
+class AsyncProcess(Handle):
+    """A handle for a process on a node, modelled on `asyncio.subprocess.Process`."""
+
+    def __init__(self, node: AsyncNode, name: str) -> None:
+        super().__init__(name)
+        self._node = node
+
+    async def info(self) -> Process:
+        """Returns the process's status."""
+        return await self._node.ask(requests.process(self.name))
+
+    async def wait(self) -> Process:
+        """Waits for the process to exit and returns its outcome and cost."""
+        if self.ending is None:
+            self.ending = await self._node.ask(requests.wait(self.name))
+        return self.ending
+
+    async def kill(self, reason: str | None = None) -> Process:
+        """Terminates the process."""
+        return await self._node.ask(requests.kill(self.name, reason))
+
+    async def fund(self, energy: str) -> Process:
+        """Transfers energy, such as `2 J`, from the process's account to its purse."""
+        return await self._node.ask(requests.fund(self.name, energy))
+
+    async def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:
+        """Sets the process's bid: credits per microjoule, or an urgency from 0 to 1."""
+        return await self._node.ask(requests.bid(self.name, price=price, urgency=urgency))
+
+    async def why(self) -> str:
+        """Explains why the process exited, or describes its current state."""
+        return await self._node.ask(requests.why(self.name))
+
+    async def logs(self, *, follow: bool = True) -> AsyncIterator[str]:
+        """Yields stdout and stderr lines; with `follow`, until the process exits."""
+        decoder = LineDecoder()
+        async for data in self._log_chunks(follow=follow):
+            for line in decoder.feed(data):
+                yield line
+        for line in decoder.finish():
+            yield line
+
+    async def output(self, *, follow: bool = True) -> AsyncIterator[tuple[int, bytes]]:
+        """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
+        frames = FrameDecoder()
+        async for data in self._log_chunks(follow=follow):
+            for frame in frames.feed(data):
+                yield frame
+
+    async def write(self, data: bytes | AsyncIterable[bytes]) -> None:
+        """Writes `data` to the process's stdin and closes it. Requires `stdin=PIPE`."""
+        async with self._node.opened("POST", requests.process_path(self.name, "/stdin"), data):
+            pass
+
+    async def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
+        """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
+        writing = None if input is None else asyncio.create_task(self.write(input))
+        collected = OutputCollector()
+        try:
+            async for data in self._log_chunks(follow=True):
+                collected.feed(data)
+            await self.wait()
+        finally:
+            if writing is not None:
+                writing.cancel()
+                # The process may exit before reading all input.
+                with suppress(NodeError, asyncio.CancelledError):
+                    await writing
+        return collected.streams()
+
+    async def _log_chunks(self, *, follow: bool) -> AsyncIterator[bytes]:
+        path = requests.logs_path(self.name, follow=follow)
+        async with self._node.opened("GET", path) as response:
+            with _translate_errors(self._node.address):
+                async for data in response.content.iter_any():
+                    yield data
+
+
+def connect(
+    node: str | os.PathLike[str] | None = None,
+    *,
+    token: str | None = None,
+    grant: str | None = None,
+) -> AsyncNode:
+    """Returns an asyncio client for a node, by default the current user's.
+
+    Args:
+        node: a state directory, socket or URL; defaults to `MAXWELL_NODE`.
+        token: the API token for a URL; defaults to `MAXWELL_TOKEN`.
+        grant: a grant to pay with, sent instead of the token; defaults to `MAXWELL_GRANT`.
+    """
+    return AsyncNode(find_node(node, token=token, grant=grant))
+
+
+async def _reply(response: aiohttp.ClientResponse) -> requests.RawResponse:
+    content = await response.read()
+    return requests.RawResponse(response.status, content, response.headers.get("server", ""))
+
+
+@contextmanager
+def _translate_errors(address: Address) -> Generator[None]:
+    """Converts connection errors to `NodeError`."""
+    try:
+        yield
+    except aiohttp.ClientSSLError as error:
+        from maxwell.client.tls import tls_error
+
+        raise tls_error(address, error.__cause__ or error) from error
+    except aiohttp.ConnectionTimeoutError as error:
+        raise unreachable_error(address, "timed out") from error
+    except aiohttp.ClientConnectorError as error:
+        raise unreachable_error(address, error.strerror) from error
+    except (aiohttp.ClientError, asyncio.IncompleteReadError, OSError) as error:
+        raise requests.connection_error(address, str(error) or type(error).__name__) from error

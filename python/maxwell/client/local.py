@@ -1,0 +1,142 @@
+"""A temporary node for tests and notebooks: `maxwell.local_node()`.
+
+Runs `maxwell up` with a temporary state directory, in a child that exits when its parent dies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.address import Address
+from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
+from maxwell.client.aio import AsyncNode
+from maxwell.client.sync import SyncNode
+from maxwell.engine.core.workdir import child_environment
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+START_TIMEOUT_S: Final = 600
+"""Startup timeout, long enough to calibrate a new machine."""
+STOP_TIMEOUT_S: Final = 30
+_POLL_INTERVAL_S: Final = 0.01
+_LOG_FILE: Final = "up.log"
+
+
+class LocalNode:
+    """A sync and async context manager that runs `maxwell up` with the given options."""
+
+    def __init__(self, options: list[str]) -> None:
+        self._options = options
+        self._child: subprocess.Popen[bytes] | None = None
+        self._folder = Path()
+        self._sync: SyncNode | None = None
+        self._async: AsyncNode | None = None
+
+    def __enter__(self) -> SyncNode:
+        for _ in self._start():
+            time.sleep(_POLL_INTERVAL_S)
+        self._sync = SyncNode(self._address())
+        return self._sync
+
+    def __exit__(self, *_: object) -> None:
+        if self._sync is not None:
+            self._sync.close()
+        self._stop()
+
+    async def __aenter__(self) -> AsyncNode:
+        try:
+            for _ in self._start():
+                await asyncio.sleep(_POLL_INTERVAL_S)
+        except asyncio.CancelledError:
+            self._stop()
+            raise
+        self._async = AsyncNode(self._address())
+        return self._async
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._async is not None:
+            await self._async.close()
+        await asyncio.to_thread(self._stop)
+
+    def _address(self) -> Address:
+        return Address(socket=str(self._folder / SOCKET_FILE))
+
+    def _start(self) -> Iterator[None]:
+        """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
+        self._folder = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
+        options = ["--state", str(self._folder), "--no-page", *self._options]
+        with (self._folder / _LOG_FILE).open("wb") as log:
+            self._child = subprocess.Popen(  # noqa: S603 - runs our own module
+                [sys.executable, "-P", "-m", __name__, str(os.getpid()), *options],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=log,
+                env=child_environment(),
+                process_group=0,
+            )
+        deadline = time.monotonic() + START_TIMEOUT_S
+        try:
+            while read_connection_info(self._folder) is None:
+                if self._child.poll() is not None or time.monotonic() > deadline:
+                    output = (self._folder / _LOG_FILE).read_text("utf-8", "replace").strip()
+                    raise NodeError(
+                        f"the private node did not start: {output or 'it said nothing'}",
+                        hint="`maxwell up` shows whether one starts in a terminal",
+                    )
+                yield
+        except BaseException:
+            self._stop()
+            raise
+
+    def _stop(self) -> None:
+        child, self._child = self._child, None
+        if child is None:
+            return
+        child.terminate()
+        try:
+            child.wait(STOP_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            child.kill()
+            child.wait()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+
+def local_node(
+    *, power: str | None = None, budget: str | None = None, cells: int | None = None
+) -> LocalNode:
+    """Returns a temporary node that runs for the duration of a `with` or `async with` block.
+
+        with maxwell.local_node() as node:
+            print(node.submit("agent.wasm", funds="5 J").wait().outcome)
+
+    Args:
+        power: the power cap, such as `12 W`.
+        budget: a fixed energy budget, instead of a power cap.
+        cells: the number of cores that run guests.
+    """
+    given = {"--power": power, "--budget": budget, "--cells": cells}
+    options = [[name, str(value)] for name, value in given.items() if value is not None]
+    return LocalNode([word for pair in options for word in pair])
+
+
+def main() -> int:
+    """Entry point of the child process, whose arguments are `PARENT_PID OPTIONS…`."""
+    from maxwell.cli import main as run
+    from maxwell.engine.drivers.wasm.compile_main import die_with_parent
+
+    parent, *options = sys.argv[1:]
+    return run(["up", *options]) if die_with_parent(int(parent)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,274 @@
+"""Builds API requests and decodes responses for the synchronous and asyncio clients."""
+
+from __future__ import annotations
+
+import os
+from threading import Lock
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
+from urllib.parse import quote
+
+import msgspec
+
+from maxwell.api.models import (
+    API,
+    Account,
+    Bid,
+    Change,
+    Error,
+    Fund,
+    Grant,
+    Kill,
+    MadeGrant,
+    NewAccount,
+    NewGrant,
+    Node,
+    Process,
+    Revocation,
+    Sample,
+    Submission,
+    Submitted,
+    Supply,
+    Upload,
+)
+from maxwell.errors import MaxwellError, NodeError, error_of
+from maxwell.records.states import exit_code
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from maxwell.api.address import Address
+
+T = TypeVar("T")
+ERROR_STATUS_MIN: Final = 400
+"""The lowest HTTP error status."""
+_BUSY: Final = 503
+_VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
+"""Error codes that a version mismatch can cause."""
+
+
+class ApiRequest(NamedTuple, Generic[T]):
+    """An API request and its response type."""
+
+    method: str
+    path: str
+    response_type: type[T]
+    body: bytes = b""
+    is_long_poll: bool = False
+    """Whether to wait for the response without a timeout."""
+    is_idempotent: bool = True
+    """Whether the request is idempotent and may be retried."""
+
+
+class RawResponse(NamedTuple):
+    """A raw HTTP response."""
+
+    status: int
+    content: bytes
+    server: str = ""
+    """The `Server` header: `maxwell/VERSION`."""
+
+
+def node_info() -> ApiRequest[Node]:
+    """Requests the node's status."""
+    return ApiRequest("GET", f"{API}/node", Node)
+
+
+def processes(*, ended: bool = False) -> ApiRequest[list[Process]]:
+    return ApiRequest("GET", f"{API}/processes{'?all=1' if ended else ''}", list[Process])
+
+
+def submit(submission: Submission) -> ApiRequest[Submitted]:
+    """Builds an idempotent submit request with no timeout; compiling may take minutes."""
+    if not submission.id:
+        submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
+    return ApiRequest("POST", f"{API}/processes", Submitted, _json(submission), is_long_poll=True)
+
+
+def process(name: str) -> ApiRequest[Process]:
+    return ApiRequest("GET", process_path(name), Process)
+
+
+def why(name: str) -> ApiRequest[str]:
+    """Requests an explanation of a process's exit or current state."""
+    return ApiRequest("GET", process_path(name, "/why"), str)
+
+
+def bill(name: str) -> ApiRequest[str]:
+    """Requests the bill of an exited process."""
+    return ApiRequest("GET", process_path(name, "/why?bill=1"), str)
+
+
+def wait(name: str) -> ApiRequest[Process]:
+    """Requests a process's final status, which the daemon sends when the process exits."""
+    return ApiRequest("GET", process_path(name, "/wait"), Process, is_long_poll=True)
+
+
+def kill(name: str, reason: str | None = None) -> ApiRequest[Process]:
+    body = Kill() if reason is None else Kill(reason=reason)
+    return ApiRequest(
+        "POST", process_path(name, "/kill"), Process, _json(body), is_idempotent=False
+    )
+
+
+def fund(name: str, energy: str) -> ApiRequest[Process]:
+    """Requests a transfer from a process's account to its purse."""
+    body = _json(Fund(energy=energy))
+    return ApiRequest("POST", process_path(name, "/fund"), Process, body, is_idempotent=False)
+
+
+def bid(
+    name: str, *, price: float | None = None, urgency: float | None = None
+) -> ApiRequest[Process]:
+    body = _json(Bid(price=price, urgency=urgency))
+    return ApiRequest("POST", process_path(name, "/bid"), Process, body)
+
+
+def accounts() -> ApiRequest[list[Account]]:
+    return ApiRequest("GET", f"{API}/accounts", list[Account])
+
+
+def open_account(account: NewAccount) -> ApiRequest[Account]:
+    return ApiRequest("POST", f"{API}/accounts", Account, _json(account), is_idempotent=False)
+
+
+def fund_account(name: str, energy: str) -> ApiRequest[Account]:
+    """Requests a transfer from the `default` account to the named account."""
+    path = f"{API}/accounts/{quote(name, safe='')}/fund"
+    return ApiRequest("POST", path, Account, _json(Fund(energy=energy)), is_idempotent=False)
+
+
+def close_account(name: str) -> ApiRequest[Account]:
+    return ApiRequest(
+        "DELETE", f"{API}/accounts/{quote(name, safe='')}", Account, is_idempotent=False
+    )
+
+
+def supply() -> ApiRequest[Supply]:
+    """Requests the node's credit totals."""
+    return ApiRequest("GET", f"{API}/supply", Supply)
+
+
+def make_grant(terms: NewGrant) -> ApiRequest[MadeGrant]:
+    return ApiRequest("POST", f"{API}/grants", MadeGrant, _json(terms), is_idempotent=False)
+
+
+def grants() -> ApiRequest[list[Grant]]:
+    return ApiRequest("GET", f"{API}/grants", list[Grant])
+
+
+def revoke_grant(grant: str) -> ApiRequest[Grant]:
+    return ApiRequest("POST", f"{API}/grants/revoke", Grant, _json(Revocation(grant=grant)))
+
+
+def upload(digest: str, size: int) -> ApiRequest[Upload]:
+    """Asks whether the node already has a file or can accept it."""
+    return ApiRequest("GET", f"{upload_path(digest)}?bytes={size}", Upload)
+
+
+def upload_path(digest: str) -> str:
+    return f"{API}/uploads/{digest}"
+
+
+def process_path(name: str, detail: str = "") -> str:
+    """Returns the URL path of a process or one of its subresources."""
+    return f"{API}/processes/{quote(name, safe='')}{detail}"
+
+
+def logs_path(name: str, *, follow: bool) -> str:
+    return process_path(name, "/logs" + ("?follow=1" if follow else ""))
+
+
+def events_path(*, samples: bool) -> str:
+    return f"{API}/events" + ("?samples=1" if samples else "")
+
+
+_decoders: dict[object, Any] = {}
+_lock: Final = Lock()
+
+
+def decoder_of(kind: type[T]) -> msgspec.json.Decoder[T]:
+    """Returns a cached JSON decoder for a response type. Thread-safe.
+
+    msgspec inspects a struct's fields on first use, and crashes if two threads do so concurrently.
+    """
+    with _lock:
+        if kind not in _decoders:
+            _decoders[kind] = msgspec.json.Decoder(kind)
+        return _decoders[kind]
+
+
+def decode_response(call: ApiRequest[T], address: Address, reply: RawResponse) -> T:
+    """Decodes a response, or raises the `MaxwellError` that it contains."""
+    if reply.status >= ERROR_STATUS_MIN:
+        raise decode_error(address, reply)
+    if call.response_type is str:
+        return cast(T, reply.content.decode("utf-8", "replace"))
+    try:
+        return decoder_of(call.response_type).decode(reply.content)
+    except msgspec.DecodeError as error:
+        raise _protocol_error(address, str(error), reply) from error
+
+
+def decode_event(line: bytes) -> Change | Sample:
+    """Decodes one line of the event stream."""
+    kind = Change if line.startswith(b'{"change"') else Sample
+    return decoder_of(kind).decode(line)
+
+
+def returncode(ended: Process) -> int | None:
+    """Returns the exit status that represents a process, or None while it is active.
+
+    Signals and failures to start follow shell conventions.
+    """
+    if ended.outcome is None:
+        return None
+    if ended.kind == "command" and ended.exit_code:
+        return ended.exit_code if ended.exit_code > 0 else 128 - ended.exit_code
+    return exit_code(ended.outcome, ended.exit_code)
+
+
+def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
+    """Converts an error response to an exception."""
+    try:
+        error = decoder_of(Error).decode(reply.content)
+    except msgspec.DecodeError:
+        if reply.status == _BUSY:
+            return NodeError(f"{address} has too many clients", hint="try again in a while")
+        return _protocol_error(address, f"status {reply.status}", reply)
+    raised = _to_exception(error)
+    versions = _version_hint(reply)
+    if versions and raised.code in _VERSION_MISMATCH_CODES:
+        raised.hint = f"{raised.hint}; {versions}" if raised.hint else versions
+    return raised
+
+
+def _protocol_error(address: Address, detail: str, reply: RawResponse) -> NodeError:
+    """Returns the error for a response that does not match this version's API."""
+    hint = _version_hint(reply) or "is this the address of a node, and the port right?"
+    return NodeError(f"{address} does not answer as a node does: {detail}", hint=hint)
+
+
+def _version_hint(reply: RawResponse) -> str:
+    """Returns a hint if the daemon's version differs from the client's."""
+    name, _, version = reply.server.partition("/")
+    if name != "maxwell" or version == __version__:
+        return ""
+    return f"the node runs Maxwell {version[:32]}, and this is {__version__}: use the same here"
+
+
+def connection_error(address: Address, detail: str) -> NodeError:
+    """Returns the error for a connection that failed during a request."""
+    return NodeError(
+        f"the node at {address} did not answer to the end: {detail}",
+        hint="the terminal or the log of `maxwell up` says more",
+    )
+
+
+def _json(record: object) -> bytes:
+    return msgspec.json.encode(record)
+
+
+def _to_exception(error: Error) -> MaxwellError:
+    raised = error_of(error.code, error.message, hint=error.hint)
+    return (
+        raised.with_more([_to_exception(other) for other in error.more]) if error.more else raised
+    )

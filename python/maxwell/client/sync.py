@@ -1,0 +1,387 @@
+"""The synchronous client for the daemon: `maxwell.connect_sync()`.
+
+The CLI uses this client too, so it keeps its imports minimal.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from contextlib import contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from maxwell.api.address import Address, find_node, unreachable_error
+from maxwell.api.models import (
+    Account,
+    Change,
+    Grant,
+    MadeGrant,
+    NewAccount,
+    NewGrant,
+    Node,
+    Process,
+    Sample,
+    Submission,
+    Supply,
+)
+from maxwell.client import requests
+from maxwell.client.handle import Handle
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    import os
+    from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+    from ssl import SSLContext
+    from typing import Self, Unpack
+
+    from maxwell.client.submission import Terms
+    from maxwell.client.upload import UploadFile
+
+T = TypeVar("T")
+RESPONSE_TIMEOUT_S: Final = 30.0
+"""Timeout for requests that the daemon should answer immediately."""
+CONNECT_S: Final = 10.0
+"""Timeout for connecting to a remote node; a host that is down never responds."""
+_READ_BYTES: Final = 1 << 16
+
+
+class SyncNode:
+    """A synchronous client for a node. Connects lazily; `with` closes its connections.
+
+    Attributes:
+        on_send: called before each file upload, which may be slow.
+    """
+
+    def __init__(self, address: Address) -> None:
+        self.address: Final = address
+        self._idle: list[HTTPConnection] = []
+        self._tls_context: SSLContext | None = None
+        self.on_send: Callable[[UploadFile], None] = lambda content: None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes open connections. The node keeps running, and later requests reconnect."""
+        while self._idle:
+            self._idle.pop().close()
+
+    def info(self) -> Node:
+        """Returns the node's status."""
+        return self.ask(requests.node_info())
+
+    def submit(
+        self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]
+    ) -> SyncProcess:
+        """Submits a job and returns once the node has admitted it.
+
+        Args:
+            target: a module path, or a command as an argument list.
+            terms: job options; see `maxwell.client.submission.Terms`.
+
+        Raises:
+            MaxwellError: the node rejected the job; the subclass matches the error code.
+            NodeError: MX2001 if the node is unreachable.
+        """
+        from maxwell.client.submission import submission
+
+        return self.send(submission(target, terms, is_away=self.address.is_remote))[0]
+
+    def submit_fleet(self, path: str | os.PathLike[str]) -> list[SyncProcess]:
+        """Submits every process in a fleet file."""
+        from maxwell.client.submission import fleet_submission
+
+        return self.send(fleet_submission(path))
+
+    def send(self, work: Submission) -> list[SyncProcess]:
+        """Sends a raw API submission, first uploading any files that the node needs."""
+        if self.address.requires_upload or work.inputs:
+            from maxwell.client.upload import pack
+
+            work, files = pack(work, is_away=self.address.requires_upload)
+            for digest, content in files.items():
+                self._upload(digest, content)
+        return [SyncProcess(self, name) for name in self.ask(requests.submit(work)).processes]
+
+    def process(self, name: str) -> SyncProcess:
+        """Returns a handle for the named process, without checking that it exists."""
+        return SyncProcess(self, name)
+
+    def processes(self, *, ended: bool = False) -> list[Process]:
+        """Lists active processes, and also exited ones if `ended` is true."""
+        return self.ask(requests.processes(ended=ended))
+
+    def accounts(self) -> list[Account]:
+        """Lists the node's accounts."""
+        return self.ask(requests.accounts())
+
+    def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
+        """Opens an account that receives `share` of the node's income."""
+        return self.ask(requests.open_account(NewAccount(name=name, share=share, funds=funds)))
+
+    def close_account(self, name: str) -> Account:
+        """Closes an account and moves its balance to the `default` account."""
+        return self.ask(requests.close_account(name))
+
+    def fund_account(self, name: str, energy: str) -> Account:
+        """Transfers energy from the `default` account to the named account."""
+        return self.ask(requests.fund_account(name, energy))
+
+    def supply(self) -> Supply:
+        """Returns the node's credit totals by source and by current holder."""
+        return self.ask(requests.supply())
+
+    def make_grant(self, terms: NewGrant) -> MadeGrant:
+        """Reserves energy for a new grant and returns its bearer token."""
+        return self.ask(requests.make_grant(terms))
+
+    def grants(self) -> list[Grant]:
+        """Lists grants. A client that authenticates with a grant sees only that grant."""
+        return self.ask(requests.grants())
+
+    def revoke_grant(self, grant: str) -> Grant:
+        """Revokes a grant by ID or token and refunds its remaining balance."""
+        return self.ask(requests.revoke_grant(grant))
+
+    def events(self, *, samples: bool = False) -> Iterator[Change | Sample]:
+        """Streams process events indefinitely; `samples` adds metrics once a second."""
+        with self.opened("GET", requests.events_path(samples=samples)) as response:
+            for line in _read_chunks(self.address, response.readline):
+                yield requests.decode_event(line)
+
+    def ask(self, call: requests.ApiRequest[T]) -> T:
+        """Sends an API request, retrying an idempotent one once if the connection breaks."""
+        try:
+            reply = self._exchange(call)
+        except NodeError as error:
+            if not call.is_idempotent or error.code != NodeError.default_code:
+                raise
+            reply = self._exchange(call)
+        return requests.decode_response(call, self.address, reply)
+
+    def _upload(self, digest: str, content: UploadFile) -> None:
+        """Uploads a file unless the node already has it."""
+        if not self.ask(requests.upload(digest, content.size)).is_here:
+            self.on_send(content)
+            path, blocks = requests.upload_path(digest), content.blocks()
+            with self.opened("PUT", path, blocks, length=content.size):
+                pass
+
+    @contextmanager
+    def opened(
+        self,
+        method: str,
+        path: str,
+        body: Iterable[bytes] | None = None,
+        *,
+        length: int | None = None,
+    ) -> Generator[HTTPResponse]:
+        """Sends a request on a dedicated connection and yields the streaming response."""
+        connection = self._connect(None)
+        headers = {} if length is None else {"Content-Length": str(length)}
+        with _translate_errors(self.address):
+            connection.request(method, path, body, headers | self.address.headers)
+            response = connection.getresponse()
+        try:
+            if response.status >= requests.ERROR_STATUS_MIN:
+                raise requests.decode_error(self.address, _reply(response))
+            yield response
+        finally:
+            response.close()
+            connection.close()
+
+    def _exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
+        connection = self._idle.pop() if self._idle else self._connect(RESPONSE_TIMEOUT_S)
+        if connection.sock is None or _was_closed(connection.sock):
+            connection.close()
+            connection = self._connect(RESPONSE_TIMEOUT_S)
+        assert connection.sock is not None
+        connection.sock.settimeout(None if call.is_long_poll else RESPONSE_TIMEOUT_S)
+        headers = {"Content-Type": "application/json"} if call.body else {}
+        headers |= self.address.headers
+        try:
+            with _translate_errors(self.address):
+                connection.request(call.method, call.path, call.body or None, headers)
+                reply = _reply(connection.getresponse())
+        except BaseException:
+            # A late response would be mistaken for the response to the next request.
+            connection.close()
+            raise
+        self._idle.append(connection)
+        return reply
+
+    def _connect(self, timeout_s: float | None) -> HTTPConnection:
+        """Opens a connection, or raises `NodeError` if the node is unreachable."""
+        address = self.address
+        if address.is_remote:
+            return self._connect_tls(timeout_s)
+        connection = HTTPConnection(address.host, address.port, timeout=timeout_s)
+        try:
+            if address.socket:
+                connection.sock = socket.socket(socket.AF_UNIX)
+                connection.sock.settimeout(timeout_s)
+                connection.sock.connect(address.socket)
+            else:
+                connection.connect()
+        except OSError as error:
+            connection.close()
+            raise unreachable_error(address, error.strerror or str(error)) from error
+        return connection
+
+    def _connect_tls(self, timeout_s: float | None) -> HTTPConnection:
+        from http.client import HTTPSConnection
+        from ssl import SSLError
+
+        from maxwell.client.tls import context_for, tls_error
+
+        address = self.address
+        if self._tls_context is None:
+            self._tls_context = context_for(address)
+        connection = HTTPSConnection(
+            address.host, address.port, timeout=CONNECT_S, context=self._tls_context
+        )
+        try:
+            connection.connect()
+        except SSLError as error:
+            connection.close()
+            raise tls_error(address, error) from error
+        except OSError as error:
+            connection.close()
+            raise unreachable_error(address, error.strerror or str(error)) from error
+        assert connection.sock is not None
+        connection.sock.settimeout(timeout_s)
+        return connection
+
+
+class SyncProcess(Handle):
+    """A handle for a process on a node."""
+
+    def __init__(self, node: SyncNode, name: str) -> None:
+        super().__init__(name)
+        self._node = node
+
+    def info(self) -> Process:
+        """Returns the process's status."""
+        return self._node.ask(requests.process(self.name))
+
+    def wait(self) -> Process:
+        """Waits for the process to exit and returns its outcome and cost."""
+        if self.ending is None:
+            self.ending = self._node.ask(requests.wait(self.name))
+        return self.ending
+
+    def kill(self, reason: str | None = None) -> Process:
+        """Terminates the process."""
+        return self._node.ask(requests.kill(self.name, reason))
+
+    def fund(self, energy: str) -> Process:
+        """Transfers energy, such as `2 J`, from the process's account to its purse."""
+        return self._node.ask(requests.fund(self.name, energy))
+
+    def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:
+        """Sets the process's bid: credits per microjoule, or an urgency from 0 to 1."""
+        return self._node.ask(requests.bid(self.name, price=price, urgency=urgency))
+
+    def why(self) -> str:
+        """Explains why the process exited, or describes its current state."""
+        return self._node.ask(requests.why(self.name))
+
+    def logs(self, *, follow: bool = True) -> Iterator[str]:
+        """Yields stdout and stderr lines; with `follow`, until the process exits."""
+        from maxwell.client.output import LineDecoder
+
+        decoder = LineDecoder()
+        for data in self._log_chunks(follow=follow):
+            yield from decoder.feed(data)
+        yield from decoder.finish()
+
+    def output(self, *, follow: bool = True) -> Iterator[tuple[int, bytes]]:
+        """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
+        from maxwell.api.logs import FrameDecoder
+
+        frames = FrameDecoder()
+        for data in self._log_chunks(follow=follow):
+            yield from frames.feed(data)
+
+    def write(self, data: bytes | Iterable[bytes]) -> None:
+        """Writes `data` to the process's stdin and closes it. Requires `stdin=PIPE`."""
+        chunks = [data] if isinstance(data, bytes) else data
+        with self._node.opened("POST", requests.process_path(self.name, "/stdin"), chunks):
+            pass
+
+    def communicate(self, input: bytes | None = None) -> tuple[bytes, bytes]:  # noqa: A002
+        """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
+        from concurrent.futures import ThreadPoolExecutor
+
+        from maxwell.client.output import OutputCollector
+
+        with ThreadPoolExecutor(1) as executor:
+            writing = None if input is None else executor.submit(self.write, input)
+            collected = OutputCollector()
+            for data in self._log_chunks(follow=True):
+                collected.feed(data)
+            self.wait()
+            with suppress(NodeError):  # The process may exit before reading all input.
+                if writing is not None:
+                    writing.result()
+        return collected.streams()
+
+    def _log_chunks(self, *, follow: bool) -> Iterator[bytes]:
+        with self._node.opened("GET", requests.logs_path(self.name, follow=follow)) as response:
+            yield from _read_chunks(self._node.address, lambda: response.read1(_READ_BYTES))
+
+
+def connect_sync(
+    node: str | os.PathLike[str] | None = None,
+    *,
+    token: str | None = None,
+    grant: str | None = None,
+) -> SyncNode:
+    """Returns a synchronous client for a node, by default the current user's.
+
+    Args:
+        node: a state directory, socket or URL; defaults to `MAXWELL_NODE`.
+        token: the API token for a URL; defaults to `MAXWELL_TOKEN`.
+        grant: a grant to pay with, sent instead of the token; defaults to `MAXWELL_GRANT`.
+    """
+    return SyncNode(find_node(node, token=token, grant=grant))
+
+
+def _read_chunks(address: Address, read: Callable[[], bytes]) -> Iterator[bytes]:
+    """Yields chunks from `read` until EOF."""
+    while True:
+        with _translate_errors(address):
+            data = read()
+        if not data:
+            return
+        yield data
+
+
+def _reply(response: HTTPResponse) -> requests.RawResponse:
+    return requests.RawResponse(
+        response.status, response.read(), response.headers.get("server", "")
+    )
+
+
+def _was_closed(connection: socket.socket) -> bool:
+    """Returns whether the peer has closed an idle connection."""
+    poll = select.poll()
+    poll.register(connection, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+@contextmanager
+def _translate_errors(address: Address) -> Generator[None]:
+    """Converts connection errors to `NodeError`."""
+    try:
+        yield
+    except TimeoutError as error:
+        raise requests.connection_error(
+            address, f"silent for {RESPONSE_TIMEOUT_S:.0f} s"
+        ) from error
+    except (OSError, HTTPException) as error:
+        raise requests.connection_error(address, str(error) or type(error).__name__) from error

@@ -1,0 +1,1 @@
+"""Cluster decisions without I/O: leases, placement and reconciliation."""

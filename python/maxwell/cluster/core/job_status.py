@@ -1,0 +1,101 @@
+"""Derives a job's status from its row when no node can report it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.client import requests
+from maxwell.errors import MaxwellError, NodeError, error_of
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.records.states import ProcessState
+
+_process: Final = msgspec.json.Decoder(api.Process)
+_encode: Final = msgspec.json.Encoder().encode
+
+
+def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
+    """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
+    if is_lost:
+        then = "another one starts it anew"
+        if row.restart == "never":
+            then = f"it ends when that one is back, or with `maxwell kill {row.name}`"
+        return f"{row.name} is unknown: its node is gone ({row.node}); {then}\n"
+    if row.state == "reserved":
+        return f"{row.name} is being started on node {row.node}\n"
+    why = f"; {row.reason}" if row.reason else ""
+    if row.reason[:1] == "{":
+        why = f"; last it was refused: {decode_error(row.reason).message}"
+    return f"{row.name} waits for a node that can take it{why}\n"
+
+
+def name_taken_error(name: str) -> NodeError:
+    """Returns the error for a process name that is already in use."""
+    return NodeError(
+        f"a living process is named {name!r}",
+        code="MX2005",
+        hint="choose another name, or none, or wait until that one has ended",
+    )
+
+
+def encode_error(error: MaxwellError) -> str:
+    """Encodes an error as JSON for a job's row."""
+    return _encode(api.Error(code=error.code, message=error.message, hint=error.hint)).decode()
+
+
+def decode_error(text: str) -> MaxwellError:
+    """Decodes an error stored in a job's row."""
+    error = requests.decoder_of(api.Error).decode(text.encode())
+    return error_of(error.code, error.message, hint=error.hint)
+
+
+def failure_of(row: JobRow) -> str | None:
+    """Returns the error that ended a job, if a node failed to start or supervise it."""
+    if row.state == "ended" and row.ending.startswith('{"code"'):
+        return decode_error(row.ending).message
+    return None
+
+
+def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
+    """Builds an API process record from a job's row."""
+    node = row.node or msgspec.UNSET
+    if row.ending[:1] == "{" and '"name"' in row.ending:
+        ended = _process.decode(row.ending)
+        warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
+        return replace(ended, node=node, account=row.account, warnings=warnings)
+    state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
+    if is_lost:
+        state = "unknown"
+    made = datetime.fromisoformat(row.made_at)
+    process = msgspec.json.decode(row.work, type=api.Submission).process or {}
+    words = cast("list[object]", process.get("command") or [])
+    return api.Process(
+        name=row.name,
+        pid=row.pid,
+        account=row.account,
+        state=state,
+        kind="module" if "module" in process else "command",
+        what=str(process.get("module") or " ".join(map(str, words))),
+        submitted_at=row.made_at,
+        age_ms=int((datetime.now(UTC) - made).total_seconds() * 1_000),
+        balance_credits=row.funds,
+        paid_credits=0,
+        earned_credits=0,
+        energy_uj=0,
+        power_mw=0,
+        bid_ppm=0,
+        price_ppm=0,
+        memory_bytes=0,
+        reason=failure_of(row),
+        warnings=row.warnings,
+        outcome="lost" if row.state == "ended" else None,
+        node=node,
+        used_uj=row.usage.used_uj,
+        models=row.usage.models,
+    )

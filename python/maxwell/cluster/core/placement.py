@@ -1,0 +1,64 @@
+"""Job placement by the power of two choices: the local node or a random peer.
+
+Always choosing the best node would overload it, because all nodes see the same stale metrics. Local
+placement needs no messages, so while a local core is free, a job moves only for notably cheaper
+energy.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+    from random import Random
+
+    from maxwell.cluster.core.rows import NodeRow
+
+JOB_MW = 1_000
+"""The assumed power draw of a job until its node's next heartbeat."""
+MOVE_COST_RATIO = 1.1
+"""The local-to-remote cost ratio at which a job moves despite a free local core."""
+
+
+def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], rng: Random, local_node: str) -> str:
+    """Chooses a node for a job; returns an empty string if there is none.
+
+    Args:
+        nodes: the eligible nodes.
+        sent: the number of jobs assigned to each node since its last heartbeat.
+        rng: the random generator for sampling nodes.
+        local_node: the node making the decision.
+    """
+    own = [node for node in nodes if node.name == local_node]
+    others = [node for node in nodes if node.name != local_node]
+    eligible = [node for node in others if node.headroom_mw > JOB_MW * sent.get(node.name, 0)]
+    drawn = own + rng.sample(eligible or others, min(2 - len(own), len(eligible or others)))
+    if not drawn:
+        return ""
+    best = min(drawn, key=lambda node: _cost(node, sent.get(node.name, 0)))
+    if own and own[0].jobs + sent.get(local_node, 0) < own[0].cells:
+        stays, leaves = (_cost(node, sent.get(node.name, 0))[0] for node in (own[0], best))
+        if stays < MOVE_COST_RATIO * leaves:
+            return local_node
+    return best.name
+
+
+def _cost(node: NodeRow, sent: int) -> tuple[float, float]:
+    """Returns a node's sort key: its load-weighted energy price, then jobs per core.
+
+    The weighting is needed because most nodes charge the minimum price.
+    """
+    room_mw = max(1, node.headroom_mw - JOB_MW * sent)
+    price = node.price_ppm * (1 + JOB_MW / room_mw)
+    return price, (node.jobs + sent) / max(1, node.cells)
+
+
+def rank_coordinators(job: str, nodes: Collection[str]) -> list[str]:
+    """Ranks nodes as coordinators of an unassigned job, by rendezvous hashing."""
+
+    def rank(node: str) -> bytes:
+        return hashlib.blake2b(f"{job}\n{node}".encode(), digest_size=8).digest()
+
+    return sorted(nodes, key=rank)

@@ -1,0 +1,175 @@
+"""A node's cached view of cluster state and its local job attempts."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.actions import Amendment
+    from maxwell.cluster.core.rows import JobRow, NodeRow
+    from maxwell.records.job_usage import JobUsage
+
+CLOCK_STEP_MS_MAX: Final = 1_000
+"""The most time counted between clock readings; twice the polling interval."""
+WITHDRAWN_MAX: Final = 1_000
+"""Maximum withdrawn job IDs retained. The oldest is evicted first."""
+
+
+class LocalAttempt:
+    """A job attempt on this node.
+
+    Args:
+        job: the job ID.
+        fence: the attempt's fencing token.
+        epoch: the node's lease epoch at the start; 0 if adopted after an API process restart.
+    """
+
+    def __init__(self, job: str, fence: int, epoch: int) -> None:
+        self.id: Final = job
+        self.fence: Final = fence
+        self.state: Literal["starting", "running", "refused", "ended"] = "starting"
+        self.pid = 0
+        self.ending = ""
+        self.usage: JobUsage | None = None
+        """The job's usage when this attempt ended; None if unknown."""
+        self.is_lost = False
+        """Whether the attempt ended because its node or cell stopped."""
+        self.is_final = False
+        """Whether the job must not be retried, for example after a kill or permanent error."""
+        self.epoch = epoch
+        """The attempt is paused unless the node holds a lease for this epoch."""
+        self.is_stopping = False
+        self.seen_ms: int | None = None
+        """When the reconciler first saw the attempt running."""
+        self.target = ""
+        """The destination node of a pending migration."""
+
+    def is_for(self, row: JobRow) -> bool:
+        """Returns whether this is the row's current attempt."""
+        return (self.id, self.fence) == (row.id, row.fence)
+
+
+class NameClaim(NamedTuple):
+    """A name claim by a live process that is pinned to one node."""
+
+    node: str
+    revision: int
+    """The revision of the node row that first listed the name."""
+
+
+class ObservedRevision(NamedTuple):
+    """A row's last observed revision and when it was received."""
+
+    revision: int
+    at_ms: int
+
+
+_ORDER: Final = ("waiting", "reserved", "running", "ended")
+
+
+def is_later(one: JobRow, other: JobRow | None) -> bool:
+    """Returns whether a row of a job was written after another one."""
+    if other is None or one.id != other.id:
+        return other is None or one.made_at > other.made_at
+    return (one.fence, _ORDER.index(one.state)) > (other.fence, _ORDER.index(other.state))
+
+
+class ClusterState:
+    """Caches cluster rows and tracks local attempts.
+
+    Attributes:
+        name: this node's name.
+        nodes: node rows, by name.
+        jobs: job rows, by name.
+        guests: local attempts, by job name.
+        withdrawn: IDs of rejected jobs whose writes may still be applied.
+        bound: published name claims of pinned processes.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name: Final = name
+        self.nodes: dict[str, NodeRow] = {}
+        self.jobs: dict[str, JobRow] = {}
+        self.guests: dict[str, LocalAttempt] = {}
+        self.withdrawn: dict[str, None] = {}
+        self.bound: dict[str, NameClaim] = {}
+        self._node_seen: dict[str, ObservedRevision] = {}
+        self._job_seen: dict[str, ObservedRevision] = {}
+        self._failed: dict[str, ObservedRevision] = {}
+        """Failed job writes, tracked to delay their retries."""
+        self._busy: set[tuple[str, str]] = set()
+        self._dirty: set[str] = set()
+        self._amendments: dict[str, list[Amendment]] = {}
+        self._remembered: dict[str, JobRow] = {}
+        """Job rows from before a JetStream rollback."""
+        self._clock_ms = 0
+        self._steady_ms = 0
+        """Elapsed time in which this node was awake and could receive heartbeats."""
+
+    def on_job_update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
+        """Applies a job row update from the store; None means that the row was deleted."""
+        seen = self._job_seen.get(name)
+        if seen is not None and seen.revision >= revision:
+            return
+        self._job_seen[name] = ObservedRevision(revision, now_ms)
+        remembered = self._remembered.get(name)
+        if remembered is not None or self._needs_reconcile(name, row):
+            self._dirty.add(name)
+        if remembered is not None:
+            if is_later(remembered, row):
+                return  # The newer cached row will be rewritten.
+            del self._remembered[name]
+        if row is None:
+            self.jobs.pop(name, None)
+        else:
+            self.jobs[name] = row
+
+    def _needs_reconcile(self, name: str, row: JobRow | None) -> bool:
+        """Returns whether a row update needs immediate reconciliation on this node.
+
+        Unfinished jobs are also scanned once a second, and a job with a write in flight is
+        reconciled when that write completes.
+        """
+        if ("job", name) in self._busy:
+            return False
+        is_here = name in self.guests or name in self._amendments
+        if row is None or is_here:
+            return is_here
+        return row.state == "waiting" or row.node == self.name or row.id in self.withdrawn
+
+    @property
+    def has_work(self) -> bool:
+        """Whether any job is queued for reconciliation."""
+        return bool(self._dirty)
+
+    def revision_of(self, name: str) -> int:
+        """Returns the last observed revision of a job's row."""
+        return self._job_seen[name].revision
+
+    def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
+        """Queues an update to a job's row, which is reapplied after write conflicts."""
+        self._amendments.setdefault(name, []).append(
+            lambda row: change(row) if row.id == id else row
+        )
+        self._dirty.add(name)
+
+    def withdraw(self, id: str) -> None:  # noqa: A002
+        """Cancels a job if its row appears after the submission was reported as failed."""
+        self.withdrawn[id] = None
+        if len(self.withdrawn) > WITHDRAWN_MAX:
+            del self.withdrawn[next(iter(self.withdrawn))]
+
+    def _advance_clock(self, now_ms: int) -> int:
+        """Advances elapsed time, counting a clock jump or suspend as at most one second."""
+        self._steady_ms += min(max(0, now_ms - self._clock_ms), CLOCK_STEP_MS_MAX)
+        self._clock_ms = now_ms
+        return self._steady_ms
+
+    def _update_name_claims(self, row: NodeRow, revision: int) -> None:
+        """Updates a node's name claims, releasing them all if the node is down."""
+        names = {*(row.bound or ())} if row.is_up else set[str]()
+        for name in [name for name, bound in self.bound.items() if bound.node == row.name]:
+            if name not in names:
+                del self.bound[name]
+        for name in names - self.bound.keys():
+            self.bound[name] = NameClaim(row.name, revision)

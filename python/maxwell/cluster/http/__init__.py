@@ -1,0 +1,1 @@
+"""HTTP handlers that route requests to the node that has the job."""

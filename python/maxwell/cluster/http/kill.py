@@ -1,0 +1,86 @@
+"""Handles kill requests for jobs anywhere in the cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from maxwell.api import models as api
+from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.job_status import process_of
+from maxwell.cluster.http.register import WRITE_RETRY_S, cluster_timeout_error
+from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
+from maxwell.daemon.rpc import messages
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.member import Member
+
+KILL_TIMEOUT_S = 10.0
+"""Timeout for recording the kill of a job that is not running on any node."""
+
+
+class JobKiller:
+    """Kills cluster jobs, using `end_own` for local processes."""
+
+    def __init__(
+        self, member: Member, end_own: Callable[[messages.Kill], Awaitable[Response]]
+    ) -> None:
+        self._member = member
+        self._end_own = end_own
+
+    async def kill_local(self, name: str, reason: str) -> Response:
+        """Kills a job running on this node and prevents its restart."""
+        self._member.guests.killed.add(name)
+        return await self._end_own(messages.Kill(name, reason))
+
+    async def kill(self, row: JobRow, reason: str) -> Response:
+        """Kills a job and returns its resulting status.
+
+        Raises:
+            NodeError: MX2002 if it has already ended, MX2030 if the cluster is unreachable, MX2034
+                if JetStream is full.
+        """
+        core, me = self._member.core, self._member.name
+        if row.state == "running" and row.node == me:
+            return await self.kill_local(row.name, reason)
+        node = core.nodes.get(row.node)
+        if row.state == "running" and node is not None and node.is_up:
+            body = encode(api.Kill(reason=reason))
+            path = f"/v1/cluster/jobs/{row.name}/kill"
+            head = await self._member.relay.request(row.node, "POST", path, body)
+            return Response(head.body, media_type=JSON_TYPE)
+        if row.state == "ended":
+            raise NodeError(
+                f"{row.name!r} has ended", code="MX2002", hint=f"`maxwell why {row.name}` says why"
+            )
+        return await self._mark_killed(row, reason)
+
+    async def _mark_killed(self, row: JobRow, reason: str) -> Response:
+        """Marks a job as killed when no live node is running it.
+
+        Raises:
+            NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
+        """
+        core, member = self._member.core, self._member
+        ending = replace(process_of(row), state="dead", outcome="killed", reason=reason)
+        over = replace(row, state="ended", ending=encode(ending).decode(), refused=(), reason="")
+        end_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
+        while member.now_ms() < end_ms:
+            try:
+                await member.write(WriteJob(over, core.revision_of(row.name)))
+            except NodeError as error:
+                error.message += f": {row.name!r} has not ended"
+                raise
+            await member.until(lambda: core.jobs.get(row.name) is not row, within_s=WRITE_RETRY_S)
+            found = core.jobs.get(row.name)
+            if found is None or found.id != row.id or found.state == "ended":
+                return json_response(ending if found is None else process_of(found))
+            if found is not row:
+                return await self.kill(found, reason)  # The row changed concurrently.
+        raise cluster_timeout_error(f"{row.name!r} has not ended")

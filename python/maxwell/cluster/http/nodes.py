@@ -1,0 +1,99 @@
+"""HTTP endpoints for listing and managing cluster nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from starlette.responses import Response
+from starlette.routing import Route
+
+from maxwell.cluster.node_api import NODES, ClusterNode, Drain
+from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
+from maxwell.daemon.http.validation import read_json_body
+from maxwell.errors import NodeError, choices_hint
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+
+    from maxwell.cluster.core.rows import NodeRow
+    from maxwell.cluster.member import Member
+
+
+class NodeHandlers:
+    """Handles node management requests, forwarding them to the target node."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @property
+    def routes(self) -> list[Route]:
+        """The node management routes, served in addition to the single-node API."""
+        return [
+            Route(NODES, self.nodes, methods=["GET"]),
+            Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
+            Route(f"{NODES}/{{name}}/fan", self.lose_fan, methods=["POST"]),
+        ]
+
+    async def nodes(self, request: Request) -> Response:
+        """Lists the nodes."""
+        del request
+        core = self._member.core
+        return json_response([self._record(core.nodes[name]) for name in sorted(core.nodes)])
+
+    async def drain(self, request: Request) -> Response:
+        """Starts or cancels draining a node."""
+        name = self._target_node(request)
+        requested = await read_json_body(request, Drain)
+        if name == self._member.name:
+            return self.drain_here(is_on=requested.on)
+        path = f"{NODES}/{name}/drain"
+        head = await self._member.relay.request(name, "POST", path, encode(requested))
+        return Response(head.body, media_type=JSON_TYPE)
+
+    async def lose_fan(self, request: Request) -> Response:
+        """Simulates a fan failure on a node."""
+        name = self._target_node(request)
+        if name == self._member.name:
+            self._member.heat.lose_fan()
+        else:
+            await self._member.relay.request(name, "POST", f"{NODES}/{name}/fan")
+        return Response(status_code=204)
+
+    def _target_node(self, request: Request) -> str:
+        """Returns the requested node's name after checking that the node is up."""
+        name: str = request.path_params["name"]
+        own = self._member.name
+        if self._member.core.has_name_conflict:
+            raise NodeError(
+                f"another node is called {own}, and this one takes no part in the cluster",
+                code="MX2030",
+                hint="`maxwell up --as NAME` gives it another name",
+            )
+        node = self._member.core.nodes.get(name)
+        if node is None or not node.is_up:
+            raise NodeError(
+                f"no node {name!r} is up",
+                code="MX2002",
+                hint=choices_hint(name, sorted(self._member.core.nodes)),
+            )
+        return name
+
+    def drain_here(self, *, is_on: bool) -> Response:
+        """Starts or cancels draining this node."""
+        node = self._member.drain(is_on=is_on)
+        return json_response(self._record(node))
+
+    def _record(self, row: NodeRow) -> ClusterNode:
+        return ClusterNode(
+            name=row.name,
+            state=row.state,
+            is_here=row.name == self._member.name and not self._member.core.has_name_conflict,
+            cells=row.cells,
+            price_ppm=row.price_ppm,
+            headroom_mw=row.headroom_mw,
+            power_mw=row.power_mw,
+            jobs=row.jobs,
+            heat=row.heat,
+            temperature_c=row.temperature_c,
+            version=row.version,
+        )

@@ -1,0 +1,65 @@
+"""Looks up processes that are pinned to other nodes and so have no job row."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api import models as api
+from maxwell.client.requests import process_path
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.cluster.member import Member
+
+PEER_TIMEOUT_S: Final = 3.0
+"""Timeout after which an unresponsive peer is skipped."""
+
+_process: Final = msgspec.json.Decoder(api.Process)
+
+
+class PeerProcesses:
+    """Queries peer nodes for their processes."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @property
+    def nodes(self) -> list[str]:
+        """The other nodes that are up."""
+        if not self._member.is_connected:
+            return []
+        return [
+            node.name
+            for node in self._member.core.nodes.values()
+            if node.name != self._member.name and node.is_up
+        ]
+
+    async def find(self, name: str) -> api.Process | None:
+        """Finds a process on a peer by name, preferring a live one to an exited one."""
+        answers = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
+        found = [process for process in answers if process is not None]
+        return min(found, key=lambda process: process.outcome is not None, default=None)
+
+    async def has_living(self, name: str) -> bool:
+        """Returns whether a live pinned process on a peer has this name.
+
+        Only peers with too many names to list in their rows are queried.
+        """
+        core = self._member.core
+        bound = core.bound.get(name)
+        if bound is not None and bound.node != core.name:
+            return True
+        silent = [node for node in self.nodes if core.nodes[node].bound is None]
+        answers = await asyncio.gather(*(self._query(node, name) for node in silent))
+        return any(found is not None and found.outcome is None for found in answers)
+
+    async def _query(self, node: str, name: str) -> api.Process | None:
+        try:
+            path = process_path(name)
+            head = await self._member.relay.request(node, "GET", path, within_s=PEER_TIMEOUT_S)
+        except MaxwellError:
+            return None  # No such process, or the peer is unreachable.
+        return _process.decode(head.body)

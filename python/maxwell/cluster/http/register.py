@@ -1,0 +1,148 @@
+"""Registers jobs idempotently under unique names."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core.job_status import name_taken_error
+from maxwell.errors import MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.member import Member
+
+REGISTER_TIMEOUT_S: Final = 20.0
+"""A submission is rejected if its row is not confirmed within this time."""
+WRITE_RETRY_S: Final = 1.0
+"""Delay before retrying an unconfirmed write."""
+NAMES_MAX: Final = 10_000
+
+
+def cluster_timeout_error(what: str) -> NodeError:
+    """Returns the error for an operation that the cluster did not confirm."""
+    return NodeError(
+        f"the cluster does not answer: {what}",
+        code="MX2030",
+        hint="is its NATS server running? Try again when it is",
+    )
+
+
+def candidate_names(stem: str) -> Iterator[str]:
+    """Yields candidate names for a job submitted without one."""
+    yield stem
+    yield from (f"{stem}-{number}" for number in range(2, NAMES_MAX))
+
+
+class JobRegistration:
+    """Creates the rows of new jobs.
+
+    Args:
+        member: the local cluster member.
+        is_living: returns whether any live process, including a pinned one, has a given name.
+    """
+
+    def __init__(self, member: Member, is_living: Callable[[str], Awaitable[bool]]) -> None:
+        self._member = member
+        self._is_living = is_living
+        self._pending: dict[str, asyncio.Task[JobRow]] = {}
+        """Pending registrations by job ID, so that retries share one result."""
+
+    async def register(self, row: JobRow, *, is_named: bool) -> JobRow:
+        """Registers a job under an unused name and returns its row.
+
+        Args:
+            row: the job, with its requested name or name prefix.
+            is_named: whether the exact name is required.
+
+        Raises:
+            NodeError: MX2005 if the name is taken, MX2030 if the cluster is unreachable, MX2034 if
+                JetStream is full.
+            InsufficientEnergy: MX1301 if the account cannot fund the job.
+        """
+        task = self._pending.get(row.id)
+        if task is None:
+            task = asyncio.ensure_future(self._register(row, is_named=is_named))
+            self._pending[row.id] = task
+            task.add_done_callback(lambda task: self._forget(row.id, task))
+        return await asyncio.shield(task)
+
+    def _forget(self, id_: str, task: asyncio.Task[JobRow]) -> None:
+        del self._pending[id_]
+        if not task.cancelled():
+            task.exception()  # Mark it as retrieved; the client may have disconnected.
+
+    async def _register(self, row: JobRow, *, is_named: bool) -> JobRow:
+        core, stem = self._member.core, row.name
+        core.withdrawn.pop(row.id, None)
+        for known in core.jobs.values():
+            if known.id == row.id:
+                return known
+        writing = _PendingRegistration(self._member, row)
+        found = None
+        try:
+            for name in candidate_names(stem):
+                known = core.jobs.get(name)
+                is_free = known is None or (known.state == "ended" and is_named)
+                if is_free and not await self._is_living(name):
+                    found = await writing.write(name)
+                    if found.id == row.id:
+                        return found
+                if is_named:
+                    break
+        finally:
+            await writing.release_unused(found)
+        raise name_taken_error(stem)
+
+
+class _PendingRegistration:
+    """A job registration in progress."""
+
+    def __init__(self, member: Member, row: JobRow) -> None:
+        self._member, self._row = member, row
+        self._end_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
+
+    async def write(self, name: str) -> JobRow:
+        """Tries to register a name and returns the winning row, which may be another job's.
+
+        Trying another name before the outcome is known could run the job twice.
+        """
+        member, core = self._member, self._member.core
+        before = core.jobs.get(name)
+        while True:
+            row = replace(self._row, name=name)
+            target = core.pick(row)
+            if target != member.name and not row.grants:
+                grant = await member.money.reserve(row.account, row.funds)
+                self._row = replace(self._row, grants=(grant,))
+                row = replace(row, grants=(grant,))
+            action = core.submit(row, target)
+            try:
+                if action is not None and await member.write(action) is not None:
+                    return action.row
+            except NodeError as error:
+                core.withdraw(row.id)  # An earlier write may still be applied.
+                error.message += f": {name!r} was not submitted"
+                raise
+            # The write conflicted or timed out; the watch will show the outcome.
+            await member.until(lambda: core.jobs.get(name) is not before, within_s=WRITE_RETRY_S)
+            found = core.jobs.get(name)
+            if found is not None and found is not before:
+                return found
+            if member.now_ms() > self._end_ms:
+                core.withdraw(row.id)
+                raise cluster_timeout_error(f"{name!r} was not submitted")
+
+    async def release_unused(self, found: JobRow | None) -> None:
+        """Releases reserved energy that the job's row does not reference."""
+        kept: set[str] = set()
+        if found is not None and found.id == self._row.id:
+            kept = {*found.grants, *(attempt.grant for attempt in found.lives)}
+        for grant in {*self._row.grants} - kept:
+            with suppress(MaxwellError):  # The disk is full or the node is stopping.
+                await self._member.money.release(grant)

@@ -1,0 +1,165 @@
+"""Writes a job's directory to a tar archive, recording the entries that had to be skipped."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import stat
+import tarfile
+from collections import Counter
+from typing import IO, TYPE_CHECKING, Final
+
+from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, walk
+from maxwell.util.files import CHUNK_BYTES, size_text
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LISTED_MAX: Final = 10
+"""Paths listed per warning; the rest are counted."""
+OUTSIDE_LINK: Final = "symlink to outside the directory"
+SPECIAL_FILE: Final = "FIFO, socket or device"
+_SHOWN_CHARS_MAX: Final = 100
+_END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
+
+
+class Skipped:
+    """Paths that were not copied, grouped by reason."""
+
+    def __init__(self) -> None:
+        self._paths: dict[str, list[str]] = {}
+        self._counts = Counter[str]()
+
+    def add(self, path: str, error: OSError) -> None:
+        """Records a skipped path."""
+        reason = error.strerror or str(error)
+        self._counts[reason] += 1
+        if self._counts[reason] <= LISTED_MAX:
+            half = _SHOWN_CHARS_MAX // 2
+            shown = path if len(path) <= _SHOWN_CHARS_MAX else f"{path[:half]}...{path[-half:]}"
+            self._paths.setdefault(reason, []).append(repr(shown))
+
+    @property
+    def has_data(self) -> bool:
+        """Whether file contents were skipped, as opposed to only links and special files."""
+        return bool(self._counts.keys() - {OUTSIDE_LINK, SPECIAL_FILE})
+
+    def warnings(self, prefix: str) -> list[str]:
+        """Returns one warning per reason."""
+        lines: list[str] = []
+        for reason, paths in self._paths.items():
+            unlisted = self._counts[reason] - len(paths)
+            more = f" and {unlisted:,} more" if unlisted else ""
+            lines.append(f"{prefix} ({reason}): {', '.join(paths)}{more}")
+        return lines
+
+
+def write_archive(root: Path, out: IO[bytes], bytes_max: int, state: os.stat_result) -> Skipped:
+    """Archives a directory. Equal trees give equal archives; hard links become copies.
+
+    Args:
+        root: the directory.
+        out: a seekable file.
+        bytes_max: entries that would grow the archive past this size are skipped.
+        state: the node's state directory, which is never archived.
+
+    Raises:
+        OSError: the root cannot be read, or the archive cannot be written.
+    """
+    skipped = Skipped()
+    real_root = os.path.realpath(root)
+    with open_directory(root) as fd:
+        for entry in walk(fd, skipped.add, state=state):
+            start = out.tell()
+            try:
+                member = _member(entry, real_root)
+                header = member.tobuf(tarfile.PAX_FORMAT)
+                padding = -member.size % tarfile.BLOCKSIZE
+                if start + len(header) + member.size + padding + len(_END_MARKER) > bytes_max:
+                    raise OSError(errno.EFBIG, f"over the limit of {size_text(bytes_max)}")
+                out.write(header)
+                if member.isfile():
+                    _copy(entry, out)
+                    out.write(bytes(padding))
+            except OSError as error:
+                if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                skipped.add(entry.path, error)
+                out.seek(start)
+                out.truncate()
+    out.write(_END_MARKER)
+    out.flush()
+    return skipped
+
+
+def is_larger_than(root: Path, bytes_max: int, state: os.stat_result) -> bool:
+    """Returns whether a directory's archive would exceed a size, without reading any file."""
+    overhead = 4 * tarfile.BLOCKSIZE  # Headers and padding.
+    with open_directory(root) as fd:
+        sizes = (
+            overhead + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
+            for entry in walk(fd, Skipped().add, state=state)
+        )
+        return any(total > bytes_max for total in itertools.accumulate(sizes))
+
+
+def is_internal_link(path: str, target: str) -> bool:
+    """Returns whether a symlink stays inside its tree.
+
+    `..` is accepted only at the start: after another symlink it could lead anywhere.
+
+    >>> [is_internal_link("a/b", to) for to in ("../c", "../../c", "/c", "link/../c")]
+    [True, False, False, False]
+    """
+    parts = [part for part in target.split("/") if part not in ("", ".")]
+    levels = parts.count("..")
+    return not os.path.isabs(target) and levels <= path.count("/") and ".." not in parts[levels:]
+
+
+def _member(entry: TreeEntry, root: str) -> tarfile.TarInfo:
+    member = tarfile.TarInfo(f"./{entry.path}")
+    mode = entry.status.st_mode
+    member.mode = stat.S_IMODE(mode)
+    if stat.S_ISREG(mode):
+        member.size, member.mtime = entry.status.st_size, entry.status.st_mtime
+    elif stat.S_ISDIR(mode):
+        member.type = tarfile.DIRTYPE
+    elif stat.S_ISLNK(mode):
+        member.type, member.linkname = tarfile.SYMTYPE, _portable_target(entry, root)
+    else:
+        raise OSError(errno.EINVAL, SPECIAL_FILE)
+    return member
+
+
+def _portable_target(entry: TreeEntry, root: str) -> str:
+    """Returns a symlink target that stays valid when the tree is moved."""
+    target = os.readlink(entry.name, dir_fd=entry.parent_fd)
+    if is_internal_link(entry.path, target):
+        return target
+    parent = os.path.dirname(os.path.join(root, entry.path))
+    directory, name = os.path.split(os.path.join(parent, target))
+    try:
+        resolved = os.path.normpath(os.path.join(os.path.realpath(directory), name))
+    except RecursionError as error:
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP)) from error
+    if os.path.commonpath([root, resolved]) == root:
+        return os.path.relpath(resolved, parent)
+    if os.path.isabs(target):
+        return target  # For example, the interpreter of a virtual environment.
+    raise OSError(errno.EINVAL, OUTSIDE_LINK)
+
+
+def _copy(entry: TreeEntry, out: IO[bytes]) -> None:
+    # O_NONBLOCK: a FIFO may have replaced the file since it was listed.
+    fd = os.open(entry.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=entry.parent_fd)
+    try:
+        left = entry.status.st_size
+        while left:
+            block = os.read(fd, min(left, CHUNK_BYTES))
+            if not block:
+                raise OSError(errno.EIO, "changed while being read")
+            out.write(block)
+            left -= len(block)
+    finally:
+        os.close(fd)

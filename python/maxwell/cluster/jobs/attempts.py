@@ -1,0 +1,77 @@
+"""Journals local job attempts so that a restarted API process can adopt them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.util.files import put_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LINES_MAX: Final = 10_000
+"""The journal is compacted after this many appends."""
+
+
+class _Line(msgspec.Struct, frozen=True, array_like=True):
+    name: str
+    job: str = ""
+    """The job ID, or empty if the attempt has ended."""
+    fence: int = 0
+
+
+_decode: Final = msgspec.json.Decoder(_Line).decode
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class AttemptJournal:
+    """An append-only journal of attempt starts and exits.
+
+    The file need not survive a reboot, because no attempt does.
+
+    Attributes:
+        active: the job ID and fencing token of each active attempt, by job name.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.active: dict[str, tuple[str, int]] = {}
+        with suppress(OSError, msgspec.DecodeError):  # the last line may be torn
+            for line in path.read_bytes().splitlines():
+                self._apply(_decode(line))
+        self._path = path
+        self._compact()
+
+    def record_start(self, name: str, job: str, fence: int) -> None:
+        """Records an attempt. Call this before starting it."""
+        self._add(_Line(name, job, fence))
+
+    def record_exit(self, name: str) -> None:
+        """Records that an attempt has ended."""
+        if name in self.active and not self._file.closed:
+            self._add(_Line(name))
+
+    def close(self) -> None:
+        self._file.close()
+
+    def _apply(self, line: _Line) -> None:
+        if line.job:
+            self.active[line.name] = (line.job, line.fence)
+        else:
+            self.active.pop(line.name, None)
+
+    def _compact(self) -> None:
+        lines = [_encode(_Line(name, *attempt)) + b"\n" for name, attempt in self.active.items()]
+        put_file(self._path, b"".join(lines))
+        self._file = self._path.open("ab", buffering=0)
+        self._lines = 0
+
+    def _add(self, line: _Line) -> None:
+        self._apply(line)
+        self._file.write(_encode(line) + b"\n")
+        self._lines += 1
+        if self._lines >= LINES_MAX:
+            self._file.close()
+            self._compact()

@@ -1,0 +1,171 @@
+"""Billing for jobs that run on a node other than the one they were submitted to.
+
+Credits represent one node's energy and never leave that node. The executing node funds a job like
+any local process. The home node reserves the same amount in a grant beforehand, and deducts the
+actual cost exactly once when the attempt ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError, NodeError, choices_hint
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.actions import Amendment
+    from maxwell.cluster.core.rows import JobRow, RemoteAttempt
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.http.engine_client import EngineClient
+
+POLL_INTERVAL_S: Final = 1.0
+RESERVATION_TTL_S: Final = 366 * 86_400
+"""A reservation that is never billed is refunded after this time."""
+HOLDER: Final = "cluster"
+
+
+class Bill(msgspec.Struct, frozen=True):
+    """A charge that the executing node sends to a job's home node."""
+
+    grant: str
+    credits: int
+
+
+class RemoteBilling:
+    """Reserves energy for remote attempts, and sends and pays their bills."""
+
+    def __init__(self, member: Member, engine: EngineClient) -> None:
+        self._member = member
+        self._engine = engine
+        self._made: dict[str, str] = {}
+        """The grant for each job's next attempt, by job ID, in case JetStream loses it."""
+
+    async def check(self, account: str) -> None:
+        """Checks that an account exists on this node.
+
+        Raises:
+            NodeError: MX2002 if it does not.
+        """
+        if account == messages.DEFAULT_ACCOUNT:
+            return
+        known = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+        names = [one.name for one in known]
+        if account not in names:
+            raise NodeError(
+                f"no account {account!r}", code="MX2002", hint=choices_hint(account, names)
+            )
+
+    async def reserve(self, account: str, credits: int) -> str:
+        """Reserves energy for one attempt and returns the grant ID.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account balance is too low.
+        """
+        requested = messages.MakeGrant(credits, HOLDER, account, RESERVATION_TTL_S)
+        return (await self._engine.request(requested, messages.GrantMade)).made.grant.id
+
+    async def release(self, grant: str) -> None:
+        """Refunds an unused reservation."""
+        await self._engine.request(messages.Settle(grant, 0), messages.GrantList)
+
+    async def pay(self, bill: Bill) -> None:
+        """Pays a peer's bill. Idempotent."""
+        self._made = {job: grant for job, grant in self._made.items() if grant != bill.grant}
+        await self._engine.request(messages.Settle(bill.grant, bill.credits), messages.GrantList)
+
+    async def bill(self, row: JobRow, credits: int) -> None:
+        """Bills the home node for a finished attempt. The billing loop retries failures."""
+        for attempt in row.lives:
+            if attempt.fence == row.fence:
+                await self._send(row, attempt, credits)
+
+    async def _send(self, row: JobRow, attempt: RemoteAttempt, credits: int) -> None:
+        relay, parts = self._member.relay, [(attempt.grant, row.funds)]
+        parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
+        # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
+        parts[0] = (
+            attempt.grant,
+            max(row.funds, credits - sum(top_up.credits for top_up in attempt.gifts)),
+        )
+        try:
+            for grant, held in parts:  # Retries split identically, so each part is paid once.
+                part = min(credits, held)
+                credits -= part
+                body = msgspec.json.encode(Bill(grant, part))
+                await relay.request(row.home, "POST", "/v1/cluster/bills", body, within_s=5)
+        except MaxwellError:
+            return
+        self._member.core.amend(row.name, row.id, _remove_attempt(attempt))
+
+    async def run(self) -> None:
+        """Periodically retries unpaid bills and maintains reservations."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            with suppress(MaxwellError):  # The disk is full or the node is stopping.
+                await self.poll()
+
+    async def poll(self) -> None:
+        """Runs one pass of the billing loop."""
+        await self._bill_late()
+        for row in list(self._member.jobs.values()):
+            if row.home == self._member.name:
+                await self._maintain_reservation(row)
+
+    async def _bill_late(self) -> None:
+        """Bills attempts that ended unmonitored or whose home node was unreachable."""
+        guests = self._member.core.guests
+        late = [
+            (row, attempt)
+            for row in self._member.jobs.values()
+            for attempt in row.lives
+            if attempt.node == self._member.name
+            and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
+            and (row.name not in guests or guests[row.name].fence != attempt.fence)
+        ]
+        if not late:
+            return
+        known = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
+        processes = {process.pid: process for process in known.processes}
+        for row, attempt in late:
+            process = processes.get(attempt.pid)
+            if process is None or process.outcome is not None:
+                await self._send(row, attempt, 0 if process is None else process.paid_credits)
+
+    async def _maintain_reservation(self, row: JobRow) -> None:
+        """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
+        core = self._member.core
+        made = self._made.get(row.id, "")
+        if row.state == "ended":
+            for grant in {made, *row.grants} - {"", *(attempt.grant for attempt in row.lives)}:
+                await self.release(grant)
+            self._made.pop(row.id, None)
+            if row.grants:
+                core.amend(row.name, row.id, lambda row: replace(row, grants=()))
+        elif row.grants:
+            self._made[row.id] = row.grants[0]
+        elif row.restart != "never" or row.state == "waiting":
+            if made and made in {attempt.grant for attempt in row.lives}:
+                made = ""
+            if not made:
+                made = self._made[row.id] = await self.reserve(row.account, row.funds)
+            core.amend(row.name, row.id, _add_grant(made))
+
+
+def _remove_attempt(attempt: RemoteAttempt) -> Amendment:
+    def change(row: JobRow) -> JobRow:
+        return replace(row, lives=tuple(one for one in row.lives if one.fence != attempt.fence))
+
+    return change
+
+
+def _add_grant(grant: str) -> Amendment:
+    def change(row: JobRow) -> JobRow:
+        used = (*row.grants, *(life.grant for life in row.lives))
+        return row if grant in used or row.grants else replace(row, grants=(grant,))
+
+    return change

@@ -1,0 +1,154 @@
+"""Working directories of `--carry` jobs: packing, unpacking and writing results back."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import tarfile
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.cluster.jobs.archive import Skipped, is_larger_than, write_archive
+from maxwell.cluster.jobs.directory_walk import remove_tree
+from maxwell.cluster.jobs.extract import extract_all, extract_changes
+from maxwell.cluster.jobs.failures import as_job_error
+from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
+from maxwell.errors import ConfigError, NodeError
+from maxwell.util.files import size_text
+
+if TYPE_CHECKING:
+    from maxwell.daemon.storage.uploads import UploadStore
+
+FOLDER: Final = "jobs"
+"""Relative to the node's state directory."""
+RETAIN_DAYS: Final = 7
+"""How long undelivered results are retained."""
+FREE_BYTES_MIN: Final = 64 << 20
+"""With less free disk space, undelivered results are deleted so that the node keeps working."""
+
+
+class Packed(NamedTuple):
+    """The SHA-256 of a directory's archive, and warnings about files missing from it."""
+
+    digest: str
+    warnings: list[str]
+
+
+class JobDirectories:
+    """Manages job directories. All methods block on disk I/O.
+
+    Args:
+        root: the parent of the jobs' working directories.
+        uploads: stores the archives.
+    """
+
+    def __init__(self, root: Path, uploads: UploadStore) -> None:
+        self._root = root
+        self._undelivered = root / "undelivered"
+        self._uploads = uploads
+
+    def pack(self, folder: Path) -> Packed:
+        """Archives a submitted directory.
+
+        Raises:
+            ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
+        """
+        try:
+            if is_larger_than(folder, FILE_BYTES_MAX, self._root.parent.stat()):
+                raise ConfigError(
+                    f"{folder} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
+                    code="MX2022",
+                    hint="choose a smaller directory with --folder",
+                )
+            digest, skipped = self._archive(folder)
+        except OSError as error:
+            code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
+            raise ConfigError(f"cannot pack {folder}: {error.strerror}", code=code) from error
+        return Packed(digest, skipped.warnings("not sent with the job"))
+
+    def unpack(self, digest: str, name: str) -> Path:
+        """Creates a fresh working directory for one attempt of a job.
+
+        Raises:
+            MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
+        """
+        source, folder = self._uploads.link_as(digest, ""), self._root / name
+        self.drop(name)  # A crash may have left the directory of an earlier job with this name.
+        try:
+            self._root.mkdir(mode=0o700, exist_ok=True)
+            folder.mkdir(mode=0o700)
+            extract_all(source, folder)
+        except (OSError, tarfile.TarError) as error:
+            self.drop(name)
+            raise NodeError(f"cannot unpack the job's directory: {error}", code="MX2035") from error
+        return folder
+
+    def save(self, name: str) -> Packed:
+        """Archives a working directory after an attempt. The digest is empty on failure."""
+        folder = self._root / name
+        try:
+            digest, skipped = self._archive(folder)
+        except Exception as error:
+            reason = as_job_error(error).message
+            return Packed("", [f"results not saved: {reason}", *self._retain(folder)])
+        retained = self._retain(folder) if skipped.has_data else []
+        return Packed(digest, [*skipped.warnings("not saved"), *retained])
+
+    def drop(self, name: str) -> None:
+        """Removes a working directory."""
+        remove_tree(self._root / name)
+
+    def bring_back(self, digest: str, sent: str, folder: Path) -> list[str]:
+        """Writes a job's changes to the directory it was submitted from, and returns warnings.
+
+        Args:
+            digest: the archive of the job's final directory.
+            sent: the archive that was submitted.
+            folder: the destination.
+
+        Raises:
+            UploadError: MX2022 if the final archive is missing.
+        """
+        source = self._uploads.link_as(digest, "results.tar")
+        warnings: list[str] = []
+        try:
+            if not os.path.lexists(folder):
+                folder.mkdir(mode=0o700)
+                warnings.append(f"{folder} no longer existed and was recreated for the results")
+            skipped = extract_changes(source, self._uploads.link_as(sent, "submitted.tar"), folder)
+        except Exception as error:
+            reason = as_job_error(error).message
+            return [f"results not written back: {reason}", *self._retain(source)]
+        retained = self._retain(source) if skipped.has_data else []
+        return [*warnings, *skipped.warnings("not written back"), *retained]
+
+    def expire(self) -> None:
+        """Deletes undelivered results that are too old or whose space is needed, oldest first."""
+        oldest_s = time.time() - RETAIN_DAYS * 86_400
+        retained = sorted((path.stat().st_mtime, path) for path in self._undelivered.glob("*"))
+        for modified_s, path in retained:
+            if modified_s < oldest_s or self._is_disk_low():
+                remove_tree(path)
+
+    def _archive(self, folder: Path) -> tuple[str, Skipped]:
+        self._root.mkdir(mode=0o700, exist_ok=True)
+        with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
+            skipped = write_archive(folder, out, FILE_BYTES_MAX, self._root.parent.stat())
+            return self._uploads.add_pinned(Path(out.name)), skipped
+
+    def _retain(self, path: Path) -> list[str]:
+        """Sets undelivered results aside if possible, and returns a warning with their location."""
+        with suppress(OSError):
+            if path.exists() and not path.is_symlink() and not self._is_disk_low():
+                self._undelivered.mkdir(mode=0o700, parents=True, exist_ok=True)
+                target = Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
+                (os.rename if path.is_dir() else os.link)(path, target)
+                return [f"the complete results are kept for {RETAIN_DAYS} days in {target}"]
+        return []
+
+    def _is_disk_low(self) -> bool:
+        return shutil.disk_usage(self._root.parent).free < FREE_BYTES_MIN

@@ -1,0 +1,165 @@
+"""Extracts job archives without ever writing through a symlink.
+
+`TarFile.extractall` is unsuitable: its `data` filter rejects the absolute symlinks of a virtual
+environment, it blocks on a FIFO at the destination, and a failed write truncates the old file.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import shutil
+import stat
+import tarfile
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from maxwell.cluster.jobs.archive import OUTSIDE_LINK, SPECIAL_FILE, Skipped, is_internal_link
+from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, open_parent, walk
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+Fingerprint: TypeAlias = tuple[int | float | str, ...]
+"""A file type, followed by the attributes that reveal a change."""
+
+_CONFLICT: Final = "conflicts with a local file of another type"
+
+
+def extract_all(source: Path, root: Path) -> None:
+    """Extracts an archive into an empty directory.
+
+    Raises:
+        OSError: an entry cannot be written; `filename` is its path in the archive.
+        tarfile.TarError: the archive is invalid.
+    """
+    with tarfile.open(source, "r:") as archive, open_directory(root) as fd:
+        for path, member in _members(archive):
+            try:
+                _extract(archive, member, fd, path, {})
+            except OSError as error:
+                error.filename = path
+                raise
+
+
+def extract_changes(source: Path, baseline: Path, root: Path) -> Skipped:
+    """Extracts the entries that differ from a baseline archive, skipping those that fail.
+
+    Raises:
+        OSError: the directory or an archive cannot be opened.
+        tarfile.TarError: an archive is invalid.
+    """
+    with tarfile.open(baseline, "r:") as archive:
+        before = {path: _fingerprint(member) for path, member in _members(archive)}
+    skipped = Skipped()
+    with tarfile.open(source, "r:") as archive, open_directory(root) as fd:
+        for path, member in _members(archive):
+            if before.get(path) == _fingerprint(member):
+                continue
+            try:
+                if member.issym() and not is_internal_link(path, member.linkname):
+                    raise OSError(errno.EINVAL, OUTSIDE_LINK)
+                _extract(archive, member, fd, path, before)
+            except OSError as error:
+                skipped.add(path, error)
+    return skipped
+
+
+def _members(archive: tarfile.TarFile) -> Iterator[tuple[str, tarfile.TarInfo]]:
+    return ((member.name.removeprefix("./"), member) for member in archive if member.name != ".")
+
+
+def _file_mode(mode: int) -> int:
+    return mode & 0o755 | 0o600
+
+
+def _fingerprint(member: tarfile.TarInfo) -> Fingerprint:
+    if member.isdir():
+        return (stat.S_IFDIR,)
+    if member.issym():
+        return (stat.S_IFLNK, member.linkname)
+    return (stat.S_IFREG, member.size, member.mtime, _file_mode(member.mode))
+
+
+def _local_fingerprint(entry: TreeEntry) -> Fingerprint:
+    status = entry.status
+    kind = stat.S_IFMT(status.st_mode)
+    if kind == stat.S_IFLNK:
+        return (kind, os.readlink(entry.name, dir_fd=entry.parent_fd))
+    if kind == stat.S_IFREG:
+        return (kind, status.st_size, status.st_mtime, _file_mode(status.st_mode))
+    return (kind,)
+
+
+def _extract(
+    archive: tarfile.TarFile,
+    member: tarfile.TarInfo,
+    root_fd: int,
+    path: str,
+    before: Mapping[str, Fingerprint],
+) -> None:
+    """Creates an entry under a temporary name, then renames it into place."""
+    name = os.path.basename(path)
+    with open_parent(root_fd, path) as fd:
+        try:
+            old = os.lstat(name, dir_fd=fd)
+        except FileNotFoundError:
+            old = None
+        is_same_type = old is not None and stat.S_IFMT(old.st_mode) == _fingerprint(member)[0]
+        if member.isdir() and is_same_type:
+            return
+        temporary = f".maxwell-{secrets.token_hex(8)}"
+        try:
+            _create(archive, member, fd, temporary)
+            if old is not None:
+                with suppress(OSError):  # Only root can preserve another user's ownership.
+                    os.chown(temporary, old.st_uid, old.st_gid, dir_fd=fd, follow_symlinks=False)
+                if not is_same_type:
+                    _remove_unchanged(TreeEntry(path, fd, name, old), root_fd, before)
+            os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
+        except BaseException:
+            with suppress(OSError):
+                (os.rmdir if member.isdir() else os.unlink)(temporary, dir_fd=fd)
+            raise
+
+
+def _create(archive: tarfile.TarFile, member: tarfile.TarInfo, parent_fd: int, name: str) -> None:
+    if member.isdir():
+        os.mkdir(name, member.mode & 0o777 | 0o700, dir_fd=parent_fd)
+        return
+    if member.issym():
+        os.symlink(member.linkname, name, dir_fd=parent_fd)
+        return
+    content = archive.extractfile(member)  # Also resolves hard links in older archives.
+    if content is None:
+        raise OSError(errno.EINVAL, SPECIAL_FILE)
+    fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent_fd)
+    with content, os.fdopen(fd, "wb") as file:
+        shutil.copyfileobj(content, file)
+        file.flush()
+        with suppress(OSError, OverflowError):  # Not every file system stores these.
+            os.fchmod(fd, _file_mode(member.mode))
+            os.utime(fd, (member.mtime, member.mtime))
+
+
+def _remove_unchanged(top: TreeEntry, root_fd: int, before: Mapping[str, Fingerprint]) -> None:
+    """Removes a file or tree that the job replaced, unless it differs from what was submitted."""
+
+    def check(entry: TreeEntry) -> str:
+        if before.get(entry.path) != _local_fingerprint(entry):
+            raise OSError(errno.EEXIST, _CONFLICT)
+        return entry.path
+
+    def fail(_path: str, error: OSError) -> None:
+        raise error
+
+    paths = [check(top)]
+    if stat.S_ISDIR(top.status.st_mode):
+        with open_directory(top.name, top.parent_fd) as fd:
+            paths += map(check, walk(fd, fail, prefix=f"{top.path}/"))
+    for path in reversed(paths):
+        remove = os.rmdir if before[path][0] == stat.S_IFDIR else os.unlink
+        with open_parent(root_fd, path) as fd:
+            remove(os.path.basename(path), dir_fd=fd)

@@ -1,0 +1,197 @@
+"""Applies the thermal controller's decisions to this node's cluster jobs.
+
+Nodes exchange thermal state directly, because a JetStream outage may last longer than overheating
+hardware can wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+
+from maxwell.daemon.rpc import messages
+from maxwell.errors import ConfigError, MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.member import ClusterConfig, Member
+    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.heat.controller import Decision, ThermalController
+    from maxwell.heat.peer_directory import Address
+
+CONTROL_INTERVAL_S: Final = 0.1
+POLL_INTERVAL_S: Final = 1.0
+JOB_MW: Final = 500
+"""The assumed power draw of a job that has not been measured."""
+
+
+class ThermalMigration:
+    """Migrates jobs off an overheating node, and pauses those that cannot move."""
+
+    def __init__(
+        self, member: Member, joined: ClusterConfig, engine: EngineClient, *, key: bytes
+    ) -> None:
+        self._member = member
+        self._joined = joined
+        self._engine = engine
+        self._key = Ed25519PrivateKey.from_private_bytes(key)
+        self._pilot: ThermalController | None = None
+        self._power_mw = 0
+        self._draws: dict[str, int] = {}
+        self._hosted: dict[int, str] = {}
+
+    async def run(self, shared: bytes) -> None:
+        """Runs the thermal control loop until shutdown.
+
+        Args:
+            shared: the cluster-wide shared key.
+        """
+        heat = self._joined.heat
+        if heat is None:
+            return
+        from maxwell.heat.controller import ThermalController
+
+        idle_mw = int(self._joined.idle_mw)
+        full_mw = int(self._joined.full_mw)
+        self._power_mw = idle_mw
+        self._pilot = pilot = ThermalController(
+            self._key,
+            shared,
+            heat,
+            idle_mw=idle_mw,
+            full_mw=full_mw,
+            boot=self._member.core.epoch,
+            nodes=max(1, len(self._member.core.nodes)),
+            power_mw=lambda: self._power_mw,
+        )
+        host, port = await pilot.serve((own_address(self._joined.url), 0))
+        core = self._member.core
+        core.metrics = replace(core.metrics, heat_at=f"{host} {port}", pilot=pilot.node)
+        core.request_heartbeat()
+        looking = asyncio.ensure_future(self._poll())
+        try:
+            while True:
+                for decision in pilot.turn(self._member.now_ms()):
+                    self._apply(decision)
+                heat, t_c = pilot.state, pilot.temperature_c
+                has_changed = heat != core.metrics.heat
+                core.metrics = replace(core.metrics, heat=heat, temperature_c=round(t_c, 1))
+                if has_changed:
+                    core.request_heartbeat()  # Peers must stop sending jobs to a hot node.
+                await asyncio.sleep(CONTROL_INTERVAL_S)
+        finally:
+            looking.cancel()
+            await pilot.close()
+
+    def drain(self, *, is_on: bool) -> None:
+        """Sets whether the thermal controller rejects incoming jobs."""
+        if self._pilot is not None:
+            (self._pilot.drain if is_on else self._pilot.resume)()
+
+    def lose_fan(self) -> None:
+        """Simulates a fan failure.
+
+        Raises:
+            ConfigError: MX1000 if the node has no simulated sensor.
+        """
+        part = None if self._pilot is None else self._pilot.sensor.simulated_cpu
+        if part is None:
+            raise ConfigError(
+                "this node has no simulated sensor",
+                hint='`[heat]` with `sensor = "simulated"` in its file gives it one',
+            )
+        part.fail_fan()
+
+    async def _poll(self) -> None:
+        """Periodically updates the thermal controller with local jobs and peer addresses."""
+        while True:
+            with suppress(MaxwellError):
+                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
+                self._power_mw = node.power_mw
+                found = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+                self._update_controller(
+                    {process.name: process.power_mw for process in found.processes}
+                )
+                if self._member.core.metrics.heat == "asleep":
+                    self.migrate_remaining()
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    def migrate_remaining(self) -> None:
+        """Migrates a sleeping node's remaining jobs, which are too small to need a reservation."""
+        core = self._member.core
+        for name, guest in core.guests.items():
+            row = core.jobs.get(name)
+            if row is None or guest.target or self._member.guests.is_frozen(name):
+                continue
+            target = core.pick(row)
+            if target != core.name:
+                core.move(name, target)
+        self._member.wake()
+
+    def _update_controller(self, power_mw: dict[str, int]) -> None:
+        pilot, core = self._pilot, self._member.core
+        assert pilot is not None
+        hosted: dict[int, str] = {}
+        for name, guest in core.guests.items():
+            row = core.jobs.get(name)
+            if row is None or guest.state != "running" or name not in power_mw:
+                continue
+            if not self._member.guests.is_frozen(name) and core.holds(self._member.now_ms()):
+                self._draws[name] = power_mw[name] or self._draws.get(name, JOB_MW)
+            number = thermal_job_id(row)
+            hosted[number] = name
+            pilot.host(
+                number,
+                power_mw=self._draws.get(name, JOB_MW),
+                value_ppm=1_000_000,
+                pinned=row.restart == "never",
+            )
+        for number in self._hosted.keys() - hosted.keys():
+            self._draws.pop(self._hosted[number], None)
+            pilot.drop(number)
+        self._hosted = hosted
+        others = [node.heat_at for node in core.nodes.values() if node.heat_at]
+        pilot.meet(*(_address(text) for text in others if text != core.metrics.heat_at))
+
+    def _apply(self, decision: Decision) -> None:
+        name = self._hosted.get(decision.job)
+        if name is None:
+            return
+        from maxwell.heat.controller import Freeze, Move, Thaw
+
+        match decision:
+            case Move(to_node=number):
+                nodes = self._member.core.nodes.values()
+                target = next((node.name for node in nodes if node.pilot == number), "")
+                self._member.core.move(name, target)
+                self._member.wake()
+            case Freeze():
+                self._member.guests.freeze(name)
+            case Thaw():
+                self._member.guests.thaw(name)
+
+
+def thermal_job_id(row: JobRow) -> int:
+    """Returns the numeric job ID used by thermal controllers."""
+    return int.from_bytes(hashlib.blake2b(row.id.encode(), digest_size=8).digest(), "little")
+
+
+def own_address(url: str) -> str:
+    """Returns the local IP address that routes to the NATS server, without contacting it."""
+    server = urlsplit(url.split(",")[0].strip())
+    infos = socket.getaddrinfo(server.hostname, server.port or 4222, type=socket.SOCK_DGRAM)
+    with socket.socket(infos[0][0], socket.SOCK_DGRAM) as probe:
+        probe.connect(infos[0][4])
+        return probe.getsockname()[0]
+
+
+def _address(text: str) -> Address:
+    host, _, port = text.rpartition(" ")
+    return host, int(port)

@@ -1,0 +1,311 @@
+"""Runs cluster jobs as ordinary processes in the local engine."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.cluster.core.actions import Lease
+from maxwell.cluster.core.job_status import encode_error
+from maxwell.cluster.jobs.attempts import AttemptJournal
+from maxwell.cluster.jobs.checkpoints import store_checkpoint
+from maxwell.cluster.jobs.failures import as_job_error, log, log_errors
+from maxwell.cluster.jobs.files import UNREACHABLE
+from maxwell.cluster.jobs.spec import read_work
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+from maxwell.records.job_usage import JobUsage
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+    from pathlib import Path
+
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.daemon.storage.uploads import UploadStore
+
+SHUTDOWN_TIMEOUT_S: Final = 2.0
+_HELD_PPM: Final = 1
+"""A bid too low to win CPU time, used to pause a job."""
+_PERMANENT_ERRORS: Final = ("MX10", "MX11", "MX12", "MX15")
+"""Prefixes of error codes that would recur on every node."""
+
+_INSUFFICIENT_FUNDS: Final = "MX1301"
+"""Insufficient funds. On a job's home node, this error is returned to the submitter."""
+_BUSY: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
+"""Codes of conditions that a queued job waits out: no funds, name in use, admission paused."""
+START_RETRY_S: Final = 600.0
+"""A job that this node cannot prepare is retried for at most this long."""
+
+_submission: Final = msgspec.json.Decoder(api.Submission)
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class LocalJobs:
+    """Starts, monitors and stops the jobs assigned to this node.
+
+    Active attempts are journaled to the file `lives`, so that a restarted API process can adopt
+    them.
+    """
+
+    def __init__(
+        self,
+        member: Member,
+        engine: EngineClient,
+        *,
+        uploads: UploadStore,
+        lives: Path,
+    ) -> None:
+        self._member = member
+        self._core = member.core
+        self._engine = engine
+        self._uploads = uploads
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._bids: dict[str, int | None] = {}
+        """Each job's original bid."""
+        self._frozen: set[str] = set()
+        self._leased = Lease(0, 0)
+        """The last lease sent to the cells."""
+        self._stopping: set[tuple[str, int]] = set()
+        self._unpacked: set[str] = set()
+        """Jobs that may have a working directory on this node."""
+        self._failing_since_s: dict[str, float] = {}
+        """When this node first failed to prepare each job, by job ID."""
+        self._attempts = AttemptJournal(lives)
+        self.parsed: dict[str, messages.Submit] = {}
+        """Parsed submissions in progress, cached by job ID."""
+        self.killed: set[str] = set()
+        """Names of killed jobs, which must not restart."""
+        engine.on_checkpoint = lambda sent: self._spawn(store_checkpoint(member, engine, sent))
+
+    def adopt(self) -> None:
+        """Reattaches to attempts started before the API process restarted."""
+        for name, (job, fence) in self._attempts.active.items():
+            self._core.adopt(name, job, fence)
+            self._unpacked.add(name)
+            self._spawn(self._supervise(name, fence, self._find(name, fence)))
+
+    async def _find(self, name: str, fence: int) -> None:
+        try:
+            watch = await self._engine.watch(name)
+        except MaxwellError:
+            await self._clean_up(name, fence)
+            self._core.on_exited(name, fence, "", is_lost=True)
+            return
+        await self._follow(name, fence, watch)
+
+    def start(self, row: JobRow) -> None:
+        """Starts a job, or reattaches if it is already running."""
+        self._spawn(self._supervise(row.name, row.fence, self._run(row)))
+
+    def stop(self, name: str, fence: int, reason: str) -> None:
+        """Stops a job's local process in the background."""
+        self._spawn(self._end(name, fence, reason))
+
+    def lease(self, lease: Lease) -> None:
+        """Sends the lease deadline to the cells, which pause jobs if it is not renewed."""
+        if lease.until_ms != self._leased.until_ms:
+            self._leased = lease
+            self._spawn(self._send(messages.Lease(lease.epoch, lease.until_ms)))
+
+    def renew(self, name: str, epoch: int) -> None:
+        """Resumes a job that this node reclaimed after its lease expired."""
+        self._spawn(self._send(messages.Renew(name, epoch)))
+
+    def freeze(self, name: str) -> None:
+        """Pauses a job because the node is too hot."""
+        self._frozen.add(name)
+        self._spawn(self._rebid(name))
+
+    def thaw(self, name: str) -> None:
+        """Resumes a job that was paused for cooling."""
+        self._frozen.discard(name)
+        self._spawn(self._rebid(name))
+
+    def is_frozen(self, name: str) -> bool:
+        """Returns whether a job is paused for cooling."""
+        return name in self._frozen
+
+    async def close(self) -> None:
+        """Waits briefly for job cleanup at shutdown, then closes the attempt journal."""
+        if self._tasks:
+            _, late = await asyncio.wait(self._tasks, timeout=SHUTDOWN_TIMEOUT_S)
+            for task in late:
+                task.cancel()
+        self._attempts.close()
+
+    def _spawn(self, work: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _supervise(self, name: str, fence: int, attempt: Awaitable[None]) -> None:
+        """Runs one attempt of a job; an unexpected error ends the job with a reason."""
+        try:
+            await attempt
+        except Exception as cause:
+            error = as_job_error(cause)
+            with log_errors(f"stopping job {name}"):
+                if name in self._attempts.active:
+                    await self._end(name, fence, error.message)
+            await self._clean_up(name, fence)
+            self._core.on_exited(name, fence, encode_error(error), is_final=True)
+        finally:
+            self._member.wake()
+
+    async def _run(self, row: JobRow) -> None:
+        name, fence = row.name, row.fence
+        work = _submission.decode(row.work)
+        bid = (work.process or {}).get("bid_ppm")
+        self._bids[name] = bid if isinstance(bid, int) else None
+        try:
+            if row.state == "running":
+                known = await self._engine.request(
+                    messages.ListProcesses(all=True), messages.ProcessList
+                )
+                if all(process.pid != row.pid for process in known.processes):
+                    self._core.on_exited(name, fence, "", is_lost=True)
+                    return
+                watch = await self._engine.watch(name)
+            else:
+                watch = await self._begin(row, work)
+        except (MaxwellError, OSError) as cause:
+            if not self._engine.ended.is_set():
+                error = as_job_error(cause)
+                is_final = not self._should_retry(row, error)
+                await self._clean_up(name, fence)
+                self._core.on_start_failed(name, fence, encode_error(error), is_final=is_final)
+        else:
+            self._failing_since_s.pop(row.id, None)
+            await self._follow(name, fence, watch)
+
+    def _should_retry(self, row: JobRow, error: MaxwellError) -> bool:
+        """Returns whether a job that failed to start may still start later or on another node."""
+        is_first = row.node == row.home and row.fence == 1
+        if error.code.startswith(_PERMANENT_ERRORS) or (
+            is_first and error.code == _INSUFFICIENT_FUNDS
+        ):
+            return False
+        if error.code in _BUSY:
+            return True
+        unstarted = {j.id for j in self._core.jobs.values() if j.state in ("waiting", "reserved")}
+        self._failing_since_s = {
+            job: since_s for job, since_s in self._failing_since_s.items() if job in unstarted
+        }
+        if row.id not in self._failing_since_s:
+            log(f"cannot start job {row.name}: {error.message}")
+            self._failing_since_s[row.id] = time.monotonic()
+        if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
+            return False
+        available = {node.name for node in self._core.nodes.values() if node.state == "up"}
+        return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
+
+    async def _begin(self, row: JobRow, work: api.Submission) -> ProcessWatch:
+        """Fetches a job's files, starts an attempt and returns a watch on its process."""
+        await self._member.files.get(work.files.values())
+        terms = _process_settings(row, work)
+        if row.folder:
+            await self._member.files.get([row.folder], verify=True)
+            unpack = self._member.folders.unpack
+            folder = await asyncio.to_thread(
+                unpack, row.folder, _directory_name(row.name, row.fence)
+            )
+            self._unpacked.add(row.name)
+            terms["folder"] = str(folder)
+        self._attempts.record_start(row.name, row.id, row.fence)
+        read = self.parsed.get(row.id)
+        if read is None or row.node != row.home or row.folder:
+            read = await read_work(replace(work, process=terms), self._uploads)
+        process = replace(read.processes[0], name=row.name, restart="never")
+        verb = replace(read, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
+        replicates = row.restart != "never" and process.has_lifetime_limit
+        verb = replace(verb, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
+        return await self._engine.submit(verb)
+
+    async def _follow(self, name: str, fence: int, watch: ProcessWatch) -> None:
+        """Waits for an attempt to exit, then saves its results, bills it and cleans up."""
+        self._core.on_started(name, fence, watch.process.pid)
+        self._member.wake()
+        if (name, fence) in self._stopping:
+            await self._end(name, fence, "its job is another node's by now")
+        try:
+            while not watch.has_ended:
+                await watch.wait_for_update()
+        except MaxwellError:
+            return  # The engine stopped; the outcome is reported after it restarts.
+        finally:
+            self._engine.unwatch(watch)
+        process = watch.process
+        # After a restart, the job's row is needed to save its results.
+        await self._member.until(lambda: self._member.is_connected or name in self._core.jobs)
+        row = self._core.jobs.get(name)
+        if row is not None and row.fence == fence:
+            if row.folder:
+                await self._save_directory(row)
+            with log_errors(f"billing job {name}"):  # The billing loop retries.
+                await self._member.money.bill(row, process.paid_credits)
+        is_lost = process.outcome == "lost" or process.reason == messages.SHUTDOWN_REASON
+        await self._clean_up(name, fence)
+        is_final = name in self.killed or process.limit_reached
+        self.killed.discard(name)
+        ending, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
+        self._core.on_exited(name, fence, ending, is_lost=is_lost, is_final=is_final, usage=usage)
+
+    async def _clean_up(self, name: str, fence: int) -> None:
+        """Removes the working directory and the local records of an attempt."""
+        with log_errors(f"cleaning up job {name}"):
+            if name in self._unpacked:
+                self._unpacked.discard(name)
+                await asyncio.to_thread(self._member.folders.drop, _directory_name(name, fence))
+            self._bids.pop(name, None)
+            self._frozen.discard(name)
+            self._stopping.discard((name, fence))
+            self._attempts.record_exit(name)
+
+    async def _save_directory(self, row: JobRow) -> None:
+        """Saves a job's directory for its next attempt, and copies it to the job's home node."""
+        self._unpacked.add(row.name)
+        saved = await asyncio.to_thread(
+            self._member.folders.save, _directory_name(row.name, row.fence)
+        )
+        self._member.files.warn(row, saved.warnings)
+        if saved.digest:
+            self._core.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
+            with suppress(MaxwellError):  # The home node fetches it when the job ends.
+                await self._member.files.send(row.home, [saved.digest])
+
+    async def _end(self, name: str, fence: int, reason: str) -> None:
+        """Asks the engine to kill an attempt; `_follow` handles the exit."""
+        self._stopping.add((name, fence))  # The attempt may not have started yet.
+        with suppress(MaxwellError):
+            await self._engine.request(messages.Kill(name, reason), messages.ProcessList)
+
+    async def _send(self, verb: messages.Lease | messages.Renew) -> None:
+        with suppress(MaxwellError):  # The process or engine has exited.
+            await self._engine.request(verb, messages.Done)
+
+    async def _rebid(self, name: str) -> None:
+        bid_ppm = _HELD_PPM if self.is_frozen(name) else self._bids.get(name)
+        with suppress(MaxwellError):  # The process has exited.
+            await self._engine.request(messages.Rebid(name, bid_ppm=bid_ppm), messages.ProcessList)
+
+
+def _directory_name(name: str, fence: int) -> str:
+    """Returns the name of an attempt's working directory."""
+    return f"{name}.{fence}"
+
+
+def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:
+    """Returns a job's local process settings. The cluster handles restarts itself."""
+    terms = {**(work.process or {}), "name": row.name}
+    terms.pop("restart", None)
+    if row.node != row.home:
+        terms.pop("account", None)
+    return terms

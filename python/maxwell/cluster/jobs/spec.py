@@ -1,0 +1,86 @@
+"""Converts submissions to portable job specs that reference files by SHA-256."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.jobs.failures import encodable
+from maxwell.daemon.http.validation import read_submission
+from maxwell.errors import ConfigError, MaxwellError
+from maxwell.modules import resolve_file, resolve_module
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Submission
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.daemon.storage.uploads import UploadStore
+
+_PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
+"""Process settings that refer to local resources and so pin a process to its node."""
+_EVERYWHERE: Final = re.compile(r"(samples|pypi):")
+"""Prefixes of references that every node can resolve."""
+_CACHED: Final = "cache:"
+
+
+def is_portable(submission: Submission) -> bool:
+    """Returns whether a submission can run on any node."""
+    process = submission.process
+    if process is None or submission.attach or process.get("account", "") is None:
+        return False
+    bound = _PINNING_KEYS - {"command", "folder"} if submission.carry else _PINNING_KEYS
+    named = [str(process.get(key, "")) for key in ("module", "stdin")]
+    return not process.keys() & bound and not any(name.startswith(_CACHED) for name in named)
+
+
+def files_of(submission: Submission) -> list[tuple[str, str]]:
+    """Returns (setting, file name) pairs for referenced files that are not yet uploaded."""
+    named = [(key, (submission.process or {}).get(key)) for key in ("module", "stdin")]
+    return [
+        (key, name)
+        for key, name in named
+        if isinstance(name, str) and name not in submission.files and not _EVERYWHERE.match(name)
+    ]
+
+
+def upload_files(submission: Submission, uploads: UploadStore) -> Submission:
+    """Adds a submission's files to the upload store and returns the updated submission.
+
+    Raises:
+        ConfigError: MX1101 if a file is missing.
+    """
+    files = dict(submission.files)
+    for key, name in files_of(submission):
+        resolve = resolve_module if key == "module" else resolve_file
+        files[name] = uploads.add_pinned(resolve(name, Path(submission.folder)))
+    return replace(submission, files=files, folder="/")
+
+
+async def read_work(submission: Submission, uploads: UploadStore) -> Submit:
+    """Converts a submission to an engine request.
+
+    Raises:
+        ConfigError: see `read_submission`. Messages use the submitter's file names.
+    """
+    try:
+        return await read_submission(submission, uploads)
+    except MaxwellError as error:
+        error.message = uploads.strip_store_paths(error.message)
+        raise
+
+
+def folder_of(submission: Submission) -> Path | None:
+    """Returns the directory of a `--carry` job, with symlinks resolved.
+
+    Raises:
+        ConfigError: MX1000 if its path is not UTF-8, which a job's row cannot store.
+    """
+    if not submission.carry or submission.process is None:
+        return None
+    path = os.path.realpath(Path(submission.folder, str(submission.process.get("folder", ""))))
+    if encodable(path) != path:
+        raise ConfigError(f"--carry needs a directory whose path is UTF-8: {path!r}")
+    return Path(path)

@@ -1,0 +1,56 @@
+"""API types and request builders for cluster nodes."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from maxwell.api.models import API
+from maxwell.client.requests import ApiRequest
+
+NODES: Final = f"{API}/nodes"
+
+
+class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
+    """A node of a cluster."""
+
+    name: str
+    state: Literal["up", "draining", "fenced", "left"]
+    """`fenced` means that the node's lease expired and peers may take over its jobs."""
+    is_here: bool
+    """Whether this node served the request."""
+    cells: int
+    price_ppm: int
+    """The node's price per joule."""
+    headroom_mw: int
+    """The node's spare power capacity."""
+    power_mw: int
+    jobs: int
+    heat: str
+    """The thermal state, such as `ok`, `warm` or `distress`; empty without a sensor."""
+    temperature_c: float | None
+    version: str
+
+
+class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """A request to start or cancel draining a node."""
+
+    on: bool = True
+
+
+def nodes() -> ApiRequest[list[ClusterNode]]:
+    """Builds a request to list the cluster's nodes."""
+    return ApiRequest("GET", NODES, list[ClusterNode])
+
+
+def drain(name: str, *, on: bool) -> ApiRequest[ClusterNode]:
+    """Builds a request to start or cancel draining a node."""
+    return ApiRequest(
+        "POST", f"{NODES}/{name}/drain", ClusterNode, msgspec.json.encode(Drain(on=on))
+    )
+
+
+def lose_fan(name: str) -> ApiRequest[str]:
+    """Builds a request to simulate a fan failure."""
+    return ApiRequest("POST", f"{NODES}/{name}/fan", str)

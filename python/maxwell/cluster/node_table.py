@@ -1,0 +1,43 @@
+"""Formats the table printed by `maxwell node ls`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.observe.columns import Column, plain_lines
+from maxwell.observe.number_format import price, watts
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.cluster.node_api import ClusterNode
+
+
+def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
+    """Returns a header followed by one line per node."""
+    is_up = [node.state in ("up", "draining") for node in nodes]
+
+    def of_living(cells: list[str]) -> list[str]:
+        return [cell if up else "–" for cell, up in zip(cells, is_up, strict=True)]
+
+    columns = [
+        Column(title="name", cells=[node.name for node in nodes], rank=0, justify="left"),
+        Column(title="state", cells=[_state(node) for node in nodes], rank=0, justify="left"),
+        Column(title="cores", cells=[f"{node.cells:,}" for node in nodes], rank=3),
+        Column(title="price", cells=of_living([price(node.price_ppm) for node in nodes]), rank=1),
+        Column(title="power", cells=of_living([watts(node.power_mw) for node in nodes]), rank=1),
+        Column(title="room", cells=of_living([watts(node.headroom_mw) for node in nodes]), rank=1),
+        Column(title="heat", cells=of_living([_heat(node) for node in nodes]), rank=2),
+        Column(title="jobs", cells=of_living([f"{node.jobs:,}" for node in nodes]), rank=0),
+    ]
+    return plain_lines(columns, width)
+
+
+def _state(node: ClusterNode) -> str:
+    """Formats a node's state, adding its thermal state if abnormal."""
+    words = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
+    return f"{words}, {node.heat}" if node.heat not in ("", "ok", "draining") else words
+
+
+def _heat(node: ClusterNode) -> str:
+    return "–" if node.temperature_c is None else f"{node.temperature_c:.0f} °C"

@@ -1,0 +1,374 @@
+"""Stores cluster state in NATS JetStream, with compare-and-set writes and a watch."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import ssl
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from urllib.parse import urlsplit
+
+import msgspec
+import nats
+from nats.errors import Error as NatsError
+from nats.js.api import DeliverPolicy, DiscardPolicy, StreamConfig
+from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
+
+from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from maxwell.cluster.core.actions import WriteJob, WriteNode
+
+BUCKET: Final = "maxwell"
+STREAM: Final = f"KV_{BUCKET}"
+SUBJECTS: Final = f"$KV.{BUCKET}."
+KEY: Final = "heat.key"
+KEY_BYTES: Final = 32
+REQUEST_TIMEOUT_S: Final = 5.0
+PING_S: Final = 2
+PINGS: Final = 2
+"""Unanswered pings before failover. A crashed host does not close its connections."""
+RECONNECT_TIMEOUT_S: Final = 2
+"""Reconnect timeout per server. Failover takes 3 × 2 s + 2 s, within the 16 s or more left on the
+lease.
+"""
+REPLICAS: Final = 3
+ROW_BYTES_MAX: Final = 512 << 10
+"""A job's row includes its arguments and environment. The NATS message limit is 1 MiB."""
+_CONSUMER_TTL_S: Final = 300.0
+"""The server deletes a consumer that is inactive for this long."""
+STALL_CHECK_S: Final = 4.0
+"""Interval between checks for a stalled watch."""
+_WRONG_REVISION: Final = (10071, 10164)
+"""Revision conflict codes. Clustered servers return the second during a concurrent write."""
+_FULL: Final = (10002, 10023, 10028, 10047, 10077)
+"""Error codes for exhausted server or account storage."""
+_NO_REPLICAS: Final = (10074, 10005)
+
+
+class Message(Protocol):
+    """A received NATS message."""
+
+    data: bytes
+
+    async def respond(self, data: bytes) -> None:
+        """Replies to the sender."""
+        ...
+
+
+class Subscription(Protocol):
+    """A subscription to a NATS subject."""
+
+    async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - NATS API
+        """Waits for the next message."""
+        ...
+
+    async def unsubscribe(self) -> None:
+        """Cancels the subscription."""
+        ...
+
+
+class Client(Protocol):
+    """The subset of the NATS client used here; its own type hints are incomplete."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the client is connected to a server."""
+        ...
+
+    def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
+        """Returns a JetStream context."""
+        ...
+
+    def new_inbox(self) -> str:
+        """Returns a unique reply subject."""
+        ...
+
+    async def request(self, subject: str, payload: bytes, *, timeout: float) -> Message:  # noqa: ASYNC109
+        """Sends a request and waits for the reply."""
+        ...
+
+    async def subscribe(
+        self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
+    ) -> Subscription:
+        """Subscribes to a subject."""
+        ...
+
+    async def close(self) -> None:
+        """Closes the connection."""
+        ...
+
+
+_log = logging.getLogger(__name__)
+_encode: Final = msgspec.json.Encoder().encode
+_node: Final = msgspec.json.Decoder(NodeRow)
+_job: Final = msgspec.json.Decoder(JobRow)
+
+
+def key_of(kind: str, name: str) -> str:
+    """Returns a row's key, escaping dots because NATS treats them as separators."""
+    return f"{kind}.{name.replace('.', '=')}"
+
+
+class ClusterStore:
+    """Writes and watches node and job rows in JetStream.
+
+    Args:
+        client: a connected NATS client.
+        on_node: called with each node row and its revision.
+        on_job: called with each job's name, row (None if deleted) and revision.
+        on_rollback: called when JetStream has lost acknowledged writes.
+        on_synced: called when the initial sync completes.
+
+    Attributes:
+        last_revision: the latest revision received; rows arrive in revision order.
+        is_synced: whether the initial sync has completed.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        on_node: Callable[[NodeRow, int], None],
+        on_job: Callable[[str, JobRow | None, int], None],
+        on_rollback: Callable[[], None] = lambda: None,
+        on_synced: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._client = client
+        self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
+        self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
+        self._on_synced = on_synced
+        self._messages = 0
+        self.last_revision = 0
+        self.is_synced = False
+        self._is_closed = False
+
+    async def open(self) -> None:
+        """Creates the stream if missing, with three replicas if enough servers exist."""
+        try:
+            await self._js.stream_info(STREAM)
+        except NotFoundError:
+            for replicas in (REPLICAS, 1):
+                try:
+                    await self._js.add_stream(_stream(replicas))
+                except APIError as error:
+                    if replicas == 1 or error.err_code not in _NO_REPLICAS:
+                        raise
+                else:
+                    return
+
+    async def shared_key(self) -> bytes:
+        """Returns the cluster-wide shared key, creating it on first use."""
+        bucket = await self._js.key_value(BUCKET)
+        while True:
+            try:
+                return bytes((await bucket.get(KEY)).value)
+            except KeyNotFoundError:
+                headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
+                with suppress(NatsError, asyncio.TimeoutError):  # A peer may create it first.
+                    await self._js.publish(
+                        f"{SUBJECTS}{KEY}", secrets.token_bytes(KEY_BYTES), headers=headers
+                    )
+            except (TimeoutError, NatsError):
+                await asyncio.sleep(1)
+
+    async def write(self, action: WriteNode | WriteJob) -> int | None:
+        """Writes a row and returns its revision, or None on conflict or timeout.
+
+        Raises:
+            NodeError: MX2034 if JetStream is full.
+        """
+        kind = "node" if isinstance(action.row, NodeRow) else "job"
+        headers = {"Nats-Expected-Last-Subject-Sequence": str(action.last)}
+        subject = f"{SUBJECTS}{key_of(kind, action.row.name)}"
+        if not self._client.is_connected:
+            return None  # The client would buffer the write and send it when it is stale.
+        try:
+            return (await self._js.publish(subject, _encode(action.row), headers=headers)).seq
+        except BadRequestError as error:
+            if error.err_code not in _WRONG_REVISION:
+                raise
+            return None
+        except (TimeoutError, NatsError) as error:
+            if isinstance(error, APIError) and error.err_code in _FULL:
+                raise NodeError(
+                    f"the cluster's NATS server has no room left ({error.description})",
+                    code="MX2034",
+                    hint="give its JetStream more: `max_file_store`, or a larger disk",
+                ) from error
+            return None  # The outcome is unknown until the watch delivers the row.
+
+    async def drop(self, name: str, last: int) -> None:
+        """Deletes a job's row if its revision is still `last`."""
+        headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
+        with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
+            await self._js.publish(f"{SUBJECTS}{key_of('job', name)}", b"", headers=headers)
+
+    def close(self) -> None:
+        """Tells `listen` to exit, because the NATS client can swallow a cancellation."""
+        self._is_closed = True
+
+    async def listen(self) -> None:
+        """Loads all rows, then watches for changes until `close` is called."""
+        while not self._is_closed:
+            try:
+                await self.open()
+                await self._check_last()
+                subscription = await self._js.subscribe(
+                    f"{SUBJECTS}>",
+                    stream=STREAM,
+                    cb=self._on_message,
+                    ordered_consumer=True,
+                    deliver_policy=DeliverPolicy.LAST_PER_SUBJECT,
+                    inactive_threshold=_CONSUMER_TTL_S,
+                )
+                try:
+                    info = await subscription.consumer_info()
+                    if not (info.num_pending or info.delivered.consumer_seq):
+                        self._end_sync()  # The stream is empty.
+                    await self._monitor_watch()
+                finally:
+                    await subscription.unsubscribe()
+            except (TimeoutError, NatsError):
+                await asyncio.sleep(1)
+
+    async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
+        """Handles a row update from the watch."""
+        self._messages += 1
+        meta = message.metadata
+        self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
+        if not (self.is_synced or meta.num_pending):
+            self._end_sync()
+
+    def _end_sync(self) -> None:
+        self.is_synced = True
+        self._on_synced()
+
+    async def _monitor_watch(self) -> None:
+        """Monitors the watch and returns if it stalls."""
+        is_behind = False
+        while not self._is_closed:
+            messages = self._messages
+            await asyncio.sleep(STALL_CHECK_S)
+            if self._messages > messages:
+                is_behind = False
+                continue
+            # A consumer can disappear silently when its server fails.
+            last = await self._check_last()
+            if last > self.last_revision and is_behind:
+                return
+            is_behind = last > self.last_revision
+
+    async def _check_last(self) -> int:
+        """Returns the stream's latest revision, or forces a resync if it has rolled back."""
+        last: int = (await self._js.stream_info(STREAM)).state.last_seq
+        if last < self.last_revision:
+            self.last_revision = 0
+            self._on_rollback()
+            raise NatsError  # Makes `listen` reload all rows.
+        return last
+
+    def _apply_update(self, key: str, value: bytes | None, revision: int) -> None:
+        self.last_revision = max(self.last_revision, revision)
+        kind, _, name = key.partition(".")
+        try:
+            if kind == "node" and value:
+                self._on_node(_node.decode(value), revision)
+            elif kind == "job":
+                row = _job.decode(value) if value else None
+                self._on_job(name.replace("=", "."), row, revision)
+        except msgspec.DecodeError as error:
+            # Skip rows written by another application or a newer version.
+            _log.warning("%s is no row of a cluster: %s", key, error)
+
+
+def _stream(replicas: int) -> StreamConfig:
+    return StreamConfig(
+        name=STREAM,
+        subjects=[f"{SUBJECTS}>"],
+        max_msgs_per_subject=1,
+        discard=DiscardPolicy.NEW,
+        allow_rollup_hdrs=True,
+        allow_direct=True,
+        deny_delete=True,
+        num_replicas=replicas,
+        max_msg_size=ROW_BYTES_MAX,
+    )
+
+
+async def connect(
+    url: str, name: str, *, on_denied: Callable[[str], None] = lambda _: None
+) -> Client:
+    """Connects to NATS, with automatic reconnection after the first success.
+
+    Args:
+        url: comma-separated server URLs. A `tls://` server needs a certificate trusted by the
+            system or by SSL_CERT_FILE.
+        name: the node name, used as the inbox prefix so that replies can be kept private.
+        on_denied: called with the text of each permission violation.
+
+    Raises:
+        NodeError: MX2030 if the connection fails.
+    """
+    last: list[Exception] = []
+
+    async def note(error: Exception) -> None:
+        """Records the latest connection error and reports permission violations."""
+        last[:] = [error]
+        if "permissions violation" in str(error).lower():
+            on_denied(str(error).removeprefix("nats: "))
+
+    servers = [server.strip() for server in url.split(",")]
+    client = cast("Any", nats).NATS()
+    try:
+        await client.connect(
+            servers=servers,
+            name=f"maxwell {name}",
+            tls=ssl.create_default_context() if servers[0].startswith("tls:") else None,
+            connect_timeout=5,
+            reconnect_time_wait=0.5,
+            # Otherwise the first connect would retry forever without reporting an error.
+            allow_reconnect=False,
+            max_reconnect_attempts=1,
+            ping_interval=PING_S,
+            max_outstanding_pings=PINGS,
+            inbox_prefix=f"_INBOX.{name}".encode(),
+            error_cb=note,
+        )
+    except (TimeoutError, NatsError, OSError, ValueError) as error:
+        why = last[0] if last else error
+        if "authorization" in f"{type(why).__name__} {why}".lower():
+            raise NodeError(
+                f"the NATS server at {redact_url(url)} does not take this node's user and password",
+                code="MX2030",
+                hint="MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT says them",
+            ) from error
+        raise unreachable(url, str(why) or type(why).__name__) from error
+    finally:
+        if not client.is_connected:
+            await client.close()  # The client leaks its socket after a rejected connection.
+    client.options |= {
+        "allow_reconnect": True,
+        "max_reconnect_attempts": -1,
+        "connect_timeout": RECONNECT_TIMEOUT_S,
+    }
+    return client
+
+
+def unreachable(url: str, why: str) -> NodeError:
+    """Returns the error for an unreachable NATS server, with credentials removed."""
+    return NodeError(
+        f"no cluster answers at {redact_url(url)}: {why}",
+        code="MX2030",
+        hint="is its NATS server running, with JetStream on?",
+    )
+
+
+def redact_url(url: str) -> str:
+    """Returns server URLs with credentials removed."""
+    parts = [urlsplit(server.strip()) for server in url.split(",")]
+    return ",".join(f"{part.scheme}://{part.netloc.rpartition('@')[2]}" for part in parts)

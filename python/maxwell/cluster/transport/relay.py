@@ -1,0 +1,239 @@
+"""Tunnels HTTP requests between cluster nodes over NATS.
+
+A short response is one message. A long one is streamed in acknowledged chunks, which provides
+backpressure and detects disconnected readers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from nats.errors import Error as NatsError
+
+from maxwell.api.address import Address
+from maxwell.client import requests
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, MutableMapping
+    from typing import Any
+
+    from starlette.types import ASGIApp
+
+    from maxwell.cluster.transport.jetstream import Client, Message, Subscription
+
+CHUNK_BYTES: Final = 256 << 10
+RESPONSE_TIMEOUT_S: Final = 30.0
+"""Timeout for the start of a response."""
+WHOLE_S: Final = 0.1
+"""A response that takes longer than this is streamed."""
+ACK_TIMEOUT_S: Final = 60.0
+"""Timeout for a reader to acknowledge a chunk."""
+
+
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
+    """An HTTP request relayed to a peer."""
+
+    method: str
+    path: str
+    query: str = ""
+    body: bytes = b""
+    inbox: str = ""
+    """The subject for streamed chunks. If empty, the response is a single message."""
+
+
+class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
+    """A complete response, or the first message of a streamed one."""
+
+    status: int
+    kind: str
+    body: bytes
+    has_more: bool = False
+
+
+_ask: Final = msgspec.msgpack.Decoder(RelayRequest)
+_head: Final = msgspec.msgpack.Decoder(RelayResponse)
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def subject_of(node: str) -> str:
+    """Returns the NATS subject on which a node receives requests."""
+    return f"maxwell.to.{node}"
+
+
+class Relay:
+    """Sends requests to peers and serves requests from them."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._answering: set[asyncio.Task[None]] = set()
+
+    async def serve(self, node: str, app: ASGIApp) -> Subscription:
+        """Serves peer requests with an ASGI application until unsubscribed."""
+
+        async def take(message: Message) -> None:
+            task = asyncio.create_task(_Responder(self._client, app, message).respond())
+            self._answering.add(task)
+            task.add_done_callback(self._answering.discard)
+
+        return await self._client.subscribe(subject_of(node), cb=take)
+
+    async def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        *,
+        within_s: float = RESPONSE_TIMEOUT_S,
+    ) -> RelayResponse:
+        """Sends a request to a peer and returns the complete response.
+
+        Raises:
+            NodeError: MX2031 if the peer is unreachable.
+            MaxwellError: the error returned by the peer.
+        """
+        path, _, query = path.partition("?")
+        return await self._request(node, RelayRequest(method, path, query, body), within_s)
+
+    async def stream(self, node: str, path: str) -> tuple[RelayResponse, AsyncIterator[bytes]]:
+        """Sends a GET request; returns the response head and an iterator over the whole body."""
+        path, _, query = path.partition("?")
+        inbox = self._client.new_inbox()
+        subscription = await self._client.subscribe(inbox)
+        try:
+            head = await self._request(
+                node, RelayRequest("GET", path, query, b"", inbox), RESPONSE_TIMEOUT_S
+            )
+        except BaseException:
+            await subscription.unsubscribe()
+            raise
+
+        async def pieces() -> AsyncIterator[bytes]:
+            try:
+                if head.body:
+                    yield head.body
+                while head.has_more:
+                    message = await subscription.next_msg(timeout=None)
+                    await message.respond(b"")
+                    if not message.data:
+                        return
+                    yield message.data
+            finally:
+                with suppress(NatsError):
+                    await subscription.unsubscribe()
+
+        return head, pieces()
+
+    async def _request(self, node: str, ask: RelayRequest, timeout_s: float) -> RelayResponse:
+        try:
+            reply = await self._client.request(subject_of(node), _encode(ask), timeout=timeout_s)
+        except (TimeoutError, NatsError) as error:
+            raise NodeError(
+                f"node {node} does not answer",
+                code="MX2031",
+                hint="`maxwell node ls` shows how all nodes stand",
+            ) from error
+        head = _head.decode(reply.data)
+        if head.status >= requests.ERROR_STATUS_MIN:
+            raise requests.decode_error(
+                Address(host=node), requests.RawResponse(head.status, head.body)
+            )
+        return head
+
+
+class _Responder:
+    """Adapts one relayed request to ASGI."""
+
+    def __init__(self, client: Client, app: ASGIApp, message: Message) -> None:
+        self._client, self._app, self._message = client, app, message
+        self._ask = _ask.decode(message.data)
+        self._head = RelayResponse(500, "", b"")
+        self._content = bytearray()
+        self._has_begun = asyncio.Event()
+        self._has_content = asyncio.Event()
+        self._has_room = asyncio.Event()
+        self._has_room.set()
+        self._is_done = False
+        self._has_gone = asyncio.Event()
+        self._is_read = False
+
+    async def respond(self) -> None:
+        """Runs the application and sends its response."""
+        ask = self._ask
+        scope: MutableMapping[str, Any] = {
+            "type": "http",
+            "http_version": "1.1",
+            "method": ask.method,
+            "path": ask.path,
+            "raw_path": ask.path.encode(),
+            "query_string": ask.query.encode(),
+            "headers": [],
+            "scheme": "http",
+        }
+        running = asyncio.ensure_future(self._app(scope, self._receive, self._send))
+        running.add_done_callback(lambda _: self._finish())
+        try:
+            await asyncio.wait([running], timeout=WHOLE_S if ask.inbox else RESPONSE_TIMEOUT_S)
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                await self._has_begun.wait()  # A busy node may not have set the status yet.
+            head, content = self._head, bytes(self._content)
+            self._content.clear()
+            self._has_room.set()
+            has_more = not (running.done() or self._is_done)
+            head = RelayResponse(head.status, head.kind, content, has_more)
+            await self._message.respond(_encode(head))
+            if has_more:
+                await self._stream_body()
+        except (TimeoutError, NatsError):
+            pass  # The reader has disconnected.
+        finally:
+            self._has_gone.set()
+            running.cancel()
+            with suppress(asyncio.CancelledError, Exception):
+                await running
+
+    async def _stream_body(self) -> None:
+        while True:
+            await self._has_content.wait()
+            chunk = bytes(self._content[:CHUNK_BYTES])
+            del self._content[:CHUNK_BYTES]
+            if len(self._content) < CHUNK_BYTES:
+                self._has_room.set()
+            if not self._content and not self._is_done:
+                self._has_content.clear()
+            if chunk or self._is_done:
+                await self._client.request(self._ask.inbox, chunk, timeout=ACK_TIMEOUT_S)
+            if not chunk and self._is_done:
+                return
+
+    def _finish(self) -> None:
+        self._is_done = True
+        self._has_begun.set()
+        self._has_content.set()
+
+    async def _receive(self) -> MutableMapping[str, Any]:
+        if not self._is_read:
+            self._is_read = True
+            return {"type": "http.request", "body": self._ask.body, "more_body": False}
+        await self._has_gone.wait()
+        return {"type": "http.disconnect"}
+
+    async def _send(self, message: MutableMapping[str, Any]) -> None:
+        if message["type"] == "http.response.start":
+            headers = dict(message["headers"])
+            kind = headers.get(b"content-type", b"text/plain").decode()
+            self._head = RelayResponse(message["status"], kind, b"")
+            self._has_begun.set()
+            return
+        self._content += message.get("body", b"")
+        if not message.get("more_body", False):
+            self._finish()
+        elif self._content:
+            self._has_content.set()
+        if len(self._content) >= CHUNK_BYTES and self._ask.inbox:
+            self._has_room.clear()
+            await self._has_room.wait()

@@ -1,0 +1,285 @@
+"""The typed form of a fleet file: frozen records, integers with their unit in the name.
+
+`maxwell.config.parse` makes them from TOML and checks them; a program may also build them itself
+and call `maxwell.config.check_fleet`.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+FUNDS_UJ_DEFAULT: Final = 20_000_000
+"""20 J, which was enough to sustain the example fleet in simulations."""
+MEMORY_MAX_BYTES_DEFAULT: Final = 512 << 20
+COMMAND_MEMORY_MAX_BYTES: Final = 1 << 62
+"""Effectively unlimited: by default only rent constrains a command's memory."""
+CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
+"""The default memory limit of a confined command."""
+CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
+"""10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
+URGENCY_MILLIS_DEFAULT: Final = 500
+TEMPERATURE_LOG2_DEFAULT: Final = 2
+"""T = 2^-2 = 1/4."""
+RESERVE_PPM_DEFAULT: Final = 1_000_000
+"""Cost price: one credit a microjoule."""
+QUANTUM_FUEL_DEFAULT: Final = 800_000
+SLICE_QUANTA_DEFAULT: Final = 10
+HORIZON_DIVISOR: Final = 4
+"""The default horizon is the fleet's mean opening purse divided by this value."""
+
+
+Metering = Literal["counted", "timed"]
+
+
+class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[node]` table: cell count, energy limit and scheduler settings."""
+
+    cells: int = 1
+    """Worker processes, each pinned to one core."""
+    cells_missing: int = 0
+    """Number of requested cells that were dropped for lack of CPU cores."""
+    power_mw: int | None = None
+    """Power cap; excludes `budget_uj`."""
+    budget_uj: int | None = None
+    """Energy minted once; excludes `power_mw`."""
+    duration_ns: int | None = None
+    """End of the run; None runs until nothing is left to run."""
+    seed: int = 0
+    temperature_log2: int = TEMPERATURE_LOG2_DEFAULT
+    """Temperature of the auction, T = 2^-n."""
+    deterministic: bool = False
+    reserve_ppm: int = RESERVE_PPM_DEFAULT
+    """Lowest accepted price, credits per microjoule in ppm."""
+    core_power_mw: int | None = None
+    """Power of a busy core above idle; None lets calibration decide."""
+    idle_power_mw: int | None = None
+    """Idle power of the whole node; None lets calibration decide."""
+    quantum_fuel: int = QUANTUM_FUEL_DEFAULT
+    slice_quanta: int = SLICE_QUANTA_DEFAULT
+    quality_bits_per_joule: int | None = None
+    """Bits per joule that correspond to a quality of 1; None fixes all qualities at 1."""
+    metering: Metering = "counted"
+    """Whether guests are metered by counting fuel or by timer interrupts."""
+    slice_ns: int | None = None
+    """Slice length for timed guests; None derives it from the number of guests."""
+
+
+SIMULATED: Final = "simulated"
+"""Sensor name that selects a thermal model driven by the node's metered power."""
+
+
+class HeatConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """The `[heat]` table: thermal pricing and power capping, in degrees Celsius."""
+
+    sensor: str
+    """`auto`, `simulated`, a file, or a directory laid out like those in `/sys/class`."""
+    trip_c: int = 90
+    """Temperature limit that the thermal guard enforces."""
+    reference_c: int = 45
+    """Temperature at which relative heat is zero."""
+    inlet_c: int = 25
+    peak_c: int = 100
+    """Simulated steady-state temperature at full power."""
+
+    @property
+    def simulated(self) -> bool:
+        """Whether the temperature is computed from the metered power and not measured."""
+        return self.sensor == SIMULATED
+
+
+class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """An account that funds processes."""
+
+    name: str
+    funds_uj: int
+    """Opening funds; 1 µJ is one credit."""
+    income_share_ppm: int = 0
+    """Part of the power minted each epoch that this account receives."""
+
+
+class SponsorConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A sponsor that pays rewards from an escrow."""
+
+    name: str
+    escrow_uj: int
+    covers_results: bool = False
+    """Whether the escrow is derived from the rewards' prices and expected result counts."""
+
+
+class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A reward that a sponsor offers for results."""
+
+    sponsor: str
+    name: str
+    resolver: str
+    """`prime`, `regex`, `python:module:function`, `stream`, `predicate` or `proof`."""
+    pays_credits: int
+    """Credits per result; per bit for `stream` and `predicate`; per million multiplications for
+    `proof`. 0 until a trial has found what one costs, where `pays_over_cost_ppm` is given."""
+    options: dict[str, object] = {}
+    """The resolver's own keys, checked by `maxwell.market.resolvers`."""
+    pays_over_cost_ppm: int | None = None
+    """Price in ppm of a result's cost, measured with the worker running alone here."""
+    cost_credits: int | None = None
+    """Measured cost per result; None before the trial."""
+    trial: str = ""
+    """Process to measure in the trial; empty selects the first that lists this reward."""
+    results: int | None = None
+    """Expected number of results, used to size the sponsor's default escrow."""
+
+
+class RequestConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A rule that allows and prices outbound HTTP requests from processes."""
+
+    name: str
+    url: str
+    """Allowed origin and path prefix."""
+    methods: tuple[str, ...] = ("GET", "POST")
+    price_credits: int = 0
+    """Price per request sent."""
+    price_per_kib_credits: int = 0
+    """Price per KiB of request and response combined, rounded up."""
+    timeout_ns: int = 30_000_000_000
+    request_bytes_max: int = 64 << 10
+    answer_bytes_max: int = 256 << 10
+    local: bool = False
+    """Whether this machine's own and private addresses are allowed."""
+    secret_headers: tuple[tuple[str, str], ...] = ()
+    """Headers that the guest never sees, and the environment variables that hold their values."""
+
+
+class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A model that the host runs for guests."""
+
+    name: str
+    onnx: str = ""
+    """Path of the ONNX file, relative to the fleet file."""
+    digest: str = ""
+    """Expected model digest. Without `onnx`, selects a model from the local store."""
+    calibration: str = ""
+    """A `.npy` file of real inputs, for scales that the ONNX file leaves open."""
+    batch_max: int = 64
+    """Maximum number of inputs per call."""
+    hiding: bool = False
+    """Whether its proofs hide its weights."""
+    security: int = 100
+    """Security level of the model's proofs, in bits."""
+
+
+class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A host directory mounted into a guest."""
+
+    guest: str
+    """Absolute path inside the guest."""
+    host: Path
+    read_only: bool = False
+
+
+class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """One process. After parsing `count` is 1: copies have become processes of their own."""
+
+    name: str
+    account: str
+    module: str = ""
+    """WebAssembly module to run; mutually exclusive with `command`."""
+    command: tuple[str, ...] = ()
+    """Linux command to run, with its arguments."""
+    confine: bool = False
+    """Whether the command is sandboxed to its working directory and system directories."""
+    folder: Path | None = None
+    """The command's working directory; None means the fleet file's directory."""
+    env_only: bool = False
+    """Whether the command gets only `env`, without inheriting the node's environment."""
+    spend_max_microusd: int | None = None
+    """Lifetime limit on the cost of the command's model calls."""
+    energy_max_uj: int | None = None
+    """Lifetime limit on everything the job pays for, model calls included."""
+    default_budget_uj: int | None = None
+    """Set for a process with a limit but no funds: its account refills its purse until it has
+    spent this much, model calls excluded."""
+    has_unpaid_calls: bool = False
+    """Whether the energy of its model calls is only counted, because the user set no budget."""
+    env_files: tuple[str, ...] = ()
+    """Absolute paths of the files that `env` was read from; the sandbox masks their keys."""
+    args: tuple[str, ...] = ()
+    env: tuple[tuple[str, str], ...] = ()
+    dirs: tuple[DirConfig, ...] = ()
+    stdin: Path | None = None
+    """File to use as standard input; None means empty input."""
+    stdin_data: bytes | None = None
+    """Standard input passed as bytes through the API, instead of `stdin`."""
+    funds_uj: int = FUNDS_UJ_DEFAULT
+    """Opening purse, leased from the account."""
+    urgency_millis: int = URGENCY_MILLIS_DEFAULT
+    """0..1000; the proxy bids urgency × purse / horizon."""
+    bid_ppm: int | None = None
+    """An explicit bid instead of the proxy's."""
+    horizon_uj: int | None = None
+    """Energy use over which bidding spreads the purse; defaults to
+    `FleetConfig.horizon_default_uj`.
+    """
+    rewards: tuple[str, ...] = ()
+    requests: tuple[str, ...] = ()
+    """Names of the request rules it may use."""
+    models: tuple[str, ...] = ()
+    """Names of the models that the process may call, besides those of its rewards."""
+    memory_max_bytes: int = MEMORY_MAX_BYTES_DEFAULT
+    count: int = 1
+    start_after_ns: int = 0
+    deadline_ns: int | None = None
+    """Time limit from process start, after which it exits with reason `deadline`."""
+    top_up: bool = False
+    """Whether its account refills its purse; see `maxwell.engine.subsystems.top_up`."""
+    restart: Literal["never", "lost", "always"] = "never"
+    """Restart policy, applied only by a daemon."""
+
+    @property
+    def has_lifetime_limit(self) -> bool:
+        """Whether it has `spend_max` or `energy_max`."""
+        return self.spend_max_microusd is not None or self.energy_max_uj is not None
+
+
+class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """The complete configuration of a fleet."""
+
+    node: NodeConfig
+    accounts: tuple[AccountConfig, ...]
+    sponsors: tuple[SponsorConfig, ...] = ()
+    rewards: tuple[RewardConfig, ...] = ()
+    requests: tuple[RequestConfig, ...] = ()
+    models: tuple[ModelConfig, ...] = ()
+    heat: HeatConfig | None = None
+    processes: tuple[ProcessConfig, ...]
+    base_dir: Path
+    """Base directory for relative paths: the directory of the fleet file."""
+
+    @property
+    def opening_uj(self) -> int:
+        """Opening funds of all accounts."""
+        return sum(account.funds_uj for account in self.accounts)
+
+    @property
+    def escrows_uj(self) -> int:
+        """Escrows of all sponsors."""
+        return sum(sponsor.escrow_uj for sponsor in self.sponsors)
+
+    @property
+    def is_priced(self) -> bool:
+        """Whether every reward has a resolved price, which the fleet needs in order to run."""
+        return all(reward.pays_credits for reward in self.rewards)
+
+    @property
+    def horizon_default_uj(self) -> int:
+        """A quarter of the mean opening purse, at least 1 µJ."""
+        if not self.processes:
+            return 1
+        total = sum(process.funds_uj for process in self.processes)
+        return max(1, total // (HORIZON_DIVISOR * len(self.processes)))
+
+    @property
+    def income_shares_ppm(self) -> dict[str, int]:
+        """Income shares of the accounts that have one."""
+        return {a.name: a.income_share_ppm for a in self.accounts if a.income_share_ppm}

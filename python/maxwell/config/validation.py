@@ -1,0 +1,322 @@
+"""Cross-table validation for fleets, whether parsed from a file or built in code."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+from maxwell.config.error_collector import ErrorCollector
+from maxwell.config.node import CELLS_MAX
+from maxwell.config.proof_options import is_proof
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+
+    from maxwell.config.schema import FleetConfig
+    from maxwell.config.table import Table
+
+BID_CAP_FACTOR: Final = 256
+"""The market clamps bids to this many times the reserve."""
+INCOME_SHARES_PPM_MAX: Final = 1_000_000
+Use: TypeAlias = Literal["run", "node", "submission"]
+"""How a fleet is used: as a standalone run, as a daemon's configuration (no processes), or as a
+submission to a daemon, which validates references to its own resources.
+"""
+
+
+def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fleet") -> None:
+    """Validates names, references, totals and limits across the tables of a fleet.
+
+    Args:
+        cpus: number of CPUs available to cells; None skips this check.
+        where: prefix for error messages, such as the file name.
+
+    Raises:
+        ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
+    """
+    check = FleetValidator(fleet, ErrorCollector(), where=where)
+    check.references()
+    check.rules(cpus)
+
+
+class FleetValidator:
+    """Validates a fleet in two steps. `references` also accepts a partly parsed fleet.
+
+    Args:
+        where: prefix for error messages, such as the file name.
+        tables: source table of each record, by kind and name.
+        unread: names of tables that failed to parse.
+    """
+
+    def __init__(
+        self,
+        fleet: FleetConfig,
+        errors: ErrorCollector,
+        *,
+        where: str = "fleet",
+        tables: Mapping[tuple[str, str], Table] | None = None,
+        unread: Iterable[str] = (),
+        use: Use = "run",
+    ) -> None:
+        self._fleet = fleet
+        self._mistakes = errors
+        self._where = where
+        self._tables = tables or {}
+        self._unread = frozenset(unread)
+        self._use = use
+
+    def references(self) -> None:
+        """Checks that names are unique and that all references resolve."""
+        self._names()
+        fleet = self._fleet
+        accounts = {account.name for account in fleet.accounts}
+        sponsors = {sponsor.name for sponsor in fleet.sponsors}
+        rewards = {reward.name for reward in fleet.rewards}
+        requests = {rule.name for rule in fleet.requests}
+        models = {model.name for model in fleet.models}
+        for reward in fleet.rewards:
+            self._exist("reward", reward.name, "sponsor", "sponsor", [reward.sponsor], sponsors)
+            if is_proof(reward.resolver):
+                model = str(reward.options.get("model"))
+                self._exist("reward", reward.name, "model", "model", [model], models)
+        # Copies of a process share their lists, which may be long.
+        seen: set[tuple[str, int]] = set()
+        for process in fleet.processes:
+            name = process.name
+            self._exist("process", name, "account", "account", [process.account], accounts)
+            for key, noun, named, known in (
+                ("rewards", "reward", process.rewards, rewards),
+                ("requests", "request rule", process.requests, requests),
+                ("models", "model", process.models, models),
+            ):
+                if (key, id(named)) in seen:
+                    continue
+                seen.add((key, id(named)))
+                if self._use != "submission":
+                    self._exist("process", name, key, noun, named, known)
+                twice = [word for word, count in Counter(named).items() if count > 1]
+                if twice and key == "rewards":
+                    text = f"a reward is listed twice: {twice[0]!r}"
+                    self._add("process", name, key, text, "MX1007")
+
+    def rules(self, cpus: int | None) -> None:
+        """Checks limits and totals. The fleet must have parsed without errors.
+
+        Args:
+            cpus: number of CPUs available to cells; None skips this check.
+
+        Raises:
+            ConfigError: this step or an earlier one recorded an error.
+        """
+        self._deterministic()
+        self._cells(cpus)
+        self._money()
+        bid_ppm_max = BID_CAP_FACTOR * self._fleet.node.reserve_ppm
+        for process in self._fleet.processes:
+            if process.bid_ppm is not None and process.bid_ppm > bid_ppm_max:
+                self._add(
+                    "process",
+                    process.name,
+                    "bid_ppm",
+                    f"bid_ppm: out of range: {process.bid_ppm}",
+                    "MX1006",
+                    f"at most {BID_CAP_FACTOR} times the reserve, {bid_ppm_max}",
+                )
+        self._mistakes.raise_if_any()
+
+    def _add(
+        self, kind: str, name: str, key: str, text: str, code: str, hint: str | None = None
+    ) -> None:
+        """Records an error for a table, with its line number if known."""
+        table = self._tables.get((kind, name))
+        place = self._where if table is None else table.location(key)
+        label = f"{kind} {name!r}" if name else f"[{kind}]"
+        self._mistakes.add(ConfigError(f"{place}: {label}: {text}", code=code, hint=hint))
+
+    def _exist(
+        self,
+        kind: str,
+        name: str,
+        key: str,
+        noun: str,
+        named: Iterable[str],
+        known: Collection[str],
+    ) -> None:
+        for word in named:
+            # A table that failed to parse has already been reported.
+            if word not in known and word not in self._unread:
+                hint = choices_hint(word, known)
+                self._add(kind, name, key, f"no {noun} {word!r}", "MX1008", hint)
+
+    def _names(self) -> None:
+        fleet = self._fleet
+        payers = [("account", account.name) for account in fleet.accounts]
+        payers += [("sponsor", sponsor.name) for sponsor in fleet.sponsors]
+        for kinds, names in (
+            ("accounts or sponsors", payers),
+            ("rewards", [("reward", reward.name) for reward in fleet.rewards]),
+            ("requests", [("request", rule.name) for rule in fleet.requests]),
+            ("models", [("model", model.name) for model in fleet.models]),
+            ("processes", [("process", process.name) for process in fleet.processes]),
+        ):
+            last = dict(reversed([(name, kind) for kind, name in names]))
+            for name, count in Counter(name for _, name in names).items():
+                if count > 1 and name not in self._unread:
+                    table = self._tables.get((last[name], name))
+                    place = self._where if table is None else table.location("name")
+                    self._mistakes.add(
+                        ConfigError(
+                            f"{place}: two {kinds} are named {name!r}",
+                            code="MX1007",
+                            hint="rename one; for copies of a process use count",
+                        )
+                    )
+
+    def _deterministic(self) -> None:
+        fleet = self._fleet
+        if not fleet.node.deterministic:
+            return
+        if fleet.heat is not None and not fleet.heat.simulated:
+            self._add(
+                "heat",
+                "",
+                "sensor",
+                "a temperature in a deterministic run",
+                "MX1009",
+                "what a sensor says is no function of the seed; drop one of the two, or take "
+                'sensor = "simulated"',
+            )
+        for process in fleet.processes:
+            if process.command:
+                self._add(
+                    "process",
+                    process.name,
+                    "command",
+                    "a command in a deterministic run",
+                    "MX1009",
+                    "what a Linux program does is no function of the seed; drop one of the two",
+                )
+            if process.requests:
+                self._add(
+                    "process",
+                    process.name,
+                    "requests",
+                    "requests in a deterministic run",
+                    "MX1009",
+                    "what a server answers is no function of the seed; drop one of the two",
+                )
+        for model in fleet.models:
+            if model.hiding:
+                self._add(
+                    "model",
+                    model.name,
+                    "hiding",
+                    "hiding in a deterministic run",
+                    "MX1009",
+                    "what hides is random, and no function of the seed; drop one of the two",
+                )
+
+    def _cells(self, cpus: int | None) -> None:
+        cells = self._fleet.node.cells
+        if not 1 <= cells <= CELLS_MAX:
+            self._add(
+                "node",
+                "",
+                "cells",
+                f"cells: out of range: {cells}",
+                "MX1006",
+                f"from 1 to {CELLS_MAX}",
+            )
+        # Cells sharing a core would be charged for each other's slices. Virtual time is unaffected.
+        elif cpus is not None and cells > cpus and not self._fleet.node.deterministic:
+            self._add(
+                "node",
+                "",
+                "cells",
+                f"cells: {cells}, and this machine offers {cpus} "
+                f"{'processor' if cpus == 1 else 'processors'}",
+                "MX1006",
+                f"cells = {cpus} (--cells {cpus}); each cell is pinned to a core of its own",
+            )
+
+    def _money(self) -> None:
+        fleet, node = self._fleet, self._fleet.node
+        if node.power_mw is not None and node.budget_uj is not None:
+            self._add(
+                "node",
+                "",
+                "power",
+                "'power' and 'budget' exclude each other",
+                "MX1009",
+                "a run has a power cap or an energy budget; keep one",
+            )
+        shares_ppm = sum(account.income_share_ppm for account in fleet.accounts)
+        if shares_ppm > INCOME_SHARES_PPM_MAX:
+            self._mistakes.add(
+                ConfigError(
+                    f"{self._where}: income shares sum to {shares_ppm / 1_000_000:g}",
+                    code="MX1014",
+                    hint="at most 1 in all; what no account has a share of is not minted",
+                )
+            )
+        requested: Counter[str] = Counter()
+        for process in fleet.processes:
+            requested[process.account] += process.funds_uj
+        for account in fleet.accounts:
+            if requested[account.name] > account.funds_uj and account.income_share_ppm == 0:
+                self._add(
+                    "account",
+                    account.name,
+                    "funds",
+                    f"it opens with {format_energy(account.funds_uj, exact=True)}, and its "
+                    f"processes ask for {format_energy(requested[account.name], exact=True)}",
+                    "MX1011",
+                    "raise the account's funds, or leave them out",
+                )
+        self._budget()
+
+    def _budget(self) -> None:
+        fleet, budget = self._fleet, self._fleet.node.budget_uj
+        needed = fleet.opening_uj + fleet.escrows_uj
+        if budget is not None and budget < needed:
+            self._add(
+                "node",
+                "",
+                "budget",
+                f"a budget of {format_energy(budget, exact=True)} does not cover opening "
+                f"funds of {format_energy(fleet.opening_uj, exact=True)} and escrows of "
+                f"{format_energy(fleet.escrows_uj, exact=True)}",
+                "MX1010",
+                f'budget = "{format_energy(needed, exact=True).replace("µ", "u")}" or more',
+            )
+
+
+def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
+    """Returns warnings about settings that are ignored, reduced or simulated."""
+    warnings: list[str] = []
+    if fleet.heat is not None and fleet.heat.simulated:
+        warnings.append(
+            "the temperature is simulated from the metered power: no sensor was read, and "
+            f"{fleet.heat.peak_c} °C at full power is what the fleet file says"
+        )
+    if restarted := [p.name for p in fleet.processes if p.restart != "never"]:
+        warnings.append(
+            f"{restarted[0]}: `restart` is ignored: only a node restarts processes "
+            "(`maxwell submit`)"
+        )
+    node = fleet.node
+    if node.cells_missing:
+        warnings.append(
+            f"{node.cells} of {node.cells + node.cells_missing} cells: this machine offers no more "
+            "processors"
+        )
+    if fleet.node.power_mw is None or any(a.income_share_ppm for a in fleet.accounts):
+        return tuple(warnings)
+    opening = format_energy(fleet.opening_uj + fleet.escrows_uj)
+    warnings.append(
+        "power mints nothing: no account has an income_share; opening funds and escrows of "
+        f"{opening} are minted whatever the power is"
+    )
+    return tuple(warnings)

@@ -1,0 +1,1 @@
+"""The long-running node that `maxwell up` starts."""

@@ -1,0 +1,161 @@
+"""Starts the API process with its listening sockets and restarts it if it dies."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+import msgspec
+
+from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
+from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE, ConnectionInfo
+from maxwell.daemon.http.listen import BACKLOG
+from maxwell.daemon.http.listeners import Listeners
+from maxwell.daemon.rpc.channel import RpcChannel
+from maxwell.daemon.rpc.messages import Ready, RpcRequest
+from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
+from maxwell.engine.core.workdir import child_environment
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from maxwell.api.state_dir import StateDirectory
+    from maxwell.config import ProcessConfig
+
+SWEEP_INTERVAL_S: Final = 600
+RESTART_DELAY_S: Final = 1.0
+"""Minimum interval between restarts of the API process."""
+
+
+class ApiProcess:
+    """Supervises the API process, which serves clients and reaches the engine over `channel`.
+
+    Args:
+        state: the state directory.
+        listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        cluster: cluster settings, in the format of `maxwell.cluster.member.ClusterConfig`.
+
+    Raises:
+        ConfigError: MX1000 if a port is in use.
+    """
+
+    def __init__(
+        self,
+        state: StateDirectory,
+        listeners: Listeners | int | None,
+        cluster: Mapping[str, object] | None = None,
+    ) -> None:
+        self._state = state
+        self._cluster = cluster
+        self._listeners = listeners if isinstance(listeners, Listeners) else Listeners(listeners)
+        self._token = load_or_create_token(state.path / TOKEN_FILE)
+        self._listeners.open(state.path)
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.bind(str(state.socket))
+        # No race: clients cannot connect before `listen`.
+        state.socket.chmod(0o600)
+        self._socket.listen(BACKLOG)
+        self.uploads: Final = UploadStore(state.path / UPLOADS_DIR)
+        if (state.path / CLUSTER_KEY_FILE).exists():
+            self.uploads.migrate_pins()
+        self._sweep_at_s = 0.0
+        parent_end, child_end = socket.socketpair()
+        self.channel: Final[RpcChannel[RpcRequest]] = RpcChannel(parent_end, RpcRequest, holds=True)
+        self._start(child_end)
+
+    def _start(self, child_end: socket.socket) -> None:
+        self._started_s = time.monotonic()
+        listeners = self._listeners
+        listening = [
+            listener
+            for listener in (self._socket, listeners.loopback, listeners.remote)
+            if listener is not None
+        ]
+        config = {
+            "link": child_end.fileno(),
+            "socket": self._socket.fileno(),
+            "tcp": None if listeners.loopback is None else listeners.loopback.fileno(),
+            "outside": listeners.remote_config,
+            "logs": str(self._state.logs),
+            "token": str(self._state.path / TOKEN_FILE),
+        }
+        cluster_env: dict[str, str] = {}
+        if self._cluster is not None:
+            cluster_env[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
+        self._process = subprocess.Popen(  # noqa: S603 - runs our own module
+            [
+                sys.executable,
+                "-P",
+                "-m",
+                "maxwell.daemon.http.app",
+                msgspec.json.encode(config).decode(),
+            ],
+            pass_fds=[child_end.fileno(), *(listener.fileno() for listener in listening)],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            # Pass secrets in the environment, because command lines are world-readable.
+            env={**child_environment(), TOKEN_VARIABLE: self._token, **cluster_env},
+            process_group=0,
+        )
+        child_end.close()
+
+    def announce_ready(self) -> str | None:
+        """Publishes the connection file and returns the web UI's URL, including the token."""
+        url = self._listeners.url
+        self.channel.put(Ready(), at_once=True)
+        self._state.write_connection_info(
+            ConnectionInfo(pid=os.getpid(), url=url, token=self._token)
+        )
+        return f"{url}?token={quote(self._token, safe='')}" if url else None
+
+    def sweep_uploads(self, processes: Iterable[ProcessConfig]) -> None:
+        """Deletes unused uploads, at most once every `SWEEP_INTERVAL_S` seconds.
+
+        `processes` lists all running, pending and restarting processes, and is read only when a
+        sweep is due.
+        """
+        now_s = time.monotonic()
+        if now_s < self._sweep_at_s:
+            return
+        self._sweep_at_s = now_s + SWEEP_INTERVAL_S
+        digests = self.uploads.digests_of(processes)
+        # Deleting large files would block the engine loop.
+        threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
+
+    def flush(self) -> None:
+        """Sends queued messages to the API process."""
+        if self.channel.wants_write:
+            self.channel.flush()
+
+    @property
+    def needs_restart(self) -> bool:
+        """Whether the API process has died and its restart delay has passed."""
+        return not self.channel.is_open and time.monotonic() - self._started_s >= RESTART_DELAY_S
+
+    def restart(self) -> None:
+        """Restarts the API process. Clients must reconnect."""
+        self._process.kill()
+        self._process.wait()
+        self.channel.close()
+        parent_end, child_end = socket.socketpair()
+        self.channel.reconnect(parent_end)
+        self._start(child_end)
+        self.channel.put(Ready(), at_once=True)
+
+    def close(self) -> None:
+        """Stops the API process, which notifies clients. Uncommitted messages are dropped."""
+        self.channel.flush()
+        self.channel.close()
+        self._socket.close()
+        self._listeners.close()
+        try:
+            self._process.wait(timeout=5)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()

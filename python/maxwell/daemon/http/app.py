@@ -1,0 +1,243 @@
+"""The daemon's API process: `python -m maxwell.daemon.http.app '{"link": …}'`.
+
+Forwards HTTP requests to the engine over an RPC channel and exits when the channel closes. The Unix
+socket admits only the node's owner; the loopback and remote listeners require a token.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import signal
+import socket
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+import uvicorn
+from starlette.exceptions import HTTPException
+from starlette.routing import Route, Router
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from maxwell.api.auth_token import ReloadingToken
+from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
+from maxwell.daemon.http.auth import TokenAuthMiddleware
+from maxwell.daemon.http.certificate import Certificate
+from maxwell.daemon.http.engine_client import EngineClient
+from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
+from maxwell.daemon.http.handlers import Handlers
+from maxwell.daemon.http.history import History
+from maxwell.daemon.http.peer_auth import PeerAuthProtocol
+from maxwell.daemon.http.responses import error_response
+from maxwell.daemon.http.routes import ROUTES
+from maxwell.daemon.http.tls import RequestTimeoutProtocol, TlsListener
+from maxwell.daemon.http.validation import TooLarge, load_parser
+from maxwell.daemon.rpc.channel import RpcChannel
+from maxwell.daemon.rpc.messages import EngineMessage
+from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadError, UploadStore
+from maxwell.errors import ConfigError
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Sequence
+
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+KEEP_ALIVE_S: Final = 600
+"""Keep-alive timeout for local connections."""
+REMOTE_KEEP_ALIVE_S: Final = 60
+"""Keep-alive timeout for remote connections, which may be unauthenticated."""
+REMOTE_CONNECTIONS_MAX: Final = 4_000
+"""Maximum concurrent remote connections, leaving file descriptors for the Unix socket."""
+SHUTDOWN_TIMEOUT_S: Final = 1
+"""Grace period for in-flight responses at shutdown."""
+
+
+class RemoteListenerConfig(msgspec.Struct, frozen=True):
+    """Settings of the listener for remote clients."""
+
+    listener: int
+    certificate: Certificate
+    is_plain: bool
+    """Whether loopback clients may use plain HTTP on this listener."""
+
+
+class ApiProcessConfig(msgspec.Struct, frozen=True):
+    """File descriptors and settings that the engine passes to the API process."""
+
+    link: int
+    socket: int
+    """File descriptor of the Unix socket listener."""
+    logs: str
+    """Directory of process logs."""
+    tcp: int | None = None
+    """File descriptor of the loopback listener."""
+    outside: RemoteListenerConfig | None = None
+    token: str = ""
+    """Path of the reloadable token file. `MAXWELL_TOKEN` holds the initial token."""
+
+
+class App:
+    """The ASGI application: routes requests and converts exceptions to error responses.
+
+    `extra_routes` adds routes to the standard ones.
+    """
+
+    def __init__(self, handlers: Handlers, extra_routes: Sequence[Route] = ()) -> None:
+        served = [Route(r.path, getattr(handlers, r.name), methods=[r.method]) for r in ROUTES]
+        self._router = Router(
+            [*extra_routes, *served],
+            redirect_slashes=False,
+        )
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        has_begun = False
+
+        async def begin(message: Message) -> None:
+            nonlocal has_begun
+            has_begun = True
+            await send(message)
+
+        # With `app` in the scope, Starlette raises 404 and 405 instead of responding itself.
+        scope["app"] = self
+        try:
+            await self._router(scope, receive, begin)
+        except Exception as error:
+            if has_begun:
+                raise  # Abort the connection so that the client detects the truncation.
+            await _exception_response(error, scope)(scope, receive, send)
+
+
+def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
+    if isinstance(error, HTTPException):
+        request_line = f"{scope['method']} {scope['path'][:200]}"
+        unknown = ConfigError(
+            f"not served: {request_line}", code="MX1001", hint="/openapi.json lists what is"
+        )
+        return error_response(unknown, error.status_code)
+    if isinstance(error, UploadError):
+        return error_response(error, error.status)
+    return error_response(error, 413 if isinstance(error, TooLarge) else None)
+
+
+class _Server(uvicorn.Server):
+    """A uvicorn server that runs until the engine stops, with no periodic wake-ups."""
+
+    def __init__(
+        self, app: ASGIApp, engine: EngineClient, protocol: type[asyncio.Protocol] = H11Protocol
+    ) -> None:
+        super().__init__(
+            uvicorn.Config(
+                app,
+                http=protocol,
+                ws="none",
+                lifespan="off",
+                interface="asgi3",
+                log_config=None,
+                log_level="critical",
+                access_log=False,
+                proxy_headers=False,
+                timeout_keep_alive=KEEP_ALIVE_S,
+                timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
+            )
+        )
+        self._engine = engine
+
+    async def main_loop(self) -> None:
+        # Clients use this header to diagnose version mismatches.
+        self.server_state.default_headers = [(b"server", f"maxwell/{__version__}".encode())]
+        await self._engine.ended.wait()
+
+    @contextmanager
+    def capture_signals(self) -> Generator[None]:
+        """Installs no signal handlers, because the engine coordinates shutdown."""
+        yield
+
+
+class _RemoteServer(_Server):
+    """The HTTP server for remote clients."""
+
+    def __init__(self, app: ASGIApp, engine: EngineClient, remote: RemoteListenerConfig) -> None:
+        super().__init__(app, engine, RequestTimeoutProtocol)
+        self.config.limit_concurrency = REMOTE_CONNECTIONS_MAX
+        self.config.timeout_keep_alive = REMOTE_KEEP_ALIVE_S
+        self._listener = socket.socket(fileno=remote.listener)
+        self._certificate = remote.certificate
+
+    async def main_loop(self) -> None:
+        """Accepts connections until the engine stops or the listener fails."""
+
+        def speaker() -> asyncio.Protocol:
+            return RequestTimeoutProtocol(self.config, self.server_state, self.lifespan.state)
+
+        tls_listener = TlsListener(self._listener, self._certificate, speaker)
+        accept_task = asyncio.create_task(tls_listener.serve_forever())
+        shutdown_task = asyncio.create_task(super().main_loop())
+        await asyncio.wait((accept_task, shutdown_task), return_when=asyncio.FIRST_COMPLETED)
+        self._listener.close()
+        if accept_task.done():
+            # Crash the API process; its replacement resumes listening.
+            accept_task.result()
+        accept_task.cancel()
+
+
+async def serve(setup: ApiProcessConfig, token: ReloadingToken, cluster: str | None = None) -> None:
+    """Serves HTTP until the engine closes the channel. TCP clients must authenticate.
+
+    `cluster` is a JSON-encoded `maxwell.cluster.member.ClusterConfig`, or None for a standalone
+    node.
+    """
+    link = socket.socket(fileno=setup.link)
+    engine = EngineClient(RpcChannel(link, cast("type[EngineMessage]", EngineMessage)))
+    history = History(engine)
+    logs = Path(setup.logs)
+    uploads = UploadStore(logs.with_name(UPLOADS_DIR))
+    uploads.remove_partial()
+    membership = None
+    if cluster is None:
+        app: ASGIApp = App(Handlers(engine, history, logs, uploads))
+    else:
+        from maxwell.cluster.join import join
+
+        membership = join(cluster, engine, history, logs, uploads, App)
+        app = membership.app
+    owners = socket.socket(fileno=setup.socket)
+    for_owners, for_others = (
+        GrantAuthMiddleware(app, are_owners=are_owners) for are_owners in (True, False)
+    )
+    servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
+    if setup.tcp is not None:
+        listener = socket.socket(fileno=setup.tcp)
+        auth = TokenAuthMiddleware(for_others, token, listener.getsockname()[0])
+        servers.append(_Server(auth, engine).serve([listener]))
+    if setup.outside is not None:
+        auth = TokenAuthMiddleware(for_others, token, "localhost", is_plain=setup.outside.is_plain)
+        servers.append(_RemoteServer(auth, engine, setup.outside).serve([]))
+    async with asyncio.TaskGroup() as tasks:
+        for serving in servers:
+            tasks.create_task(serving)
+        tasks.create_task(asyncio.to_thread(load_parser))
+        history_task = tasks.create_task(history.run())
+        if membership is not None:
+            tasks.create_task(membership.run)
+        await engine.ended.wait()
+        history_task.cancel()
+
+
+def main() -> None:
+    """Runs the API process. The only argument is a JSON-encoded `ApiProcessConfig`."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    setup = msgspec.json.decode(sys.argv[1], type=ApiProcessConfig)
+    # Each streaming client holds a connection, so raise the file descriptor limit.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
+    asyncio.run(serve(setup, token, os.environ.pop(CLUSTER_VARIABLE, None)))
+
+
+if __name__ == "__main__":
+    main()

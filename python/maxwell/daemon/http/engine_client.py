@@ -1,0 +1,330 @@
+"""The API process's RPC client for the engine, with event subscriptions."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from itertools import count
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.rpc.messages import (
+    Checkpoint,
+    ErrorResult,
+    GetProcess,
+    LogAppended,
+    ProcessChanged,
+    ProcessList,
+    Ready,
+    Result,
+    RpcRequest,
+    RpcResponse,
+    Sampled,
+    SetSampling,
+    SubmitResult,
+)
+from maxwell.errors import MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api.models import Change, Process
+    from maxwell.daemon.rpc.channel import RpcChannel
+    from maxwell.daemon.rpc.messages import EngineMessage, Operation, Submit
+
+FEED_LINES_MAX: Final = 10_000
+"""Maximum event backlog; slower subscribers are disconnected."""
+
+R = TypeVar("R", bound=msgspec.Struct)
+
+
+class ProcessWatch:
+    """A subscription to the output and exit of one process.
+
+    Attributes:
+        process: the last known status, including the outcome after exit.
+        is_lost: whether the engine stopped before the process exited.
+    """
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+        self.is_lost = False
+        self._woken = asyncio.Event()
+
+    def wake(self) -> None:
+        """Signals that the process wrote output or exited."""
+        self._woken.set()
+
+    async def wait_for_update(self) -> None:
+        """Waits until the process has written output or exited since the last call.
+
+        Raises:
+            NodeError: MX2000 if the engine has stopped.
+        """
+        await self._woken.wait()
+        self._woken.clear()
+        if self.is_lost:
+            raise engine_stopped_error()
+
+    @property
+    def has_ended(self) -> bool:
+        return self.process.outcome is not None
+
+
+class EventQueue:
+    """One subscriber's queue of JSON event lines, which are encoded once and shared.
+
+    If `samples` is true, the subscriber also receives metrics once a second.
+    """
+
+    def __init__(self, *, samples: bool) -> None:
+        self.samples: Final = samples
+        self._changes: deque[bytes] = deque()
+        self._sample = b""
+        self._is_closed = False
+        self._woken = asyncio.Event()
+
+    def end(self) -> None:
+        """Marks the end of the event stream."""
+        self._is_closed = True
+        self._woken.set()
+
+    def add(self, line: bytes, *, is_sample: bool = False) -> None:
+        """Queues an event. A new sample replaces an unread sample."""
+        if is_sample:
+            self._sample = line
+        else:
+            self._changes.append(line)
+        self._woken.set()
+
+    async def take(self) -> bytes | None:
+        """Waits for events and returns them; None if the stream has ended or overflowed."""
+        await self._woken.wait()
+        if len(self._changes) > FEED_LINES_MAX:
+            return None
+        if not self._is_closed:
+            self._woken.clear()
+        lines = b"".join(self._changes) + self._sample
+        self._changes.clear()
+        self._sample = b""
+        return lines or None
+
+
+class EngineClient:
+    """An RPC client for the engine. Registers `channel` with the running event loop.
+
+    Attributes:
+        ended: set when the engine disconnects.
+        on_change: receives every process lifecycle event.
+        on_checkpoint: receives the usage that the cluster must store.
+    """
+
+    on_change: Callable[[Change], None] | None = None
+    on_checkpoint: Callable[[Checkpoint], None] | None = None
+
+    def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
+        self._channel = channel
+        self._loop = asyncio.get_running_loop()
+        # The engine may still answer a previous API process, so never reuse its request IDs.
+        self._request_ids = count(time.monotonic_ns())
+        self._callbacks: dict[int, Callable[[Result], None]] = {}
+        self._waiting: set[asyncio.Future[Result]] = set()
+        self._watches: dict[int, set[ProcessWatch]] = {}
+        self._expected: dict[str, ProcessWatch | None] = {}
+        """Watches for submissions in flight, by process name."""
+        self._feeds: set[EventQueue] = set()
+        self._encode = msgspec.json.Encoder().encode
+        self._will_flush = False
+        self._is_full = False
+        self.ended: Final = asyncio.Event()
+        self._loop.add_reader(channel.fileno(), self._read)
+
+    async def request(self, verb: Operation, kind: type[R]) -> R:
+        """Sends a request to the engine and waits for a response of type `kind`.
+
+        Raises:
+            MaxwellError: the engine rejected the request; carries the engine's error code.
+            NodeError: MX2000 if the engine stopped before responding.
+        """
+        return await self._request(verb, kind, lambda _: None)
+
+    async def submit(self, verb: Submit) -> ProcessWatch:
+        """Submits one named process and watches it from its first event.
+
+        Raises:
+            MaxwellError: the submission was rejected.
+        """
+        name = verb.processes[0].name
+        self._expected[name] = None
+        try:
+            await self.request(verb, SubmitResult)
+        except BaseException:
+            watch = self._expected.pop(name, None)
+            if watch is not None:
+                self.unwatch(watch)  # The watch is for another process with the same name.
+            raise
+        # A repeated submission produces no event, so watch the existing process.
+        return self._expected.pop(name, None) or await self.watch(name)
+
+    async def watch(self, name: str) -> ProcessWatch:
+        """Watches a process until `unwatch` is called.
+
+        Raises:
+            MaxwellError: MX2002 if the process does not exist.
+        """
+        # Register in the callback: the exit event may be read before this task resumes.
+        watches: list[ProcessWatch] = []
+
+        def begin(answer: ProcessList) -> None:
+            watch = ProcessWatch(answer.processes[0])
+            watches.append(watch)
+            if not watch.has_ended:
+                self._watches.setdefault(watch.process.pid, set()).add(watch)
+
+        try:
+            await self._request(GetProcess(name), ProcessList, begin)
+        except BaseException:
+            for watch in watches:
+                self.unwatch(watch)
+            raise
+        return watches[0]
+
+    def unwatch(self, watch: ProcessWatch) -> None:
+        """Cancels a process watch."""
+        pid = watch.process.pid
+        watches = self._watches.get(pid, set())
+        watches.discard(watch)
+        if not watches:
+            self._watches.pop(pid, None)
+
+    def subscribe(self, feed: EventQueue) -> None:
+        """Subscribes a feed to events until `unsubscribe` is called."""
+        self._feeds.add(feed)
+        self._update_sampling(feed, on=True)
+
+    def unsubscribe(self, feed: EventQueue) -> None:
+        self._feeds.discard(feed)
+        self._update_sampling(feed, on=False)
+
+    def close(self) -> None:
+        """Closes the channel, fails pending requests and ends all subscriptions."""
+        if self.ended.is_set():
+            return
+        self._loop.remove_reader(self._channel.fileno())
+        self._loop.remove_writer(self._channel.fileno())
+        self._channel.close()
+        self.ended.set()
+        for waiting in self._waiting:
+            if not waiting.done():
+                waiting.set_exception(engine_stopped_error())
+        for watches in self._watches.values():
+            for watch in watches:
+                watch.is_lost = True
+                watch.wake()
+        for feed in self._feeds:
+            feed.end()
+
+    async def _request(
+        self, operation: Operation, kind: type[R], on_answer: Callable[[R], None]
+    ) -> R:
+        """Sends a request. `on_answer` runs before any later engine message is handled."""
+        if self.ended.is_set():
+            raise engine_stopped_error()
+        number = next(self._request_ids)
+        waiting: asyncio.Future[Result] = self._loop.create_future()
+
+        def answer(result: Result) -> None:
+            if waiting.done():
+                return
+            if isinstance(result, kind):
+                on_answer(result)
+            waiting.set_result(result)
+
+        self._callbacks[number] = answer
+        self._waiting.add(waiting)
+        self._put(RpcRequest(number, operation, REQUEST_GRANT.get()))
+        try:
+            result = await waiting
+        finally:
+            self._waiting.discard(waiting)
+        if isinstance(result, ErrorResult):
+            raise MaxwellError(result.message, code=result.code, hint=result.hint)
+        assert isinstance(result, kind), f"{type(operation).__name__}: {type(result).__name__}"
+        return result
+
+    def _update_sampling(self, feed: EventQueue, *, on: bool) -> None:
+        """Enables sampling for the first subscriber and disables it after the last leaves."""
+        others = any(other.samples for other in self._feeds if other is not feed)
+        if feed.samples and not others and not self.ended.is_set():
+            number = next(self._request_ids)
+            self._callbacks[number] = lambda _: None
+            self._put(RpcRequest(number, SetSampling(on=on)))
+
+    def _put(self, request: RpcRequest) -> None:
+        self._channel.put(request)
+        if not self._will_flush:
+            # Batch the requests of one event-loop iteration.
+            self._will_flush = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._will_flush = False
+        if self.ended.is_set():
+            return
+        self._channel.flush()
+        if not self._channel.is_open:
+            self.close()
+        elif self._channel.wants_write != self._is_full:
+            self._is_full = not self._is_full
+            if self._is_full:
+                self._loop.add_writer(self._channel.fileno(), self._flush)
+            else:
+                self._loop.remove_writer(self._channel.fileno())
+
+    def _read(self) -> None:
+        for message in self._channel.read():
+            self._on_message(message)
+        if not self._channel.is_open:
+            self.close()
+
+    def _on_message(self, message: EngineMessage) -> None:
+        match message:
+            case RpcResponse(number, result):
+                if (answer := self._callbacks.pop(number, None)) is not None:
+                    answer(result)
+            case LogAppended(pid):
+                for watch in self._watches.get(pid, ()):
+                    watch.wake()
+            case ProcessChanged(change):
+                if self.on_change is not None:
+                    self.on_change(change)
+                if change.process.name in self._expected and change.change == "submitted":
+                    watch = self._expected[change.process.name] = ProcessWatch(change.process)
+                    self._watches.setdefault(change.process.pid, set()).add(watch)
+                if change.change == "ended":
+                    for watch in self._watches.pop(change.process.pid, ()):
+                        watch.process = change.process
+                        watch.wake()
+                self._broadcast(change, is_sample=False)
+            case Sampled(sample):
+                self._broadcast(sample, is_sample=True)
+            case Checkpoint():
+                if self.on_checkpoint is not None:
+                    self.on_checkpoint(message)
+            case Ready():
+                pass
+
+    def _broadcast(self, event: msgspec.Struct, *, is_sample: bool) -> None:
+        feeds = [feed for feed in self._feeds if feed.samples or not is_sample]
+        if feeds:
+            line = self._encode(event) + b"\n"
+            for feed in feeds:
+                feed.add(line, is_sample=is_sample)
+
+
+def engine_stopped_error() -> NodeError:
+    """Returns the error for requests interrupted by the engine stopping."""
+    return NodeError("the node has ended", hint="`maxwell up` starts one")

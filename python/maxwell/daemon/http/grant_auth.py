@@ -1,0 +1,147 @@
+"""Grant authentication: restricts grant holders to their own processes.
+
+Unix socket clients own the node and may run anything on a grant. TCP clients may run only uploaded
+or sample modules, because a native command would run as the daemon's user.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from starlette.datastructures import Headers
+
+from maxwell.api.models import API
+from maxwell.api.state_dir import TOKEN_LENGTH_MAX
+from maxwell.daemon.http.responses import error_response
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, MakeGrant
+from maxwell.errors import ConfigError, GrantError, MaxwellError
+from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
+
+    from maxwell.api.models import NewGrant, Submission
+
+REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
+"""The grant token of the current request; empty for the owner."""
+_IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
+"""Whether a grant is the client's only credential."""
+_BEARER: Final = "bearer "
+_ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants")
+"""API resources open to grant holders. The engine checks ownership within them."""
+_ALLOWED_PROCESS_KEYS: Final = {
+    *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
+    *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
+}
+"""Process keys that cannot refer to host resources, provided that files are uploaded."""
+
+
+def grant_of(headers: Headers) -> str:
+    """Returns the grant token in the `Authorization` header, or an empty string."""
+    text = headers.get("authorization", "")
+    token = text[len(_BEARER) :].strip() if text.lower().startswith(_BEARER) else ""
+    return token if len(token) > TOKEN_LENGTH_MAX else ""
+
+
+class GrantAuthMiddleware:
+    """ASGI middleware that restricts requests with a grant and passes on all others.
+
+    `are_owners` is true if the listener admits only the node's owner.
+    """
+
+    def __init__(self, app: ASGIApp, *, are_owners: bool) -> None:
+        self._app = app
+        self._are_owners = are_owners
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        text = grant_of(Headers(scope=scope)) if scope["type"] == "http" else ""
+        if text:
+            try:
+                self._check(text, scope)
+            except MaxwellError as error:
+                await error_response(error)(scope, receive, send)
+                return
+            REQUEST_GRANT.set(text)
+            _IS_GRANT_ONLY.set(not self._are_owners)
+        await self._app(scope, receive, send)
+
+    def _check(self, text: str, scope: Scope) -> None:
+        from maxwell.grants.token import read_grant
+
+        segments = scope["path"].split("/")
+        if (
+            segments[:2] != API.split("/")
+            or segments[2:3] == []
+            or segments[2] not in _ALLOWED_RESOURCES
+        ):
+            raise GrantError(
+                "a grant runs processes, and does nothing else at a node",
+                hint="the node's owner can, without MAXWELL_GRANT",
+            )
+        # Verify the signature here so that forged tokens cost the engine no time.
+        read_grant(text, _mint_name())
+
+
+@cache
+def _mint_name() -> str:
+    """Returns the identity of this node's grant issuer."""
+    from maxwell.grants.token import node_grant_issuer
+
+    return node_grant_issuer().name
+
+
+def check_submission(body: Submission) -> None:
+    """Raises `ConfigError` (MX1009) if a grant-only client asks for host resources."""
+    if not _IS_GRANT_ONLY.get():
+        return
+    hint = "send a module along, or have the node's owner submit it"
+    process = body.process
+    if process is None or process.get("account", DEFAULT_ACCOUNT) != DEFAULT_ACCOUNT:
+        raise ConfigError("a grant pays for one process", code="MX1009", hint=hint)
+    forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
+    if forbidden:
+        raise ConfigError(
+            f"with a grant alone, a process has no {', '.join(forbidden)} here",
+            code="MX1009",
+            hint=hint,
+        )
+    for key in ("module", "stdin"):
+        name = process.get(key)
+        if name is not None and name not in body.files and not str(name).startswith("samples:"):
+            raise ConfigError(
+                f"with a grant alone, {key} is a file that was sent along",
+                code="MX1009",
+                hint=hint,
+            )
+
+
+def read_grant_terms(body: NewGrant) -> MakeGrant:
+    """Validates a new grant; raises `ConfigError` (MX1004 to MX1006) if invalid."""
+    from maxwell.config.table import NAME_PATTERN
+    from maxwell.grants.token import read_modules
+
+    energy_uj = parse_energy_uj(body.energy, what="energy")
+    lasts_s = parse_duration_ns(body.expires, what="expires") // 1_000_000_000
+    if not energy_uj or not lasts_s:
+        raise ConfigError(
+            f"{'expires' if energy_uj else 'energy'}: must be above zero",
+            code="MX1006",
+            hint='such as "50 J" for "7 d"',
+        )
+    if NAME_PATTERN.fullmatch(body.holder) is None:
+        raise ConfigError(
+            f"holder: not a name: {body.holder[:80]!r}",
+            code="MX1006",
+            hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
+        )
+    cost = body.spend_max
+    return MakeGrant(
+        energy_uj=energy_uj,
+        holder=body.holder,
+        account=body.account,
+        lasts_s=lasts_s,
+        cost_microusd=None if cost is None else parse_cost_microusd(cost, what="spend_max"),
+        modules=read_modules(body.modules),
+    )

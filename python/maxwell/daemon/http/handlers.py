@@ -1,0 +1,293 @@
+"""HTTP handlers that translate API requests into engine requests."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+from starlette.requests import ClientDisconnect
+from starlette.responses import Response
+
+from maxwell.api import models as api
+from maxwell.api.logs import log_path
+from maxwell.api.metrics import MetricsSnapshot
+from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.api.usage import read_daily_usage
+from maxwell.daemon.http.engine_client import EventQueue
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT, check_submission, read_grant_terms
+from maxwell.daemon.http.query import Query
+from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
+from maxwell.daemon.http.routes import LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
+from maxwell.daemon.http.streams import STREAMS, LogFollowThrottle, filter_log, read_feed, read_log
+from maxwell.daemon.http.upload import receive_upload
+from maxwell.daemon.http.validation import (
+    read_account,
+    read_bid,
+    read_funding,
+    read_json_body,
+    read_submission,
+)
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from starlette.requests import Request
+
+    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.daemon.http.history import History
+    from maxwell.daemon.storage.uploads import UploadStore
+
+INPUT_BYTES: Final = 64 << 10
+"""Maximum amount of stdin data in flight to a process."""
+_ROUTES: Final = {route.name: route for route in ROUTES}
+
+
+class Handlers:
+    """Implements each route in `ROUTES` as a method of the same name."""
+
+    def __init__(
+        self, engine: EngineClient, history: History, logs: Path, uploads: UploadStore
+    ) -> None:
+        self._engine = engine
+        self._logs = logs
+        self._history = history
+        self._uploads = uploads
+        self._throttle = LogFollowThrottle()
+
+    async def submit(self, request: Request) -> Response:
+        names = await self.take(await read_json_body(request, api.Submission))
+        return json_response(api.Submitted(processes=names), 201)
+
+    async def take(self, submission: api.Submission) -> list[str]:
+        """Validates a submission, sends it to the engine and returns the process names."""
+        try:
+            check_submission(submission)
+            operation = await read_submission(submission, self._uploads)
+            if "funds" not in (submission.process or {}):
+                operation = replace(operation, is_funded=False)
+            return (await self._engine.request(operation, messages.SubmitResult)).names
+        except MaxwellError as error:
+            error.message = self._uploads.strip_store_paths(error.message)
+            raise
+
+    async def upload(self, request: Request) -> Response:
+        """Reports whether a file is already stored, or rejects one that would not fit."""
+        await self._check_holder()
+        digest, size = _digest(request), _query(request, "upload").number("bytes")
+        found = await asyncio.to_thread(self._uploads.find, digest)
+        if found is None:
+            await asyncio.to_thread(self._uploads.check, digest, size)
+        return json_response(api.Upload(digest=digest, bytes=found or 0, is_here=found is not None))
+
+    async def take_upload(self, request: Request) -> Response:
+        """Stores an uploaded file."""
+        await self._check_holder()
+        digest = _digest(request)
+        size = await receive_upload(request, self._uploads, digest)
+        return json_response(api.Upload(digest=digest, bytes=size, is_here=True), 201)
+
+    async def processes(self, request: Request) -> Response:
+        include_exited = _query(request, "processes").flag("all")
+        result = await self._engine.request(
+            messages.ListProcesses(all=include_exited), messages.ProcessList
+        )
+        return json_response(result.processes)
+
+    async def process(self, request: Request) -> Response:
+        return await self._process_response(messages.GetProcess(_name(request)))
+
+    async def wait(self, request: Request) -> Response:
+        """Responds with a process's final status once it has exited."""
+        watch = await self._engine.watch(_name(request))
+        if watch.has_ended:
+            return json_response(watch.process)
+        return ClosingStreamingResponse(
+            _final_status(watch), JSON_TYPE, lambda: self._engine.unwatch(watch)
+        )
+
+    async def why(self, request: Request) -> Response:
+        verb = messages.Explain(_name(request), bill=_query(request, "why").flag("bill"))
+        result = await self._engine.request(verb, messages.Text)
+        return Response(result.text, headers={"content-type": TEXT_TYPE})
+
+    async def logs(self, request: Request) -> Response:
+        """Streams a process's log."""
+        query = _query(request, "logs")
+        start, as_text, stream_name = (
+            query.number("from"),
+            query.flag("text"),
+            query.string("stream"),
+        )
+        watch = await self._engine.watch(_name(request))
+        is_unfiltered = not as_text and stream_name is None
+        parts = read_log(
+            watch,
+            log_path(self._logs, watch.process.pid),
+            start=start if is_unfiltered else 0,
+            crowd=self._throttle if query.flag("follow") else None,
+        )
+        if not is_unfiltered:
+            stream = None if stream_name is None else STREAMS[stream_name]
+            parts = filter_log(parts, stream=stream, as_text=as_text, start=start)
+        kind = TEXT_TYPE if as_text else api.LOGS_TYPE
+        return ClosingStreamingResponse(parts, kind, lambda: self._engine.unwatch(watch))
+
+    async def stdin(self, request: Request) -> Response:
+        """Forwards the request body to a process's stdin, with backpressure."""
+        name = _name(request)
+        try:
+            async for part in request.stream():
+                for start in range(0, len(part), INPUT_BYTES):
+                    await self._engine.request(
+                        messages.WriteStdin(name, part[start : start + INPUT_BYTES]), messages.Done
+                    )
+        except ClientDisconnect:
+            # Still close stdin, or the process would block on it forever.
+            pass
+        await self._engine.request(messages.WriteStdin(name, b"", is_last=True), messages.Done)
+        return Response(status_code=204)
+
+    async def kill(self, request: Request) -> Response:
+        reason = (await read_json_body(request, api.Kill)).reason
+        return await self._process_response(messages.Kill(_name(request), reason))
+
+    async def fund(self, request: Request) -> Response:
+        return await self._process_response(
+            read_funding(await read_json_body(request, api.Fund), _name(request))
+        )
+
+    async def bid(self, request: Request) -> Response:
+        return await self._process_response(
+            read_bid(await read_json_body(request, api.Bid), _name(request))
+        )
+
+    async def node(self, request: Request) -> Response:
+        return json_response(
+            (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
+        )
+
+    async def history(self, request: Request) -> Response:
+        """Returns recent price and power samples."""
+        return json_response(list(self._history.samples))
+
+    async def accounts(self, request: Request) -> Response:
+        return json_response(
+            (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+        )
+
+    async def open_account(self, request: Request) -> Response:
+        operation = read_account(await read_json_body(request, api.NewAccount))
+        result = await self._engine.request(operation, messages.AccountList)
+        return json_response(result.accounts[0], 201)
+
+    async def fund_account(self, request: Request) -> Response:
+        fund = await read_json_body(request, api.Fund)
+        operation = read_funding(fund, _name(request), is_account=True)
+        return json_response(
+            (await self._engine.request(operation, messages.AccountList)).accounts[0]
+        )
+
+    async def close_account(self, request: Request) -> Response:
+        operation = messages.CloseAccount(_name(request))
+        return json_response(
+            (await self._engine.request(operation, messages.AccountList)).accounts[0]
+        )
+
+    async def supply(self, request: Request) -> Response:
+        return json_response(
+            (await self._engine.request(messages.GetSupply(), messages.SupplyResult)).supply
+        )
+
+    async def make_grant(self, request: Request) -> Response:
+        operation = read_grant_terms(await read_json_body(request, api.NewGrant))
+        return json_response((await self._engine.request(operation, messages.GrantMade)).made, 201)
+
+    async def grants(self, request: Request) -> Response:
+        return json_response(
+            (await self._engine.request(messages.ListGrants(), messages.GrantList)).grants
+        )
+
+    async def revoke_grant(self, request: Request) -> Response:
+        operation = messages.Revoke((await read_json_body(request, api.Revocation)).grant)
+        return json_response((await self._engine.request(operation, messages.GrantList)).grants[0])
+
+    async def usage(self, request: Request) -> Response:
+        """Returns daily usage per account, as of the last commit."""
+        query = _query(request, "usage")
+        days = asyncio.to_thread(
+            read_daily_usage,
+            self._logs.parent / DATABASE_FILE,
+            query.day("since"),
+            query.day("until"),
+        )
+        return json_response(await days)
+
+    async def events(self, request: Request) -> Response:
+        """Streams events as newline-delimited JSON."""
+        feed = EventQueue(samples=_query(request, "events").flag("samples"))
+        self._engine.subscribe(feed)
+        return ClosingStreamingResponse(
+            read_feed(feed), LINES_TYPE, lambda: self._engine.unsubscribe(feed)
+        )
+
+    async def metrics(self, request: Request) -> Response:
+        """Returns metrics in the Prometheus text format."""
+        from maxwell.observe.node_metrics import metrics_text
+
+        snapshot = await self._engine.request(messages.GetMetrics(), MetricsSnapshot)
+        return Response(metrics_text(snapshot), headers={"content-type": METRICS_TYPE})
+
+    async def openapi(self, request: Request) -> Response:
+        return Response(self._description, media_type=JSON_TYPE)
+
+    async def page(self, request: Request) -> Response:
+        """Serves the web UI."""
+        return self._page
+
+    @cached_property
+    def _description(self) -> bytes:
+        from maxwell.daemon.http.openapi import openapi_document
+
+        return encode(openapi_document())
+
+    @cached_property
+    def _page(self) -> Response:
+        from maxwell.daemon.http.page import page_response
+
+        return page_response()
+
+    async def _check_holder(self) -> None:
+        """Has the engine validate the client's grant, for requests handled in this process."""
+        if REQUEST_GRANT.get():
+            await self._engine.request(messages.ListGrants(), messages.GrantList)
+
+    async def _process_response(
+        self, verb: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+    ) -> Response:
+        """Sends an engine request and responds with the resulting process status."""
+        return json_response((await self._engine.request(verb, messages.ProcessList)).processes[0])
+
+
+async def _final_status(watch: ProcessWatch) -> AsyncIterator[bytes]:
+    while not watch.has_ended:
+        await watch.wait_for_update()
+    yield encode(watch.process)
+
+
+def _name(request: Request) -> str:
+    name: str = request.path_params["name"]
+    return name
+
+
+def _digest(request: Request) -> str:
+    digest: str = request.path_params["digest"]
+    return digest.lower()
+
+
+def _query(request: Request, route: str) -> Query:
+    return Query(_ROUTES[route], request.query_params)

@@ -1,0 +1,158 @@
+"""Generates the OpenAPI document from the route table and the API models."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api import models as api
+from maxwell.api import usage
+from maxwell.daemon.http.responses import JSON_TYPE
+from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from maxwell.daemon.http.routes import Parameter, Route
+
+_REFERENCE: Final = "#/components/schemas/{name}"
+_ERROR_DESCRIPTIONS: Final = {
+    400: "What was asked makes no sense",
+    402: "Not enough energy",
+    404: "No such process or account",
+    409: "The name is taken, or the id belongs to another submission",
+    411: "Its length was not said",
+    413: "Too long",
+    507: "The disk is full, or no more files are kept",
+}
+_COMMON_ERRORS: Final = {401: "No token", 500: "The node's own fault"}
+_BINARY: Final = "application/octet-stream"
+
+
+def openapi_document() -> dict[str, object]:
+    """Returns the OpenAPI 3.1 document."""
+    kinds: list[object] = [api.Error]
+    for route in ROUTES:
+        kinds += _records(route.response) + _records(route.body)
+    schemas, components = msgspec.json.schema_components(
+        kinds, schema_hook=_any_schema, ref_template=_REFERENCE
+    )
+    for name, schema in components.items():
+        module = usage if hasattr(usage, name) else api
+        for record in getattr(module, name).__mro__:
+            if record.__module__ == module.__name__:
+                _describe_fields(schema["properties"], record)
+    by_kind = dict(zip(map(repr, kinds), schemas, strict=True))
+    paths: dict[str, dict[str, object]] = {}
+    for route in ROUTES:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, by_kind)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Maxwell node",
+            "version": __version__,
+            "description": "A node that stays up, where processes pay for energy. Figures are "
+            "integers with the unit in the name; a credit is the right to draw one microjoule.",
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/"}],
+        "security": [{"token": []}, {}],
+        "paths": paths,
+        "components": {
+            "schemas": components,
+            "securitySchemes": {
+                "token": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "Wanted at the node's address, not at its Unix socket",
+                }
+            },
+        },
+    }
+
+
+def _describe_fields(properties: dict[str, dict[str, object]], record: type) -> None:
+    """Copies a model's field docstrings into its schema properties."""
+    (source,) = ast.parse(inspect.getsource(record)).body
+    assert isinstance(source, ast.ClassDef)
+    for field, below in pairwise(source.body):
+        match field, below:
+            case (
+                ast.AnnAssign(target=ast.Name(id=name)),
+                ast.Expr(value=ast.Constant(value=str(text))),
+            ):
+                properties[name]["description"] = " ".join(text.split())
+            case _:
+                pass
+
+
+def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str, object]:
+    """Returns the OpenAPI operation object for a route."""
+    response: dict[str, object] = {"description": route.text}
+    if isinstance(route.response, JsonLines):
+        kinds = [schemas[repr(kind)] for kind in route.response.kinds]
+        response["content"] = {LINES_TYPE: {"schema": {"anyOf": kinds}}}
+    elif isinstance(route.response, ContentTypes):
+        response["content"] = {kind: {} for kind in route.response.names}
+    elif route.response is not None:
+        response["content"] = {JSON_TYPE: {"schema": schemas[repr(route.response)]}}
+    error = {"content": {JSON_TYPE: {"schema": schemas[repr(api.Error)]}}}
+    errors = {
+        status: _ERROR_DESCRIPTIONS[status] for status in route.error_statuses
+    } | _COMMON_ERRORS
+    operation: dict[str, object] = {
+        "operationId": route.name,
+        "summary": route.text,
+        "responses": {
+            str(route.status): response,
+            **{str(status): {"description": text, **error} for status, text in errors.items()},
+        },
+    }
+    names = [_in_path(name) for name in re.findall(r"{(\w+)}", route.path)]
+    parameters = names + [_in_query(parameter) for parameter in route.parameters]
+    if parameters:
+        operation["parameters"] = parameters
+    if route.body is bytes:
+        operation["requestBody"] = {"content": {_BINARY: {}}}
+    elif route.body is not None:
+        content = {JSON_TYPE: {"schema": schemas[repr(route.body)]}}
+        operation["requestBody"] = {"required": True, "content": content}
+    return operation
+
+
+def _any_schema(kind: type) -> dict[str, object]:
+    """Returns the schema for untyped values, such as fleet file settings."""
+    assert kind is object, kind
+    return {"description": "Any value"}
+
+
+def _in_path(name: str) -> dict[str, object]:
+    return {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
+
+
+def _in_query(parameter: Parameter) -> dict[str, object]:
+    is_day = parameter.kind == "day"
+    schema: dict[str, object] = {"type": "string" if is_day else parameter.kind}
+    if is_day:
+        schema["format"] = "date"
+    if parameter.kind == "integer":
+        schema["minimum"] = 0
+    if parameter.choices:
+        schema["enum"] = list(parameter.choices)
+    return {
+        "name": parameter.name,
+        "in": "query",
+        "description": parameter.text,
+        "schema": schema,
+    }
+
+
+def _records(content: object) -> list[object]:
+    """Returns the model types used by a request or response body."""
+    if isinstance(content, JsonLines):
+        return list(content.kinds)
+    return [] if content in (None, bytes) or isinstance(content, ContentTypes) else [content]

@@ -1,0 +1,44 @@
+"""Serves the web UI with a strict Content Security Policy."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from importlib.resources import files
+
+from starlette.responses import Response
+
+from maxwell.daemon.http.routes import HTML_TYPE
+
+
+def page_response() -> Response:
+    """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
+    text = files("maxwell.daemon.http").joinpath("page.html").read_text("utf-8")
+    policy = "; ".join(
+        (
+            "default-src 'none'",
+            "connect-src 'self'",
+            "img-src data:",
+            f"script-src {_hashes(text, 'script')}",
+            f"style-src {_hashes(text, 'style')}",
+            "base-uri 'none'",
+            "form-action 'none'",
+            "frame-ancestors 'none'",
+        )
+    )
+    return Response(
+        text,
+        headers={
+            "content-type": HTML_TYPE,
+            "content-security-policy": policy,
+            "referrer-policy": "no-referrer",
+            "cache-control": "no-cache",
+        },
+    )
+
+
+def _hashes(text: str, element: str) -> str:
+    blocks = re.findall(rf"<{element}>(.*?)</{element}>", text, re.DOTALL)
+    digests = (hashlib.sha256(block.encode()).digest() for block in blocks)
+    return " ".join(f"'sha256-{base64.b64encode(digest).decode()}'" for digest in digests)

@@ -1,0 +1,46 @@
+"""Restricts the Unix socket to its owner by peer credentials, in addition to its mode."""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from typing import TYPE_CHECKING, Final
+
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from maxwell.daemon.http.responses import error_response
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from starlette.types import Receive, Scope, Send
+
+_CREDENTIALS: Final = struct.Struct("3i")
+"""Layout of `struct ucred`: the peer's PID, UID and GID at connection time."""
+
+
+class PeerAuthProtocol(H11Protocol):
+    """Serves HTTP to the daemon's user and root, and returns 403 to other users."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        if peer_uid(transport.get_extra_info("socket")) not in (os.getuid(), 0):
+            self.app = _refuse
+
+
+def peer_uid(connection: socket.socket) -> int:
+    """Returns the UID of a Unix socket's peer."""
+    size = _CREDENTIALS.size
+    data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+    return _CREDENTIALS.unpack(data)[1]
+
+
+async def _refuse(scope: Scope, receive: Receive, send: Send) -> None:
+    error = NodeError(
+        "this node's socket is for its owner alone",
+        code="MX2004",
+        hint="others use its address and its token",
+    )
+    await error_response(error, 403)(scope, receive, send)

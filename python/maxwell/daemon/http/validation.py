@@ -1,0 +1,354 @@
+"""Validates HTTP request bodies and converts them to engine requests."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from collections import Counter
+from decimal import Decimal, InvalidOperation
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+import msgspec
+
+from maxwell.client.upload import FILE_KEYS, process_tables
+from maxwell.config.schema import AccountConfig
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.rpc.messages import (
+    DEFAULT_ACCOUNT,
+    Give,
+    OpenAccount,
+    Rebid,
+    Submit,
+    SubmittedReward,
+)
+from maxwell.errors import ConfigError
+from maxwell.gateway.environment import is_set_up
+from maxwell.units import parse_energy_uj
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from starlette.requests import Request
+
+    from maxwell.api.models import Bid, Fund, NewAccount, Submission
+    from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.daemon.storage.uploads import UploadStore
+
+BODY_BYTES_MAX: Final = 4 << 20
+"""Maximum request body size, equal to the size limit of a fleet file."""
+ID_LENGTH_MAX: Final = 64
+FILES_MAX: Final = 4_096
+"""Maximum number of files per submission, equal to a fleet's process limit."""
+_RESOLVERS: Final = ("prime", "regex")
+"""Reward resolvers that submissions may use; they need only the reported result lines."""
+_BID_PPM_MAX: Final = 2**53
+_PPM: Final = 1_000_000
+
+R = TypeVar("R")
+
+
+class TooLarge(ConfigError):
+    """The request body exceeds `BODY_BYTES_MAX`."""
+
+
+async def read_json_body(request: Request, kind: type[R]) -> R:
+    """Decodes a JSON request body as `kind`.
+
+    Raises:
+        TooLarge: MX1006 if the body exceeds the size limit.
+        ConfigError: MX1004 if it does not match the schema.
+    """
+    parts: list[bytes] = []
+    size = 0
+    async for part in request.stream():
+        size += len(part)
+        if size > BODY_BYTES_MAX:
+            raise TooLarge(
+                f"the request is longer than {BODY_BYTES_MAX >> 20} MiB",
+                code="MX1006",
+                hint="large input is a file of the node's machine, or goes to the process's stdin",
+            )
+        parts.append(part)
+    try:
+        # An empty body selects the defaults.
+        return msgspec.json.decode(b"".join(parts) or b"{}", type=kind)
+    except msgspec.DecodeError as error:
+        raise ConfigError(
+            f"not a {kind.__name__}: {error}",
+            code="MX1004",
+            hint="/openapi.json describes each request",
+        ) from error
+
+
+def load_parser() -> None:
+    """Preloads the configuration parser, whose import is deferred to keep startup fast."""
+    import maxwell.config.parse as _  # noqa: F401
+
+
+async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
+    """Parses a submission and resolves its uploaded files.
+
+    Raises:
+        ConfigError: see `maxwell.config.load_fleet`.
+    """
+    if len(body.id) > ID_LENGTH_MAX:
+        raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
+    if not body.folder.startswith("/"):
+        raise ConfigError(
+            f"folder: not an absolute path: {body.folder[:80]!r}",
+            code="MX1006",
+            hint="it is where relative paths start from",
+        )
+    if (body.process is None) == (body.fleet is None):
+        raise ConfigError(
+            "a submission is either a process or a fleet",
+            code="MX1003",
+            hint='such as {"process": {"module": "x.wasm"}}',
+        )
+    if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
+        return _read_processes(body, {})
+    # Keep disk I/O off the event loop.
+    return await asyncio.to_thread(_read_with_files, body, uploads)
+
+
+def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
+    if max(len(body.files), len(body.inputs)) > FILES_MAX:
+        raise ConfigError(f"files: more than {FILES_MAX:,}", code="MX1006")
+    files = {name: uploads.link_as(digest, name) for name, digest in body.files.items()}
+    folders: dict[str, dict[str, str]] = {}
+    for guest, name in body.inputs.items():
+        if name not in body.files:
+            raise ConfigError(
+                f"inputs: {name[:80]!r} is not in files",
+                code="MX1008",
+                hint="upload it, and say its SHA-256 there",
+            )
+        folder, _, file = guest.rpartition("/")
+        folders.setdefault(folder or "/", {})[file] = body.files[name]
+    if folders and body.process is not None:
+        given = body.process.get("dirs", [])
+        if not isinstance(given, list):
+            raise ConfigError("dirs: with inputs it is a list", code="MX1004")
+        dirs = [f"{uploads.link_directory(names)}:{guest}:ro" for guest, names in folders.items()]
+        process = {**body.process, "dirs": [*cast("list[object]", given), *dirs]}
+        body = msgspec.structs.replace(body, process=process)
+    return _read_processes(body, files)
+
+
+def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
+    from maxwell.config.node import process_name
+    from maxwell.config.parse import parse_fleet, read_fleet
+    from maxwell.config.table import Source
+
+    folder = Path(body.folder)
+    if body.fleet is not None:
+        is_uploaded = body.fleet in files
+        path = files[body.fleet] if is_uploaded else folder / body.fleet
+        tables, text = read_fleet(path)
+        for table in process_tables(tables):
+            _replace_files(table, files)
+        source = Source(body.fleet if is_uploaded else str(path), text)
+        base = path.parent if is_uploaded else path.resolve().parent
+        fleet = parse_fleet(tables, base, source=source, use="submission")
+        warnings = _ignored_keys(tables)
+        _reject_unsupported_sections(body.fleet, fleet)
+        fleet = _with_default_account(_priced(fleet))
+        is_named, accounts = True, fleet.accounts
+    else:
+        assert body.process is not None
+        keys = {"account": DEFAULT_ACCOUNT, **body.process}
+        is_named = "name" in keys
+        if not is_named:
+            keys["name"] = process_name(_program(keys))
+        _replace_files(keys, files)
+        # The engine checks that the account exists.
+        named = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
+        data = {"account": named, "process": [keys]}
+        fleet = parse_fleet(data, folder, source=Source("submission"), use="submission")
+        accounts = ()
+        warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
+    if body.attach and len(fleet.processes) != 1:
+        raise ConfigError(
+            f"attach: {len(fleet.processes)} processes cannot share one input",
+            code="MX1009",
+            hint="submit them without it, or one alone",
+        )
+    return Submit(
+        id=body.id,
+        processes=tuple(_with_masks(p, body.masked_files) for p in fleet.processes),
+        accounts=accounts,
+        sponsors=fleet.sponsors,
+        offers=tuple(
+            SubmittedReward(msgspec.structs.replace(reward, options={}), json.dumps(reward.options))
+            for reward in fleet.rewards
+        ),
+        folder=str(fleet.base_dir),
+        attach=body.attach,
+        is_named=is_named,
+        warnings=warnings,
+    )
+
+
+def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
+    if not names or process.folder is None:
+        return process
+    if any("\0" in name for name in names):
+        raise ConfigError("masked_files: a path contains a NUL character", code="MX1006")
+    paths = (str(process.folder / name) for name in names)
+    return msgspec.structs.replace(process, env_files=(*process.env_files, *paths))
+
+
+def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
+    """Returns a warning that names the `[node]` keys of a valid fleet file."""
+    keys = cast("Mapping[str, object]", tables.get("node", {}))
+    if not keys:
+        return ()
+    return (
+        f"the fleet file's [node] settings are ignored: {', '.join(keys)}; a node uses its own. "
+        "Limit a process with energy_max or deadline, or use `maxwell run`",
+    )
+
+
+def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
+    """Returns a warning if a command's funds could be mistaken for a limit on its model calls."""
+    if not process.command or process.energy_max_uj is not None or REQUEST_GRANT.get():
+        return ()
+    if not is_set_up({**({} if process.env_only else os.environ), **dict(process.env)}):
+        return ()
+    return (
+        "--funds (--budget) is the opening purse and does not limit the energy of model calls; "
+        "--energy-max limits the whole job",
+    )
+
+
+def _replace_files(keys: dict[str, object], files: Mapping[str, Path]) -> None:
+    """Replaces file names in a process table with the paths of their uploads."""
+    for key in FILE_KEYS:
+        name = keys.get(key)
+        if isinstance(name, str) and name in files:
+            keys[key] = str(files[name])
+
+
+def _program(keys: Mapping[str, object]) -> str:
+    """Returns the module, executable or sandboxed script to name a process after."""
+    command = keys.get("command")
+    if not isinstance(command, list) or not command:
+        return str(keys.get("module", ""))
+    argv = [str(word) for word in cast("list[object]", command[:2])]
+    return argv[-1] if keys.get("confine") and argv[-1].endswith(".py") else argv[0]
+
+
+def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
+    """Rejects fleet sections that submissions do not support, rather than ignoring them."""
+    parts = {"[request]": fleet.requests, "[model]": fleet.models, "[heat]": fleet.heat}
+    given = [part for part, records in parts.items() if records]
+    others = {reward.resolver for reward in fleet.rewards if reward.resolver not in _RESOLVERS}
+    given += [f'[reward] resolver = "{resolver}"' for resolver in sorted(others)]
+    if given:
+        raise ConfigError(
+            f"{name}: a node takes no {', '.join(given)}",
+            hint=f"`maxwell run {name}` runs all of it; the node's own file may have it: "
+            "`maxwell up node.toml`",
+        )
+
+
+def _priced(fleet: FleetConfig) -> FleetConfig:
+    """Measures the local cost of a result for rewards that pay a multiple of that cost."""
+    if fleet.is_priced:
+        return fleet
+    from maxwell.config import parse_node
+    from maxwell.config.table import Source
+    from maxwell.runner.hypervisor import priced_fleet
+
+    # The fleet's `[node]` settings do not apply to this daemon.
+    node = parse_node({"cells": 1}, source=Source("node"))
+    return priced_fleet(msgspec.structs.replace(fleet, node=node))
+
+
+def _with_default_account(fleet: FleetConfig) -> FleetConfig:
+    """Replaces implicit per-process accounts with the node's default account."""
+    users = Counter(process.account for process in fleet.processes)
+    opening = {process.name: process.funds_uj for process in fleet.processes}
+    own = {
+        account.name
+        for account in fleet.accounts
+        if users[account.name] == 1
+        and opening.get(account.name) == account.funds_uj
+        and not account.income_share_ppm
+    }
+    return msgspec.structs.replace(
+        fleet,
+        accounts=tuple(account for account in fleet.accounts if account.name not in own),
+        processes=tuple(
+            msgspec.structs.replace(process, account=DEFAULT_ACCOUNT)
+            if process.account == process.name and process.name in own
+            else process
+            for process in fleet.processes
+        ),
+    )
+
+
+def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give:
+    """Validates a funding request; raises `ConfigError` (MX1004 to MX1006) if invalid."""
+    credits = parse_energy_uj(body.energy, what="energy")
+    if not credits:
+        raise ConfigError("energy: must be above zero", code="MX1006", hint='such as "5 J"')
+    return Give(name, credits, is_account=is_account)
+
+
+def read_bid(body: Bid, name: str) -> Rebid:
+    """Validates a bid change; raises `ConfigError` (MX1003 to MX1009) if invalid."""
+    if (body.price is None) == (body.urgency is None):
+        raise ConfigError(
+            "a bid is either a price or an urgency",
+            code="MX1009",
+            hint='such as {"price": 1.5} in credits a microjoule',
+        )
+    if body.urgency is not None:
+        return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, most=1_000))
+    assert body.price is not None
+    return Rebid(name, bid_ppm=_scaled("price", body.price, _PPM, most=_BID_PPM_MAX, least=1))
+
+
+def read_account(body: NewAccount) -> OpenAccount:
+    """Validates a new account; raises `ConfigError` (MX1004 to MX1006) if invalid."""
+    from maxwell.config.table import NAME_PATTERN
+
+    if NAME_PATTERN.fullmatch(body.name) is None:
+        raise ConfigError(
+            f"name: not a name: {body.name[:80]!r}",
+            code="MX1006",
+            hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
+        )
+    text = body.share.strip()
+    try:
+        share = Decimal(text.removesuffix("%").strip())
+    except InvalidOperation:
+        share = Decimal("nan")
+    if not share.is_finite():
+        raise ConfigError(
+            f"share: not a share: {text[:80]!r}", code="MX1005", hint='such as "20 %" or "0.2"'
+        )
+    if text.endswith("%"):
+        share /= 100
+    return OpenAccount(
+        AccountConfig(
+            name=body.name,
+            funds_uj=parse_energy_uj(body.funds, what="funds"),
+            income_share_ppm=_scaled("share", share, _PPM, most=_PPM),
+        )
+    )
+
+
+def _scaled(key: str, value: float | Decimal, scale: int, *, most: int, least: int = 0) -> int:
+    """Converts a number to fixed point and checks it against bounds in the scaled unit."""
+    scaled = round(value * scale)
+    if not least <= scaled <= most:
+        raise ConfigError(
+            f"{key}: out of range: {value}",
+            code="MX1006",
+            hint=f"from {least / scale:g} to {most / scale:g}",
+        )
+    return scaled

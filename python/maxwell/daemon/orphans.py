@@ -1,0 +1,95 @@
+"""Kills orphans of a crashed daemon: cells, the API process, supervisors and commands.
+
+They normally exit on their own. Every descendant of the daemon inherits a marker environment
+variable. The next daemon kills any marked survivors before it reads their meters or binds its
+ports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import signal
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.workdir import MARK_VARIABLE
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+GRACE_S: Final = 0.3
+"""Grace period for supervisors to terminate their own commands."""
+KILL_TIMEOUT_S: Final = 10.0
+_POLL_INTERVAL_S: Final = 0.01
+_ENDED: Final = frozenset("ZX")
+
+
+def daemon_marker(state: Path) -> str:
+    """Returns the environment marker for the daemon of a state directory."""
+    return hashlib.sha256(os.fsencode(state)).hexdigest()
+
+
+def kill_orphans(state: Path) -> int:
+    """Terminates a state directory's orphans and returns how many needed SIGKILL.
+
+    Raises:
+        NodeError: MX2003 if a process does not exit within the timeout.
+    """
+    marker = f"{MARK_VARIABLE}={daemon_marker(state)}".encode()
+    start_s = time.monotonic()
+    killed: set[int] = set()
+    while orphans := _marked_pids(marker):
+        elapsed_s = time.monotonic() - start_s
+        if elapsed_s > KILL_TIMEOUT_S:
+            raise NodeError(
+                f"processes of the last node on {state} do not end: "
+                f"{', '.join(map(str, sorted(orphans)))}",
+                code="MX2003",
+                hint="see what they wait for, such as a disk that does not answer",
+            )
+        if elapsed_s > GRACE_S:
+            for pid in orphans:
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGKILL)
+            killed |= orphans
+        time.sleep(_POLL_INTERVAL_S)
+    return len(killed)
+
+
+def _marked_pids(marker: bytes) -> set[int]:
+    """Returns the PIDs of live marked processes, except this process and its ancestors."""
+    spared = _ancestors()
+    found: set[int] = set()
+    for name in os.listdir("/proc"):
+        if not name.isdigit() or int(name) in spared:
+            continue
+        with suppress(OSError, IndexError):
+            if os.stat(f"/proc/{name}").st_uid != os.getuid():
+                continue
+            with open(f"/proc/{name}/environ", "rb") as file:
+                if marker not in file.read().split(b"\0"):
+                    continue
+            if _status(name)[0] not in _ENDED:
+                found.add(int(name))
+    return found
+
+
+def _ancestors() -> set[int]:
+    pids: set[int] = set()
+    pid = os.getpid()
+    while pid > 0 and pid not in pids:
+        pids.add(pid)
+        try:
+            pid = int(_status(str(pid))[1])
+        except (OSError, IndexError, ValueError):
+            break
+    return pids
+
+
+def _status(pid: str) -> list[str]:
+    """Returns the fields of `/proc/PID/stat`, starting with the state and parent PID."""
+    with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
+        return file.read().rpartition(")")[2].split()

@@ -1,0 +1,1 @@
+"""The RPC protocol between the daemon and its HTTP API process."""

@@ -1,0 +1,343 @@
+"""RPC messages between the API process and the engine.
+
+Each request has an ID and gets one response with that ID. The engine also sends events, in order; a
+response follows the events that its request caused.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+from maxwell.api.metrics import MetricsSnapshot
+from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
+from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
+from maxwell.records.job_usage import NO_USAGE, JobUsage
+
+DEFAULT_ACCOUNT: Final = "default"
+"""The account that pays for processes that specify none."""
+SHUTDOWN_REASON: Final = "its node was stopped"
+"""Exit reason for a process stopped by daemon shutdown, which may resume on the next boot."""
+
+
+class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
+    """Lists processes."""
+
+    all: bool = False
+    """Whether to include retained exited processes."""
+
+
+class GetProcess(msgspec.Struct, frozen=True, tag="find"):
+    """Gets the status of one process."""
+
+    name: str
+
+
+class Explain(msgspec.Struct, frozen=True, tag="explain"):
+    """Requests an explanation of a process's exit or current state."""
+
+    name: str
+    bill: bool = False
+    """Whether to return only the bill of an exited process."""
+
+
+class SubmittedReward(msgspec.Struct, frozen=True):
+    """A reward defined by a submission."""
+
+    reward: RewardConfig
+    options: str
+    """Resolver options as JSON, because their integers may exceed 64 bits."""
+
+
+class Submit(msgspec.Struct, frozen=True, tag="submit"):
+    """Submits processes to the engine."""
+
+    id: str
+    processes: tuple[ProcessConfig, ...]
+    accounts: tuple[AccountConfig, ...] = ()
+    """Accounts defined by the submission."""
+    sponsors: tuple[SponsorConfig, ...] = ()
+    offers: tuple[SubmittedReward, ...] = ()
+    folder: str = "/"
+    attach: bool = False
+    is_named: bool = True
+    """Whether the client chose the names; if not, duplicates get a numeric suffix."""
+    is_funded: bool = True
+    """Whether the client specified funds; if not, they are capped at the grant's balance."""
+    grant: str = ""
+    """The grant token that pays; empty if an account pays."""
+    epoch: int = 0
+    """The node's lease epoch, for a cluster job."""
+    prior: JobUsage = NO_USAGE
+    """The usage of a cluster job's earlier attempts."""
+    replicates_usage: bool = False
+    """Whether the engine must send `Checkpoint` messages for the process."""
+    warnings: tuple[str, ...] = ()
+    """Warnings about the submission; its first process carries them."""
+
+
+class Kill(msgspec.Struct, frozen=True, tag="end"):
+    """Terminates a process."""
+
+    name: str
+    reason: str
+
+
+class Give(msgspec.Struct, frozen=True, tag="give"):
+    """Transfers credits to a process's purse or to an account."""
+
+    name: str
+    credits: int
+    is_account: bool = False
+
+
+class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
+    """Changes a process's bid."""
+
+    name: str
+    bid_ppm: int | None = None
+    urgency_millis: int | None = None
+
+
+class Lease(msgspec.Struct, frozen=True, tag="lease"):
+    """Lets the cluster jobs of a lease epoch run until `until_ms` after system boot."""
+
+    epoch: int
+    until_ms: int
+
+
+class Renew(msgspec.Struct, frozen=True, tag="renew"):
+    """Moves a cluster job to a new lease epoch."""
+
+    name: str
+    epoch: int
+
+
+class Replicated(msgspec.Struct, frozen=True, tag="replicated"):
+    """Confirms that the cluster has stored a `Checkpoint`."""
+
+    pid: int
+    version: int
+
+
+class WriteStdin(msgspec.Struct, frozen=True, tag="input"):
+    """Writes to a process's stdin. The response is sent when more data can be accepted."""
+
+    name: str
+    data: bytes
+    is_last: bool = False
+
+
+class ListAccounts(msgspec.Struct, frozen=True, tag="accounts"):
+    """Lists accounts."""
+
+
+class OpenAccount(msgspec.Struct, frozen=True, tag="open"):
+    """Opens an account."""
+
+    account: AccountConfig
+
+
+class CloseAccount(msgspec.Struct, frozen=True, tag="close_account"):
+    """Closes an unused account."""
+
+    name: str
+
+
+class MakeGrant(msgspec.Struct, frozen=True, tag="grant"):
+    """Reserves energy for a grant and signs its token."""
+
+    energy_uj: int
+    holder: str
+    account: str
+    lasts_s: int
+    cost_microusd: int | None = None
+    modules: tuple[str, ...] = ()
+
+
+class ListGrants(msgspec.Struct, frozen=True, tag="grants"):
+    """Lists all grants, or only the caller's grant if the caller is a grant holder."""
+
+
+class Revoke(msgspec.Struct, frozen=True, tag="revoke"):
+    """Revokes a grant or sub-grant."""
+
+    grant: str
+
+
+class Settle(msgspec.Struct, frozen=True, tag="settle"):
+    """Closes a grant whose job ran on another node and charges the cost to its payer."""
+
+    grant: str
+    credits: int
+
+
+class GetSupply(msgspec.Struct, frozen=True, tag="count"):
+    """Gets the node's credit totals."""
+
+
+class GetNode(msgspec.Struct, frozen=True, tag="about"):
+    """Gets the node's status."""
+
+
+class GetMetrics(msgspec.Struct, frozen=True, tag="measure"):
+    """Gets a metrics snapshot."""
+
+
+class SetSampling(msgspec.Struct, frozen=True, tag="follow"):
+    """Enables or disables the once-a-second status samples."""
+
+    on: bool
+
+
+Operation: TypeAlias = (
+    ListProcesses
+    | GetProcess
+    | Explain
+    | Submit
+    | Kill
+    | Give
+    | Rebid
+    | Lease
+    | Renew
+    | Replicated
+    | WriteStdin
+    | ListAccounts
+    | OpenAccount
+    | CloseAccount
+    | MakeGrant
+    | ListGrants
+    | Revoke
+    | Settle
+    | GetSupply
+    | GetNode
+    | GetMetrics
+    | SetSampling
+)
+
+
+class RpcRequest(msgspec.Struct, frozen=True):
+    """A request from the API process to the engine."""
+
+    number: int
+    verb: Operation
+    grant: str = ""
+    """The client's grant token; empty for the node's owner."""
+
+
+class ErrorResult(msgspec.Struct, frozen=True, tag="refused"):
+    """An error response."""
+
+    code: str
+    message: str
+    hint: str | None = None
+
+
+class Done(msgspec.Struct, frozen=True, tag="done"):
+    """A success response with no payload."""
+
+
+class ProcessList(msgspec.Struct, frozen=True, tag="processes"):
+    """The response to requests that list, get or modify processes."""
+
+    processes: list[Process]
+
+
+class SubmitResult(msgspec.Struct, frozen=True, tag="names"):
+    """The response to `Submit`: the names of the created processes."""
+
+    names: list[str]
+
+
+class Text(msgspec.Struct, frozen=True, tag="text"):
+    """The response to `Explain`: human-readable text."""
+
+    text: str
+
+
+class AccountList(msgspec.Struct, frozen=True, tag="accounts"):
+    """The response to requests that list or modify accounts."""
+
+    accounts: list[Account]
+
+
+class GrantMade(msgspec.Struct, frozen=True, tag="granted"):
+    """The response to `MakeGrant`: the new grant and its token."""
+
+    made: MadeGrant
+
+
+class GrantList(msgspec.Struct, frozen=True, tag="grants"):
+    """The response to listing, revoking or settling grants; empty if already settled."""
+
+    grants: list[Grant]
+
+
+class SupplyResult(msgspec.Struct, frozen=True, tag="counted"):
+    """The response that carries the node's credit totals."""
+
+    supply: Supply
+
+
+class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
+    """The response that carries the node's status."""
+
+    node: Node
+
+
+Result: TypeAlias = (
+    ErrorResult
+    | Done
+    | ProcessList
+    | SubmitResult
+    | Text
+    | AccountList
+    | GrantMade
+    | GrantList
+    | SupplyResult
+    | NodeInfo
+    | MetricsSnapshot
+)
+
+
+class RpcResponse(msgspec.Struct, frozen=True, tag="answer"):
+    """A response from the engine to the API process."""
+
+    number: int
+    result: Result
+
+
+class ProcessChanged(msgspec.Struct, frozen=True, tag="changed"):
+    """Reports that a process was submitted, started, restarted or exited."""
+
+    change: Change
+
+
+class LogAppended(msgspec.Struct, frozen=True, tag="wrote"):
+    """Reports that a process's log has grown to `length` bytes."""
+
+    pid: int
+    length: int
+
+
+class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
+    """A status sample, sent once a second while there are subscribers."""
+
+    sample: Sample
+
+
+class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint"):
+    """The usage that the cluster must assume for a job if this node fails now."""
+
+    name: str
+    pid: int
+    version: int
+    usage: JobUsage
+
+
+class Ready(msgspec.Struct, frozen=True, tag="ready"):
+    """Reports that the engine is accepting requests."""
+
+
+EngineMessage: TypeAlias = RpcResponse | ProcessChanged | LogAppended | Sampled | Checkpoint | Ready

@@ -1,0 +1,339 @@
+"""The daemon's main loop.
+
+One loop owns all state. It waits for cells, the API process, compile results and the end of the
+epoch; an idle node runs no epochs. Each iteration commits state before sending messages to cells or
+clients.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import resource
+import signal
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.config import AccountConfig, FleetConfig
+from maxwell.daemon.api_process import ApiProcess
+from maxwell.daemon.orphans import daemon_marker
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, SHUTDOWN_REASON
+from maxwell.daemon.sd_notify import SystemdNotifier
+from maxwell.daemon.services.catalog import ResourceCatalog
+from maxwell.daemon.services.compile_queue import CompileQueue
+from maxwell.daemon.services.configured_sponsors import with_node_prefix
+from maxwell.daemon.services.dispatcher import RequestDispatcher
+from maxwell.daemon.services.journal import DaemonJournal
+from maxwell.daemon.services.metrics import MetricsCollector, status_line
+from maxwell.daemon.startup import open_and_recover
+from maxwell.daemon.storage.usage import RETENTION_DAYS
+from maxwell.engine.core.clock import NS, RunClock
+from maxwell.engine.core.workdir import MARK_VARIABLE
+from maxwell.engine.drivers.wasm.calibration import energy_model
+from maxwell.engine.engine import EPOCH_NS, Engine, RecoveredState
+from maxwell.errors import InternalError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Mapping
+    from pathlib import Path
+    from types import FrameType
+
+    from maxwell.api.state_dir import StateDirectory
+    from maxwell.config import NodeConfig
+    from maxwell.daemon.http.listeners import Listeners
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.records.segments import RetentionPolicy
+
+PROCESSES_MAX: Final = 10_000
+"""Maximum number of concurrent processes."""
+OPENING_S: Final = 60
+"""Seconds of income in the opening balance, so that a new node can run jobs immediately."""
+DRAIN_TIMEOUT_NS: Final = 7_000_000_000
+"""Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
+IDLE_S: Final = 1.0
+"""Wake-up interval of an idle node."""
+COMMIT_RETRY_S: Final = 0.5
+"""Interval between commit retries while the disk is full."""
+
+_log = logging.getLogger(__name__)
+
+
+class Daemon:
+    """The `maxwell up` daemon.
+
+    Args:
+        config: node settings. Without a power cap or budget, the cap is the full-load power.
+        state: the state directory.
+        given: the remaining sections of the node's configuration file.
+        doors: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        on_ready: called with the web UI's URL once the daemon accepts requests.
+        on_measure: called if startup has to wait for calibration.
+        usage_days: days of usage history to retain.
+        records_kept: retention policy for events and receipts.
+        logs_kept: retention policy for the logs of exited processes.
+        cluster: cluster settings; see `ApiProcess`.
+
+    Raises:
+        MaxwellError: the node cannot be set up.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        state: StateDirectory,
+        *,
+        given: FleetConfig | None = None,
+        doors: Listeners | int | None = None,
+        on_ready: Callable[[str | None], None] = lambda url: None,
+        on_measure: Callable[[], None] | None = None,
+        usage_days: int = RETENTION_DAYS,
+        records_kept: RetentionPolicy | None = None,
+        logs_kept: RetentionPolicy | None = None,
+        cluster: Mapping[str, object] | None = None,
+    ) -> None:
+        self._state = state
+        self._file_config = given
+        self._listeners = doors
+        self._on_ready = on_ready
+        self._on_measure = on_measure
+        self._usage_days = usage_days
+        self._audit_retention = records_kept
+        self._log_retention = logs_kept
+        self._notifier = SystemdNotifier()
+        model = energy_model(config, cells=config.cells, on_measure=on_measure)
+        full_mw = model.idle_power_mw + config.cells * model.core_power_mw
+        if config.power_mw is None and config.budget_uj is None:
+            config = msgspec.structs.replace(config, power_mw=full_mw)
+        self._cluster = cluster
+        if cluster is not None:
+            heat = None if given is None else given.heat
+            draws = {"idle_mw": model.idle_power_mw, "full_mw": full_mw}
+            self._cluster = {**cluster, **draws, "heat": heat}
+        self.config: Final = config
+        self._opening_uj = 0
+        if config.power_mw is not None:
+            self._opening_uj = max(0, config.power_mw - model.idle_power_mw) * 1_000 * OPENING_S
+        self._stopping = False
+        self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._tried_s = 0.0
+
+    def stop(self) -> None:
+        """Requests a graceful shutdown, which settles all leases."""
+        self._stopping = True
+        with suppress(OSError):
+            os.write(self._wakeup_write, b"!")  # Wake the loop, which may sleep for a second.
+
+    def run(self, base: Path) -> None:
+        """Serves until stopped. Relative configuration paths resolve against `base`.
+
+        Raises:
+            MaxwellError: startup failed, the database is unwritable, or an invariant was violated.
+        """
+        fleet = self._fleet(base)
+        with ExitStack() as stack:
+            startup = open_and_recover(
+                stack,
+                self._state,
+                opening_uj=self._opening_uj,
+                budget_uj=self.config.budget_uj or 0,
+                sponsors=fleet.sponsors,
+                usage_days=self._usage_days,
+                keep=self._audit_retention,
+            )
+            stack.enter_context(_orphan_marker(self._state.path))
+            boot_record, persistent, audit_log = (
+                startup.recovered.boot_record,
+                startup.books,
+                startup.recorder,
+            )
+            api_process = ApiProcess(self._state, self._listeners, self._cluster)
+            stack.callback(api_process.close)
+            journal = DaemonJournal(
+                self._state.logs,
+                api_process.channel,
+                on_measure=self._on_measure,
+                records=audit_log,
+                keep=self._log_retention,
+            )
+            clock = RunClock(is_virtual=False)
+            recovered = RecoveredState(
+                startup.recovered.ledger,
+                startup.meters.path(boot_record.boot),
+                boot_record.last_pid,
+            )
+            engine = Engine(
+                stack, fleet, journal, clock=clock, places=PROCESSES_MAX, past=recovered
+            )
+            persistent.track(engine.processes, engine.economy)
+            compile_queue = stack.enter_context(
+                CompileQueue(engine.compiled_folder, engine.config.metering)
+            )
+            metrics = MetricsCollector(engine, startup.usage, startup.store)
+            dispatcher = RequestDispatcher(
+                engine,
+                journal,
+                compile_queue,
+                api_process.channel,
+                state=self._state.path,
+                books=persistent,
+                gauges=metrics,
+                named=ResourceCatalog(fleet),
+            )
+            for source in (self._wakeup_read, api_process.channel.fileno(), compile_queue.fileno()):
+                engine.cell_pool.watch(source)
+            engine.announce()
+            for text in startup.recovered.warnings:
+                engine.warn(text)
+            dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
+            # Each command and each attached process needs several file descriptors.
+            _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+            engine.commit = lambda: self._commit(persistent, dispatcher, at_once=True)
+            with _signals(self.stop):
+                self._on_ready(api_process.announce_ready())
+                self._notifier.ready()
+                self._serve(engine, dispatcher, api_process, persistent)
+                self._notifier.stopping("settles all accounts")
+            if dispatcher.storage_error is not None:
+                # Settlement cannot be committed; the next boot recovers it from the meters.
+                raise dispatcher.storage_error
+            engine.stop("killed", SHUTDOWN_REASON)
+            dispatcher.close()
+            audit_log.stop()
+            persistent.commit_if_due(at_once=True)
+            api_process.channel.release()
+            persistent.fence.sync(at_once=True)
+            startup.meters.close()
+
+    def _fleet(self, base: Path) -> FleetConfig:
+        """Returns the engine's initial configuration, with the default account."""
+        has_income = self.config.power_mw is not None
+        account = AccountConfig(
+            name=DEFAULT_ACCOUNT, funds_uj=0, income_share_ppm=1_000_000 if has_income else 0
+        )
+        fleet = self._file_config or FleetConfig(
+            node=self.config, accounts=(), processes=(), base_dir=base
+        )
+        return with_node_prefix(
+            msgspec.structs.replace(fleet, node=self.config, accounts=(account,))
+        )
+
+    def _serve(
+        self,
+        engine: Engine,
+        dispatcher: RequestDispatcher,
+        api_process: ApiProcess,
+        persistent: PersistentState,
+    ) -> None:
+        clock, cells = engine.clock, engine.cell_pool
+        next_epoch = clock.start_ns + EPOCH_NS
+        drained_ns = 0
+        while not self._is_drained(engine, drained_ns):
+            if self._stopping and not drained_ns:
+                cells.unwatch(self._wakeup_read)
+                drained_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
+                dispatcher.drain()
+            now = time.monotonic_ns()
+            is_idle = dispatcher.is_idle
+            wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS
+            cells.wait(min(wait_s, IDLE_S))
+            clock.read()
+            for cell in cells:
+                for report in cell.take_reports():
+                    engine.handle_report(report)
+                if not (cell.is_open or cell.given_up):
+                    engine.handle_cell_crash(cell)
+                    if not cells.open:
+                        raise InternalError("no cell is left")
+            engine.poll()
+            dispatcher.poll()
+            now = time.monotonic_ns()
+            if now >= next_epoch and not (is_idle and dispatcher.is_idle):
+                next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
+                engine.end_epoch()
+                dispatcher.epoch()
+            if self._commit(persistent, dispatcher):
+                cells.flush()
+                api_process.channel.release()
+            api_process.flush()
+            api_process.sweep_uploads(dispatcher.processes)
+            self._notifier.heartbeat(lambda: status_line(engine, dispatcher.storage_error))
+            if api_process.needs_restart:
+                cells.unwatch(api_process.channel.fileno())
+                api_process.restart()
+                dispatcher.on_api_restart()
+                cells.watch(api_process.channel.fileno())
+
+    def _is_drained(self, engine: Engine, drained_ns: int) -> bool:
+        """Returns whether shutdown has drained all commands or timed out."""
+        if not drained_ns or time.monotonic_ns() > drained_ns:
+            return drained_ns > 0
+        return not any(e.config.command and e.placed for e in engine.processes.current.values())
+
+    def _commit(
+        self, persistent: PersistentState, dispatcher: RequestDispatcher, *, at_once: bool = False
+    ) -> bool:
+        """Commits pending state and returns whether queued messages may be sent.
+
+        Raises:
+            NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
+        """
+        if (
+            dispatcher.storage_error is not None
+            and time.monotonic() - self._tried_s < COMMIT_RETRY_S
+        ):
+            return False
+        try:
+            persistent.commit_if_due(at_once=at_once)
+        except NodeError as error:
+            if error.code != "MX2007":
+                raise
+            if dispatcher.storage_error is None:
+                _log.warning("%s; nobody loses anything, and no work is taken", error.message)
+            dispatcher.on_commit_failed(error)
+            self._tried_s = time.monotonic()
+            return False
+        if dispatcher.storage_error is not None:
+            _log.warning("the node's books are written again, and it takes work")
+        dispatcher.on_committed()
+        return True
+
+
+@contextmanager
+def _orphan_marker(state: Path) -> Generator[None]:
+    """Sets the environment marker that identifies this daemon's descendants."""
+    before = os.environ.get(MARK_VARIABLE)
+    os.environ[MARK_VARIABLE] = daemon_marker(state)
+    try:
+        yield
+    finally:
+        del os.environ[MARK_VARIABLE]
+        if before is not None:
+            os.environ[MARK_VARIABLE] = before
+
+
+@contextmanager
+def _signals(stop: Callable[[], None]) -> Generator[None]:
+    """Calls `stop` on SIGINT, SIGTERM or SIGHUP. A second SIGINT aborts immediately."""
+    count = 0
+
+    def heard(number: int, frame: FrameType | None) -> None:
+        nonlocal count
+        del frame
+        count += number == signal.SIGINT
+        if count > 1:
+            raise KeyboardInterrupt
+        stop()
+
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        numbers.append(signal.SIGHUP)
+    before = {number: signal.signal(number, heard) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

@@ -1,0 +1,1 @@
+"""Request handling in the daemon's event loop: submissions, accounts, grants and restarts."""

@@ -1,0 +1,251 @@
+"""Manages the daemon's accounts, which take funds and income from the default account."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api import models as api
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.storage.state import AccountRow
+from maxwell.errors import ConfigError, InsufficientEnergy, NodeError, choices_hint
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.config import AccountConfig, ProcessConfig
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.engine import Engine
+
+INCOME_CAP_S: Final = 3_600
+"""An account may accumulate this many seconds of income; the excess expires."""
+IDLE_TIMEOUT_S: Final = 86_400.0
+"""Idle time after which an account created by a submission is closed."""
+CHECK_INTERVAL_S: Final = 60.0
+_PPM: Final = 1_000_000
+
+
+class AccountManager:
+    """Opens and closes accounts and tracks each account's share of the node's income."""
+
+    def __init__(self, engine: Engine, books: PersistentState) -> None:
+        self._engine = engine
+        self._rows = books.accounts
+        economy = engine.economy
+        economy.common_account = DEFAULT_ACCOUNT
+        has_income = economy.shares_ppm[DEFAULT_ACCOUNT] > 0
+        self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
+        self._last_used_s: dict[str, float] = {}
+        """Last-use time of each account that a submission created."""
+        self._checked_s = time.monotonic()
+        self._free_numbers: list[int] = []
+        """Numbers of closed accounts, reused because cells retain state for every bidder."""
+        for name, row in self._rows.load().items():
+            economy.adopt_account(name, row.number)
+            self._shares[name] = row.share_ppm if has_income else 0
+            if row.is_brought:
+                self._last_used_s[name] = self._checked_s
+        if has_income:
+            self._shares[DEFAULT_ACCOUNT] = _PPM - sum(self._shares.values())
+            economy.set_shares(self._shares)
+
+    def require(self, name: str) -> str:
+        """Returns `name` if the account exists, or raises `NodeError` (MX2002)."""
+        if name not in self._shares:
+            raise NodeError(
+                f"no account {name!r}", code="MX2002", hint=choices_hint(name, self._shares)
+            )
+        return name
+
+    def require_funds(self, name: str, credits: int) -> None:
+        """Raises `InsufficientEnergy` (MX1301) if the balance is below `credits`."""
+        balance = self._engine.economy.ledger.balance(name)
+        if balance < credits:
+            raise InsufficientEnergy(
+                f"account {name!r} holds {format_energy(balance)}, "
+                f"{format_energy(credits)} are asked for"
+            )
+
+    def records(self) -> list[api.Account]:
+        """Returns the status of every account."""
+        return [self.record(name) for name in self._shares]
+
+    def record(self, name: str) -> api.Account:
+        """Returns the status of one account."""
+        active = self._engine.processes.current.values()
+        return api.Account(
+            name=name,
+            balance_credits=self._engine.economy.ledger.balance(name),
+            share_ppm=self._shares[name],
+            processes=sum(entry.config.account == name for entry in active),
+        )
+
+    def fund(self, name: str, credits: int) -> None:
+        """Transfers credits from the default account to the named account.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
+            NodeError: MX2002 if the account does not exist.
+        """
+        self._engine.economy.ledger.move(DEFAULT_ACCOUNT, self.require(name), credits)
+
+    def open(
+        self, accounts: Iterable[AccountConfig], *, escrows_uj: int = 0, is_brought: bool = False
+    ) -> None:
+        """Atomically opens accounts, taking funds and income from the default account.
+
+        Args:
+            accounts: the accounts to create.
+            escrows_uj: additional balance that the default account needs for sponsor escrows.
+            is_brought: whether a submission created the accounts, so that they expire when idle.
+
+        Raises:
+            ConfigError: MX1014 if the income shares exceed the unallocated share.
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
+            NodeError: MX2005 if an account already exists.
+        """
+        accounts = list(accounts)
+        for account in accounts:
+            if account.name in self._shares:
+                raise NodeError(f"an account {account.name!r} exists", code="MX2005")
+        requested_ppm = sum(account.income_share_ppm for account in accounts)
+        left_ppm = self._shares[DEFAULT_ACCOUNT] - requested_ppm
+        if left_ppm < 0:
+            raise ConfigError(
+                f"account {', '.join(repr(account.name) for account in accounts)}: "
+                f"a share of {requested_ppm / _PPM:.0%} of the income",
+                code="MX1014",
+                hint=f"{self._shares[DEFAULT_ACCOUNT] / _PPM:.0%} are left",
+            )
+        economy = self._engine.economy
+        self.require_funds(
+            DEFAULT_ACCOUNT, escrows_uj + sum(account.funds_uj for account in accounts)
+        )
+        for account in accounts:
+            number = (
+                self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
+            )
+            economy.open_account(account.name, number)
+            row = AccountRow(number, account.income_share_ppm, is_brought)
+            self._rows[account.name] = row
+            if is_brought:
+                self._last_used_s[account.name] = time.monotonic()
+            economy.ledger.move(DEFAULT_ACCOUNT, account.name, account.funds_uj)
+            self._shares[account.name] = account.income_share_ppm
+        self._shares[DEFAULT_ACCOUNT] = left_ppm
+        economy.set_shares(self._shares)
+
+    def open_or_top_up(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
+        """Opens a submission's new accounts and tops up its existing ones.
+
+        See `open` for `escrows_uj` and the errors raised.
+        """
+        new: list[AccountConfig] = []
+        shortfalls: dict[str, int] = {}
+        for account in accounts:
+            if account.name not in self._shares:
+                new.append(account)
+            elif account.name != DEFAULT_ACCOUNT:
+                balance = self._engine.economy.ledger.balance(account.name)
+                shortfalls[account.name] = max(0, account.funds_uj - balance)
+        self.open(new, escrows_uj=escrows_uj + sum(shortfalls.values()), is_brought=True)
+        for name, credits in shortfalls.items():
+            self.fund(name, credits)
+
+    def close_unused(self, processes: Iterable[ProcessConfig]) -> None:
+        """Closes submission-created accounts that have been idle for a day.
+
+        Checks at most once a minute. `processes` lists all running, pending and compiling
+        processes.
+        """
+        now_s = time.monotonic()
+        if now_s - self._checked_s < CHECK_INTERVAL_S:
+            return
+        self._checked_s = now_s
+        payers = self._engine.economy.payers.values()  # A grant refunds its payer when it ends.
+        for name in {
+            *payers,
+            *(process.account for process in processes),
+        } & self._last_used_s.keys():
+            self._last_used_s[name] = now_s
+        for name in [
+            n for n, used_s in self._last_used_s.items() if now_s - used_s > IDLE_TIMEOUT_S
+        ]:
+            self._close(name)
+
+    def close(self, name: str, wanted: Iterable[ProcessConfig]) -> api.Account:
+        """Closes an account and moves its balance to the default account.
+
+        Returns the status before closing. `wanted` lists all running, pending and compiling
+        processes.
+
+        Raises:
+            NodeError: MX2002 if the account does not exist, MX2005 if it is in use.
+        """
+        record = self.record(self.require(name))
+        why, hint = "", ""
+        if name == DEFAULT_ACCOUNT:
+            why, hint = "it pays for whom nobody else does", "close another one"
+        elif name in self._engine.economy.payers.values():
+            why, hint = "its grants have not ended", "`maxwell grant ls` lists them"
+        elif users := [process.name for process in wanted if process.account == name]:
+            why, hint = f"{users[0]!r} runs on it", "end what runs on it with `maxwell kill`"
+        if why:
+            raise NodeError(f"account {name!r} stays: {why}", code="MX2005", hint=hint)
+        self._close(name)
+        return record
+
+    def _close(self, name: str) -> None:
+        self._free_numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
+        self._shares[DEFAULT_ACCOUNT] += self._shares.pop(name)
+        self._last_used_s.pop(name, None)
+        del self._rows[name]
+        self._engine.economy.set_shares(self._shares)
+
+    def check_funds(self, process: ProcessConfig, new_accounts: Iterable[AccountConfig]) -> None:
+        """Rejects a process that its account can never fund.
+
+        `new_accounts` lists the accounts funded by the same submission.
+
+        Raises:
+            InsufficientEnergy: MX1301 if neither the balance nor future income covers the funds.
+            NodeError: MX2002 if the account does not exist.
+        """
+        name = process.account
+        ledger = self._engine.economy.ledger
+        if name in ledger.grants:
+            if ledger.balance(name) < process.funds_uj:
+                raise InsufficientEnergy(
+                    f"{format_energy(ledger.balance(name))} of this grant are left, process "
+                    f"{process.name!r} asks for {format_energy(process.funds_uj)}",
+                    hint="lower its --funds, or ask for a larger grant",
+                )
+            return
+        if name != DEFAULT_ACCOUNT and any(account.name == name for account in new_accounts):
+            return
+        balance = self._engine.economy.ledger.balance(self.require(name))
+        if max(balance, self._income_cap(name)) >= process.funds_uj:
+            return
+        detail = f"never holds more than {format_energy(self._income_cap(name))} of income"
+        if self._shares[name] == 0:
+            detail = f"holds {format_energy(balance)}"
+        raise InsufficientEnergy(
+            f"account {name!r} {detail}, "
+            f"process {process.name!r} asks for {format_energy(process.funds_uj)}",
+            hint="lower its --funds, or fund the account; --energy-max limits a job without "
+            "reserving the energy in advance",
+        )
+
+    def _income_cap(self, name: str) -> int:
+        """Returns the maximum income, in credits, that an account may accumulate."""
+        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // _PPM
+
+    def expire_income(self) -> None:
+        """Caps the balance of each account that receives income at one hour of that income."""
+        economy = self._engine.economy
+        for name, share_ppm in self._shares.items():
+            surplus = economy.ledger.balance(name) - self._income_cap(name)
+            if share_ppm and surplus > 0:
+                economy.ledger.expire(name, surplus)

@@ -1,0 +1,53 @@
+"""Checks a process's resource references against the node's configuration file."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.daemon.services.configured_sponsors import NODE_PREFIX
+from maxwell.errors import ConfigError, choices_hint
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from maxwell.config import FleetConfig, ProcessConfig
+
+
+class ResourceCatalog:
+    """The names of the request rules, models and rewards configured on a node."""
+
+    def __init__(self, fleet: FleetConfig) -> None:
+        self._requests = {rule.name for rule in fleet.requests}
+        self._models = {model.name for model in fleet.models}
+        self._rewards = {reward.name.removeprefix(NODE_PREFIX) for reward in fleet.rewards}
+
+    def check_recovered(self, process: ProcessConfig) -> None:
+        """Runs `check` on a recovered process, since the configuration may have changed."""
+        own = [name for name in process.rewards if not name.startswith(NODE_PREFIX)]
+        names = tuple(name.removeprefix(NODE_PREFIX) for name in process.rewards)
+        self.check(replace(process, rewards=names), own)
+
+    def check(self, process: ProcessConfig, rewards: Collection[str]) -> None:
+        """Rejects a process that refers to an unknown request rule, model or reward.
+
+        `rewards` lists additional rewards defined by the same submission.
+
+        Raises:
+            ConfigError: MX1008, with the available names as a hint.
+        """
+        for noun, names, known in (
+            ("request rule", process.requests, self._requests),
+            ("model", process.models, self._models),
+            ("reward", process.rewards, self._rewards.union(rewards)),
+        ):
+            for name in names:
+                if name not in known:
+                    raise ConfigError(
+                        f"process {process.name!r}: this node has no {noun} {name!r}",
+                        code="MX1008",
+                        hint=choices_hint(name, known)
+                        if known
+                        else "it has what its own file says: `maxwell up node.toml`",
+                    )

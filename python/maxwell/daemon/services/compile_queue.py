@@ -1,0 +1,160 @@
+"""Validates and compiles Wasm modules in background threads, off the engine loop."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
+
+from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.engine import admitted_command
+from maxwell.errors import InternalError, MaxwellError
+from maxwell.modules import cache_dir, resolve_module
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.config.schema import Metering
+    from maxwell.engine.drivers.wasm.admission import Admitted
+
+CACHE_SIZE: Final = 1_024
+"""Maximum number of modules cached by path. A cache hit does not read the file."""
+
+
+class CompileResult(NamedTuple):
+    """The result of compiling a submission's modules."""
+
+    number: int
+    admitted: dict[str, Admitted]
+    """The admitted workloads, keyed by process name."""
+    error: MaxwellError | None
+
+
+def _failed(number: int, error: BaseException) -> CompileResult:
+    """Rejects one submission, so that no error stops the daemon or leaves a client waiting."""
+    if not isinstance(error, MaxwellError):
+        error = InternalError(f"admission: {type(error).__name__}: {error}")
+    error.message = error.message.encode(errors="backslashreplace").decode()
+    return CompileResult(number, {}, error)
+
+
+class _CacheEntry(NamedTuple):
+    size: int
+    mtime_ns: int
+    inode: int
+    admitted: Admitted
+
+
+class CompileQueue:
+    """The daemon's compile queue. `fileno` becomes readable when `take_results` has results.
+
+    Args:
+        folder: the node's private directory for compiled code.
+        metering: the metering mode to compile for.
+
+    Attributes:
+        has_stale_artifacts: whether changed or evicted modules have left compiled code for `sweep`
+            to delete.
+    """
+
+    def __init__(self, folder: Path, metering: Metering = "counted") -> None:
+        environ = child_environment()
+        self._folder = folder
+        self.has_stale_artifacts = False
+        self._admissions = Admissions(folder, cache_dir(environ), environ, metering=metering)
+        self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
+        self._done: deque[CompileResult] = deque()
+        self._cache: dict[Path, _CacheEntry] = {}
+        self._read, self._write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+
+    def fileno(self) -> int:
+        """Returns the file descriptor to poll for results."""
+        return self._read
+
+    def submit(
+        self, number: int, processes: Sequence[ProcessConfig], folder: Path
+    ) -> CompileResult | None:
+        """Queues a submission's modules, or returns a cached result or an error immediately.
+
+        `number` identifies the submission in the result. Relative paths resolve against `folder`.
+        """
+        try:
+            paths = {p.name: resolve_module(p.module, folder) for p in processes if p.module}
+            commands = {p.name: admitted_command(p) for p in processes if p.command}
+        except Exception as error:
+            return _failed(number, error)
+        cached = {name: self._cache_get(path) for name, path in paths.items()}
+        ready = {name: admitted for name, admitted in cached.items() if admitted is not None}
+        if len(ready) == len(cached):
+            return CompileResult(number, ready | commands, None)
+        self._pool.submit(self._admit, number, paths, commands)
+        return None
+
+    def take_results(self) -> list[CompileResult]:
+        """Returns the results completed since the last call."""
+        with suppress(BlockingIOError):
+            os.read(self._read, 4_096)
+        completed: list[CompileResult] = []
+        while self._done:
+            completed.append(self._done.popleft())
+        for one in completed:
+            for admitted in one.admitted.values():
+                self._cache_put(admitted)
+        return completed
+
+    def _admit(self, number: int, paths: dict[str, Path], commands: dict[str, Admitted]) -> None:
+        try:
+            admitted = self._admissions.admit_all(paths.items())
+            modules = {name: admitted[path] for name, path in paths.items()}
+            completed = CompileResult(number, modules | commands, None)
+        except BaseException as error:  # A Rust panic is not an `Exception`.
+            completed = _failed(number, error)
+        self._done.append(completed)
+        with suppress(OSError):  # The pipe is full, or the daemon is shutting down.
+            os.write(self._write, b"!")
+
+    def _cache_get(self, path: Path) -> Admitted | None:
+        cached = self._cache.get(path)
+        if cached is None:
+            return None
+        try:
+            status = path.stat()
+        except OSError:
+            return None
+        stamp = (status.st_size, status.st_mtime_ns, status.st_ino)
+        return cached.admitted if stamp == cached[:3] else None
+
+    def _cache_put(self, admitted: Admitted) -> None:
+        with suppress(OSError):
+            status = admitted.path.stat()
+            while len(self._cache) >= CACHE_SIZE:
+                del self._cache[next(iter(self._cache))]
+                self.has_stale_artifacts = True
+            cached = self._cache.get(admitted.path)
+            self.has_stale_artifacts |= (
+                cached is not None and cached.admitted.digest != admitted.digest
+            )
+            self._cache[admitted.path] = _CacheEntry(
+                status.st_size, status.st_mtime_ns, status.st_ino, admitted
+            )
+
+    def sweep(self, used: Iterable[Path]) -> None:
+        """Deletes compiled code that is neither used nor cached. The queue must be idle."""
+        kept = {cached.admitted.artifact for cached in self._cache.values()} | set(used)
+        for file in self._folder.glob("*.cwasm"):
+            if file not in kept:
+                file.unlink(missing_ok=True)
+        self.has_stale_artifacts = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._pool.shutdown(wait=False, cancel_futures=True)
+        os.close(self._read)
+        os.close(self._write)

@@ -1,0 +1,487 @@
+"""Dispatches client requests between event-loop iterations.
+
+Most requests are handled immediately; submissions wait for compilation
+(`maxwell.daemon.services.submissions`). A bounded history of exited processes is retained.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.accounts import AccountManager
+from maxwell.daemon.services.grants import GrantManager
+from maxwell.daemon.services.restarts import RESUMABLE_POLICIES, RestartTracker
+from maxwell.daemon.services.sponsors import SponsorManager
+from maxwell.daemon.services.submissions import Payers, SubmissionManager
+from maxwell.daemon.services.supply import credit_supply, log_mint_limits
+from maxwell.daemon.services.usage_checkpoints import Checkpoints
+from maxwell.daemon.storage.processes import (
+    exited_process,
+    explain_process,
+    format_bill,
+    process_status,
+)
+from maxwell.engine.core.job_limits import headroom
+from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
+from maxwell.units import format_energy
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.channel import RpcChannel
+    from maxwell.daemon.services.catalog import ResourceCatalog
+    from maxwell.daemon.services.compile_queue import CompileQueue
+    from maxwell.daemon.services.journal import DaemonJournal
+    from maxwell.daemon.services.metrics import MetricsCollector
+    from maxwell.daemon.storage.processes import ExitedProcess
+    from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.engine import Engine
+
+EXITED_HISTORY_MAX: Final = 1_000
+"""Number of exited processes to retain."""
+SAMPLE_INTERVAL_S: Final = 1.0
+
+
+_READ_ONLY_REQUESTS: Final = (
+    *(
+        messages.ListProcesses,
+        messages.GetProcess,
+        messages.Explain,
+        messages.ListAccounts,
+        messages.GetNode,
+        messages.GetMetrics,
+    ),
+    *(
+        messages.SetSampling,
+        messages.ListGrants,
+        messages.GetSupply,
+        messages.Lease,
+        messages.Renew,
+        messages.Replicated,
+    ),
+)
+"""Request types that do not modify the state database."""
+
+
+class RequestDispatcher:
+    """Handles requests from the API process inside the engine process.
+
+    Attributes:
+        trouble: the storage error that currently blocks writes, if any.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        journal: DaemonJournal,
+        compile_queue: CompileQueue,
+        channel: RpcChannel[messages.RpcRequest],
+        *,
+        state: Path,
+        books: PersistentState,
+        gauges: MetricsCollector,
+        named: ResourceCatalog,
+    ) -> None:
+        self._engine = engine
+        self._journal = journal
+        self._channel = channel
+        self.storage_error: MaxwellError | None = None
+        self._state = state
+        self._persistent = books
+        self._metrics = gauges
+        self._started_at = _now_text()
+        self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(books.ended.load())
+        self._exited_by_name = {
+            exited.process.name: number for number, exited in self._exited.items()
+        }
+        self._restarts = RestartTracker()
+        engine.usage_store = self._checkpoints = Checkpoints(engine, books, channel.put)
+        self._exit_count = 0
+        self._accounts = AccountManager(engine, books)
+        self._sponsors = SponsorManager(engine.economy, books)
+        self._grants = GrantManager(
+            engine,
+            books,
+            self._accounts,
+            state=state,
+            processes=lambda: self.processes,
+            end=self._kill_without_restart,
+        )
+        self._submissions = SubmissionManager(
+            engine,
+            compile_queue,
+            books,
+            Payers(self._accounts, self._sponsors, self._grants),
+            named=named,
+            attach=journal.logs.attach,
+            remembered=self._exited_by_name,
+            tell=self._publish_event,
+            answer=self._respond,
+        )
+        self._awaiting_commit: list[int] = []
+        """IDs of requests whose responses are waiting for a commit."""
+        self._is_shutting_down = False
+        self._shutdown_error: NodeError | None = None
+        self._has_subscribers = False
+        self._sampled_s = 0.0
+        journal.set_process_table(engine.processes)
+
+    def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+        """Resubmits the processes recovered from the previous boot.
+
+        Args:
+            waiting: the processes, by their previous number.
+            successors: the previous purse IDs of those that were running.
+        """
+        log_mint_limits(self._engine)
+        self._sponsors.restore(waiting, successors)
+        self._submissions.resume(waiting, successors)
+
+    @property
+    def processes(self) -> Iterator[ProcessConfig]:
+        """Yields the configuration of every running, pending or compiling process."""
+        yield from (entry.config for entry in self._engine.processes.current.values())
+        yield from self._submissions.processes
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether there are no processes, no sample subscribers and no thermal control."""
+        engine = self._engine
+        return not engine.processes.current and not self._has_subscribers and engine.thermal is None
+
+    def poll(self) -> None:
+        """Handles pending requests and compile results, and publishes process events."""
+        for request in self._channel.read():
+            self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
+            response = self._dispatch(request)
+            if response is not None:
+                self._respond(request.number, response)
+        self._grants.poll()
+        self._submissions.poll()
+        if self._engine.inputs is not None:
+            for number in self._engine.inputs.take_answerable():
+                self._respond(number, messages.Done())
+        self._publish_and_reap()
+
+    def _respond(self, number: int, response: messages.Result) -> None:
+        """Queues a response until the next commit, or immediately if writes are blocked."""
+        if self.storage_error is not None and isinstance(response, messages.SubmitResult):
+            response = _uncommitted_error(
+                self.storage_error
+            )  # Compilation finished while writes were blocked.
+        self._channel.put(
+            messages.RpcResponse(number, response), at_once=self.storage_error is not None
+        )
+        self._awaiting_commit.append(number)
+
+    def on_commit_failed(self, error: MaxwellError) -> None:
+        """Blocks writes after a storage error, and fails requests that await a commit."""
+        self.storage_error = error
+        for number in self._awaiting_commit:
+            self._channel.put(messages.RpcResponse(number, _uncommitted_error(error)), at_once=True)
+        self._awaiting_commit.clear()
+
+    def on_committed(self) -> None:
+        """Clears the storage error and the pending request IDs after a successful commit."""
+        self.storage_error = None
+        self._awaiting_commit.clear()
+
+    def epoch(self) -> None:
+        """Publishes process events, expires income and sends samples at the end of an epoch."""
+        self._publish_and_reap()
+        self._checkpoints.epoch()
+        self._accounts.expire_income()
+        self._accounts.close_unused(self.processes)
+        self._metrics.sample()
+        if self._has_subscribers and time.monotonic() - self._sampled_s >= SAMPLE_INTERVAL_S:
+            self._sampled_s = time.monotonic()
+            processes = [process_status(entry) for entry in self._engine.processes.current.values()]
+            self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
+
+    def drain(self) -> None:
+        """Rejects new work and asks running commands to shut down gracefully."""
+        self._is_shutting_down = True
+        self._shutdown_error = NodeError(
+            "the node is being stopped", hint="submit again when it is back: `maxwell up`"
+        )
+        for entry in self._engine.processes.current.values():
+            if entry.config.command and entry.placed:
+                self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
+        self._engine.placement.apply_kills()
+
+    def on_api_restart(self) -> None:
+        """Stops sampling after the API process has died and its subscribers are gone."""
+        self._has_subscribers = False
+
+    def close(self) -> None:
+        """Publishes the exits of processes that stopped with the daemon."""
+        self._is_shutting_down = True
+        self._publish_and_reap()
+
+    # Request handling.
+
+    def _dispatch(self, request: messages.RpcRequest) -> messages.Result | None:
+        """Handles a request. Returns None if the response is deferred."""
+        try:
+            refusal = self.storage_error or self._shutdown_error
+            if refusal is not None and not isinstance(request.verb, _READ_ONLY_REQUESTS):
+                raise refusal
+            if request.grant:
+                return self._grants.handle_holder_request(request, self._find, self._execute)
+            return self._execute(request.number, request.verb)
+        except MaxwellError as error:
+            return messages.ErrorResult(error.code, error.message, error.hint)
+
+    def _execute(self, number: int, operation: messages.Operation) -> messages.Result | None:
+        match operation:
+            case messages.Submit():
+                return self._submissions.submit(number, operation)
+            case messages.ListProcesses(all=also_gone):
+                exited = [exited.process for exited in self._exited.values()] if also_gone else []
+                active = [
+                    process_status(entry) for entry in self._engine.processes.current.values()
+                ]
+                return messages.ProcessList(exited + active)
+            case messages.GetProcess(name=name):
+                return messages.ProcessList([self._find(name)])
+            case messages.Explain(name=name, bill=bill):
+                return messages.Text(self._explain(name, bill=bill))
+            case messages.Kill(name=name, reason=reason):
+                self._kill_without_restart(self._require_active(name), reason)
+                return messages.ProcessList([self._find(name)])
+            case messages.Give(name=name, credits=credits, is_account=True):
+                self._accounts.fund(name, credits)
+                return messages.AccountList([self._accounts.record(name)])
+            case messages.Give(name=name, credits=credits):
+                self._fund(name, credits)
+                return messages.ProcessList([self._find(name)])
+            case messages.Rebid():
+                return self._rebid(operation)
+            case messages.Lease(epoch=epoch, until_ms=until_ms):
+                self._engine.processes.lease(epoch, until_ms)
+                return messages.Done()
+            case messages.Renew(name=name, epoch=epoch):
+                self._engine.processes.set_lease_epoch(self._require_active(name), epoch)
+                return messages.Done()
+            case messages.Replicated(pid=pid, version=version):
+                self._checkpoints.confirm(pid, version)
+                self._engine.poll()  # releases the calls that waited for it
+                return messages.Done()
+            case messages.ListAccounts():
+                return messages.AccountList(self._accounts.records())
+            case messages.OpenAccount(account=account):
+                self._accounts.open([account])
+                return messages.AccountList([self._accounts.record(account.name)])
+            case messages.CloseAccount(name=name):
+                return messages.AccountList([self._accounts.close(name, self.processes)])
+            case messages.GetSupply():
+                return messages.SupplyResult(credit_supply(self._engine))
+            case messages.MakeGrant():
+                return messages.GrantMade(self._grants.issue(operation))
+            case messages.ListGrants():
+                return messages.GrantList(self._grants.records())
+            case messages.Revoke(grant=asked):
+                return messages.GrantList([self._grants.revoke(asked)])
+            case messages.Settle(grant=asked, credits=credits):
+                return messages.GrantList(self._grants.settle(asked, credits))
+            case messages.GetNode():
+                return messages.NodeInfo(self._node())
+            case messages.GetMetrics():
+                return self._metrics.snapshot(self._node())
+            case messages.SetSampling(on=on):
+                self._has_subscribers = on
+                return messages.Done()
+            case messages.WriteStdin():
+                return self._forward_stdin(number, operation)
+
+    def _kill_without_restart(self, entry: ProcessEntry, reason: str) -> None:
+        self._restarts.suppress(entry)
+        self._engine.placement.kill(entry.name, reason)
+        self._engine.placement.apply_kills()
+
+    def _require_active(self, name: str) -> ProcessEntry:
+        entry = self._engine.processes.by_name.get(name)
+        if entry is None or entry.death is not None:
+            names = [entry.name for entry in self._engine.processes.current.values()]
+            known = name in self._exited_by_name
+            raise NodeError(
+                f"{name!r} has ended" if known else f"no process {name!r}",
+                code="MX2002",
+                hint=f"`maxwell why {name}` says why" if known else choices_hint(name, names),
+            )
+        return entry
+
+    def _find(self, name: str) -> api.Process:
+        entry = self._engine.processes.by_name.get(name)
+        if entry is not None:
+            return process_status(entry)
+        number = self._exited_by_name.get(name)
+        if number is None:
+            self._require_active(name)
+        assert number is not None
+        return self._exited[number].process
+
+    def _explain(self, name: str, *, bill: bool) -> str:
+        entry = self._engine.processes.by_name.get(name)
+        exited = self._exited.get(self._exited_by_name.get(name, 0))
+        if bill and exited is not None:
+            return format_bill(exited, self._engine.reading)
+        if entry is None and exited is not None:
+            return explain_process(exited)
+        entry = self._require_active(name)
+        return explain_process(entry, before=exited if entry.restarts else None)
+
+    def _fund(self, name: str, credits: int) -> None:
+        entry = self._require_active(name)
+        account = entry.config.account
+        if not entry.placed:
+            raise ConfigError(f"{name!r} has no purse yet", hint="it is not placed; try again")
+        room = headroom(self._engine.economy.ledger, entry)
+        if room is not None and credits > room:
+            raise InsufficientEnergy(
+                f"--energy-max of {name!r} allows {format_energy(max(0, room))} more, "
+                f"not {format_energy(credits)}",
+                hint="give less, or submit the job again with a higher --energy-max",
+            )
+        self._accounts.require_funds(account, credits)
+        self._engine.economy.ledger.lease(entry.pid, account, credits)
+        self._engine.fund(entry, credits)
+        if room is None and entry.config.default_budget_uj is not None:
+            budget_uj = entry.config.default_budget_uj + credits
+            entry.config = replace(entry.config, default_budget_uj=budget_uj)
+
+    def _rebid(self, operation: messages.Rebid) -> messages.Result:
+        entry = self._require_active(operation.name)
+        entry.rebid(bid_ppm=operation.bid_ppm, urgency_millis=operation.urgency_millis)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        config = entry.config
+        self._engine.send(
+            entry,
+            {
+                "op": "bid",
+                "pid": entry.pid,
+                "bid_ppm": config.bid_ppm,
+                "urgency_millis": config.urgency_millis,
+            },
+        )
+        return messages.ProcessList([process_status(entry)])
+
+    def _forward_stdin(self, number: int, operation: messages.WriteStdin) -> messages.Result | None:
+        inputs = self._engine.inputs
+        assert inputs is not None, "a node that stays up passes input on"
+        entry = self._require_active(operation.name)
+        can_continue = inputs.write(
+            entry, operation.data, is_last=operation.is_last, question=number
+        )
+        if can_continue is None:
+            raise ConfigError(f"{operation.name!r} was not submitted with its input open")
+        return messages.Done() if can_continue else None
+
+    # Process exits.
+
+    def _publish_and_reap(self) -> None:
+        """Publishes start and exit events, then archives and reaps exited processes."""
+        active = self._engine.processes
+        for entry in active.drain_started():
+            self._publish_event("started", entry)
+            self._checkpoints.start(entry)
+        for entry in active.drain_exited():
+            exited = exited_process(entry)
+            self._exit_count += 1
+            self._checkpoints.forget(entry)
+            self._metrics.record_exit(entry.number, exited.record)
+            self._exited[entry.number] = self._persistent.ended[entry.number] = exited
+            self._exited_by_name[entry.name] = entry.number
+            self._channel.put(
+                messages.ProcessChanged(api.Change(change="ended", process=exited.process))
+            )
+            if self._is_shutting_down:
+                self._persist_for_next_boot(entry)
+            elif not self._schedule_restart(entry):
+                self._persistent.delete_process(entry)
+                self._sponsors.release(entry.config.rewards)
+            self._engine.forget(entry)
+        while len(self._exited) > EXITED_HISTORY_MAX:
+            number, exited = self._exited.popitem(last=False)
+            del self._persistent.ended[number]
+            if self._exited_by_name.get(exited.process.name) == number:
+                del self._exited_by_name[exited.process.name]
+            self._journal.logs.forget(number)
+
+    def _publish_event(self, change: api.What, entry: ProcessEntry) -> None:
+        self._channel.put(
+            messages.ProcessChanged(api.Change(change=change, process=process_status(entry)))
+        )
+
+    def _schedule_restart(self, entry: ProcessEntry) -> bool:
+        """Schedules a restart if the restart policy requires one; returns whether it did."""
+        delay_ns = self._restarts.backoff_ns(entry)
+        if delay_ns is None:
+            return False
+        due_ns = self._engine.clock.elapsed_ns + delay_ns
+        restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
+        restarted.restarts = entry.restarts + 1
+        restarted.folder, restarted.prior = entry.folder, entry.usage
+        self._restarts.record_attempt(restarted, delay_ns)
+        self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
+        self._persistent.delete_process(entry)
+        self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
+        self._publish_event("restarted", restarted)
+        return True
+
+    def _persist_for_next_boot(self, entry: ProcessEntry) -> None:
+        """Persists a process that exited during shutdown, if the next boot should run it."""
+        assert entry.death is not None
+        # A process that exited for another reason follows its normal restart policy.
+        should_resume = self._restarts.backoff_ns(entry) is not None
+        if entry.death.reason == messages.SHUTDOWN_REASON:
+            should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
+        if entry.is_attached or entry.limit_reached or not should_resume:
+            self._persistent.delete_process(entry)
+            return
+        entry.restarts += entry.placed
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+
+    # Node status.
+
+    def _node(self) -> api.Node:
+        engine = self._engine
+        credits = engine.economy.totals({})
+        view = self._journal.last_view
+        return api.Node(
+            version=__version__,
+            started_at=self._started_at,
+            uptime_ms=engine.clock.elapsed_ns // 1_000_000,
+            cells=len(engine.cell_pool.open),
+            power_cap_mw=engine.config.power_mw,
+            power_mw=engine.stats.power_mw,
+            price_ppm=engine.stats.price_ppm,
+            energy_uj=0 if view is None else view.energy.metered,
+            provenance=engine.reading.provenance,
+            minted_credits=credits.minted,
+            burned_credits=credits.burned,
+            processes=len(engine.processes.current),
+            ended=self._exit_count,
+            state=str(self._state),
+        )
+
+
+def _uncommitted_error(error: MaxwellError) -> messages.ErrorResult:
+    """Returns the error for a request that was applied in memory but not committed."""
+    text = f"{error.message}; what was asked is done when there is room again"
+    return messages.ErrorResult(error.code, text, error.hint)
+
+
+def _now_text() -> str:
+    return datetime.now(UTC).isoformat(timespec="seconds")

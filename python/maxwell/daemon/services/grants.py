@@ -1,0 +1,478 @@
+"""Manages grants: energy budgets reserved for the bearer of a token.
+
+A grant is a ledger account that clients cannot name directly. Processes lease from it as from any
+account, and each narrowed sub-grant is a limit on the same balance (`maxwell.market.allowances`).
+When a grant ends, its processes are terminated and the remainder is refunded to the payer.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, OrderedDict
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.storage.state import GrantRow
+from maxwell.errors import ConfigError, GrantError, NodeError
+from maxwell.grants.token import (
+    PREFIX,
+    Grant,
+    GrantIssuer,
+    Terms,
+    Token,
+    narrow,
+    node_grant_issuer,
+    read_grant,
+)
+from maxwell.market.allowances import Allowance
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.services.accounts import AccountManager
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.engine.engine import Engine
+
+GRANTS_MAX: Final = 10_000
+SUB_GRANTS_MAX: Final = 10_000
+"""Maximum number of used sub-grants per grant."""
+ID_LENGTH_MAX: Final = 64
+"""Maximum length of a grant ID; longer strings are parsed as tokens."""
+TOKEN_CACHE_SIZE: Final = 1_000
+"""Size of the cache of verified tokens."""
+CLOSE_BATCH_MAX: Final = 10
+"""Maximum number of grants closed per expiry check."""
+EXPIRY_INTERVAL_S: Final = 1.0
+"""Interval between expiry checks."""
+
+
+class GrantManager:
+    """Issues, authorizes, revokes and expires grants.
+
+    Args:
+        engine: the node's engine.
+        persistent: persists grants across restarts.
+        accounts: the accounts that fund grants.
+        state: the state directory, passed to commands so that they can submit jobs.
+        processes: yields all running, pending and compiling processes.
+        end: terminates a process with a reason and prevents its restart.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        persistent: PersistentState,
+        accounts: AccountManager,
+        *,
+        state: Path,
+        processes: Callable[[], Iterable[ProcessConfig]],
+        end: Callable[[ProcessEntry, str], None],
+    ) -> None:
+        self._engine = engine
+        self._accounts = accounts
+        self._state = state
+        self._processes = processes
+        self._kill = end
+        self._ledger = engine.economy.ledger
+        self._rows = persistent.grants
+        self._revoked = persistent.revoked
+        self._active: dict[str, GrantRow] = self._rows.load()
+        self._revoked_expiries: dict[str, int] = self._revoked.load()
+        """Original expiry time of each revoked grant, by ID."""
+        for name, row in self._active.items():
+            engine.economy.payers[name] = row.payer
+        self._mint: GrantIssuer | None = None
+        self._token_cache: OrderedDict[str, Token] = OrderedDict()
+        # Setting the clock back must not revive an expired grant.
+        self._latest_s = persistent.store.written_s
+        self._checked_s = 0.0
+        self._terminating: set[int] = set()
+        """Processes that are in their termination grace period."""
+
+    @property
+    def _now_s(self) -> float:
+        self._latest_s = max(self._latest_s, time.time())
+        return self._latest_s
+
+    def _own_mint(self) -> GrantIssuer:
+        if self._mint is None:
+            self._mint = node_grant_issuer()
+        return self._mint
+
+    # Operations for the node's owner.
+
+    def issue(self, asked: messages.MakeGrant) -> api.MadeGrant:
+        """Reserves energy and signs a token. Do not reveal the token before the commit.
+
+        Raises:
+            MaxwellError: the account's balance is too low, or the signing key is unavailable.
+        """
+        if len(self._active) >= GRANTS_MAX:
+            raise NodeError(
+                f"{GRANTS_MAX:,} grants are there", hint="`maxwell grant revoke` ends those unused"
+            )
+        payer = self._accounts.require(asked.account)
+        self._accounts.require_funds(payer, asked.energy_uj)
+        expires_s = int(self._now_s) + asked.lasts_s
+        terms = Terms(
+            energy_uj=asked.energy_uj,
+            cost_microusd=asked.cost_microusd,
+            expires_s=expires_s,
+            modules=asked.modules,
+        )
+        mint = self._own_mint()
+        token = mint.sign(asked.holder, terms)
+        grant = read_grant(token, mint.name)
+        name = grant.accounts[0]
+        self._ledger.open_grant(name, payer, _allowance(grant, 0))
+        self._active[name] = self._rows[name] = GrantRow(payer, asked.holder)
+        self._engine.economy.payers[name] = payer
+        self._log_event("granted", name, payer, asked.energy_uj)
+        return api.MadeGrant(token=token, grant=self._record(name))
+
+    def records(self) -> list[api.Grant]:
+        """Returns the status of every grant."""
+        counts = self._count_processes()
+        return [self._record(name, counts) for name in self._active]
+
+    def revoke(self, asked: str, holder: Grant | None = None) -> api.Grant:
+        """Revokes a grant or sub-grant and returns its previous status.
+
+        Args:
+            asked: the grant's ID or token.
+            holder: the caller's grant, or None for the owner. A holder may revoke only grants
+                derived from its own.
+
+        Raises:
+            GrantError: MX1620 if this node did not issue the token.
+            NodeError: MX2002 if the ID is unknown.
+        """
+        if len(asked) > ID_LENGTH_MAX:
+            grant = read_grant(asked, self._own_mint().name)
+            self._register_sub_grants(grant)
+            name = grant.accounts[-1]
+            if holder is not None and holder.accounts[-1] not in grant.accounts[:-1]:
+                raise GrantError("this grant was not made of yours")
+        else:
+            name = f"{PREFIX}{asked.removeprefix(PREFIX)}"
+            if name not in self._active or holder is not None:
+                raise NodeError(
+                    f"no grant {asked!r}", code="MX2002", hint="`maxwell grant ls` lists them"
+                )
+        record = self._record(name)
+        self._ledger.grants.revoke(name)
+        if name in self._active:
+            expires_s = self._ledger.grants[name].expires_s or 0
+            self._revoked_expiries[record.id] = self._revoked[record.id] = expires_s
+        self._expire()
+        return record
+
+    def settle(self, asked: str, credits: int) -> list[api.Grant]:
+        """Closes the grant with ID `asked` and charges its payer for a job run remotely.
+
+        Returns the grant's previous status. If it has already ended, charges nothing and returns an
+        empty list.
+        """
+        name = f"{PREFIX}{asked}"
+        row = self._active.get(name)
+        if row is None or asked in self._revoked_expiries:
+            return []
+        record = self._record(name)
+        self._revoked_expiries[asked] = self._revoked[asked] = (
+            self._ledger.grants[name].expires_s or 0
+        )
+        self._ledger.grants.revoke(name)
+        self._close(name, row)
+        self._ledger.expire(row.payer, min(credits, self._ledger.balance(row.payer)))
+        return [record]
+
+    # Operations for grant holders.
+
+    def handle_holder_request(
+        self,
+        question: messages.RpcRequest,
+        find: Callable[[str], api.Process],
+        answer: Callable[[int, messages.Operation], messages.Result | None],
+    ) -> messages.Result | None:
+        """Handles a request from a grant holder, who may submit and manage its own jobs.
+
+        `find` looks up a process by name, and `answer` executes an authorized request.
+
+        Raises:
+            MaxwellError: the grant is invalid or does not permit the request.
+        """
+        operation = question.verb
+        # Holders may still inspect their processes after the grant has ended.
+        is_read = isinstance(
+            operation, messages.ListProcesses | messages.GetProcess | messages.Explain
+        )
+        holder = (
+            self._verified_token(question.grant).grant
+            if is_read
+            else self.authenticate(question.grant)
+        )
+        match operation:
+            case messages.Submit():
+                return answer(question.number, self.bind_submission(operation, question.grant))
+            case messages.ListProcesses():
+                found = answer(question.number, operation)
+                assert isinstance(found, messages.ProcessList)
+                return messages.ProcessList(
+                    [p for p in found.processes if self.owns(holder, p.account)]
+                )
+            case messages.ListGrants():
+                return messages.GrantList([self.record_of(holder)])
+            case messages.Revoke(grant=asked):
+                return messages.GrantList([self.revoke(asked, holder)])
+            case (
+                messages.GetProcess(name=name)
+                | messages.Explain(name=name)
+                | messages.Kill(name=name)
+                | messages.Give(name=name, is_account=False)
+                | messages.Rebid(name=name)
+                | messages.WriteStdin(name=name)
+            ):
+                account = ""
+                with suppress(NodeError):
+                    account = find(name).account
+                if not self.owns(holder, account):
+                    raise NodeError(
+                        f"no process {name!r} runs on this grant",
+                        code="MX2002",
+                        hint="`maxwell ps --all` lists those that do",
+                    )
+                return answer(question.number, operation)
+            case _:
+                raise GrantError(
+                    "a grant runs processes, and does nothing else at a node",
+                    hint="the node's owner can, without MAXWELL_GRANT",
+                )
+
+    def authenticate(self, text: str) -> Grant:
+        """Validates a token and returns its grant, or raises `GrantError` (MX1620)."""
+        token = self._verified_token(text)
+        grant = token.grant
+        if grant.id in self._revoked_expiries:
+            raise GrantError("this grant was revoked", hint="ask who gave it to you")
+        if grant.expires_s < self._now_s:
+            raise GrantError(
+                f"this grant expired at {_date(grant.expires_s)}", hint="ask for a new one"
+            )
+        token.check_time(self._now_s)
+        if grant.accounts[0] not in self._active:
+            raise GrantError(
+                "this node has set no energy apart for this grant",
+                hint="is it of another node? MAXWELL_NODE or --node names one",
+            )
+        why = self._ledger.grants.invalid_reason(self._nearest(grant), self._now_s)
+        if why:
+            raise GrantError(f"this grant {why}", hint="ask who gave it to you")
+        return grant
+
+    def _verified_token(self, text: str) -> Token:
+        """Parses a token and verifies this node's signature, caching the result."""
+        token = self._token_cache.get(text)
+        if token is None:
+            token = self._token_cache[text] = Token(text, self._own_mint().name)
+            while len(self._token_cache) > TOKEN_CACHE_SIZE:
+                self._token_cache.popitem(last=False)
+        return token
+
+    def record_of(self, grant: Grant) -> api.Grant:
+        """Returns the status of a grant presented by a client."""
+        opened = self._register_sub_grants(grant)
+        record = self._record(grant.accounts[-1])
+        for name in reversed(opened):  # A query must not count against the sub-grant limit.
+            self._ledger.grants.drop(name)
+        return record
+
+    def owns(self, grant: Grant, account: str) -> bool:
+        """Returns whether `account` belongs to the grant or one of its sub-grants."""
+        own = grant.accounts[-1]
+        is_root = len(grant.blocks) == 1
+        return own in self._ledger.grants.ancestry(account) or (
+            account == own or (is_root and account.startswith(f"{own}."))
+        )
+
+    def bind_submission(self, work: messages.Submit, text: str) -> messages.Submit:
+        """Rewrites a submission so that the grant token `text` pays for it.
+
+        Raises:
+            ConfigError: MX1009 if it has several processes or names another payer.
+            GrantError: MX1620 if the grant is invalid.
+        """
+        if len(work.processes) != 1 or work.accounts or work.sponsors:
+            raise ConfigError(
+                "a grant pays for one process, and not for a fleet file",
+                code="MX1009",
+                hint="submit its processes one by one, or unset MAXWELL_GRANT",
+            )
+        (process,) = work.processes
+        if process.account != DEFAULT_ACCOUNT:
+            raise ConfigError(
+                f"a grant pays, and account {process.account!r} is to",
+                code="MX1009",
+                hint="leave out --account, or unset MAXWELL_GRANT",
+            )
+        if process.spend_max_microusd is not None:
+            # Narrow the token so that the limit also covers jobs that this process submits.
+            text = narrow(text, Terms(cost_microusd=process.spend_max_microusd))
+        grant = self.authenticate(text)
+        self._register_sub_grants(grant)
+        account = grant.accounts[-1]
+        funds_uj = process.funds_uj
+        if not work.is_funded:
+            funds_uj = min(funds_uj, max(1, self._ledger.balance(account)))
+        env = dict(process.env)
+        if process.command:
+            env = self._environment(env, text)
+        process = replace(process, account=account, funds_uj=funds_uj, env=tuple(env.items()))
+        return replace(work, processes=(process,), grant=text)
+
+    def check(
+        self, text: str, processes: Iterable[ProcessConfig], admitted: Mapping[str, Admitted]
+    ) -> None:
+        """Revalidates a grant after compilation, when module digests are known.
+
+        Raises:
+            GrantError: MX1620 if the grant does not allow a module or has since ended.
+        """
+        self.authenticate(text)
+        for process in processes:
+            digest = None if process.command else admitted[process.name].digest
+            self._verified_token(text).check(now_s=self._now_s, module=digest)
+
+    def _environment(self, env: dict[str, str], text: str) -> dict[str, str]:
+        """Returns an environment that lets a command delegate its grant to child jobs."""
+        from maxwell.gateway.environment import with_providers
+
+        commands = self._engine.commands
+        caller = None if commands is None else commands.caller_of(env)
+        if caller is not None:
+            env = with_providers(env, caller)
+        return {**env, GRANT_VARIABLE: text, NODE_VARIABLE: str(self._state)}
+
+    def _register_sub_grants(self, grant: Grant) -> list[str]:
+        """Registers a token's sub-grants in the ledger and returns the new ones."""
+        grants = self._ledger.grants
+        for parent, name in pairwise(grant.accounts):
+            # A signature crafted to collide with another sub-grant's ID would be charged to it.
+            if name in grants and grants[name].parent != parent:
+                raise GrantError("a part of this grant has the id of another one")
+        for name, block in zip(grant.accounts, grant.blocks, strict=True):
+            # Earlier releases stored no expiry for blocks that third-party tools wrote.
+            if name in grants and grants[name].expires_s != block.expires_s:
+                grants[name].expires_s = block.expires_s
+                grants.changed.add(name)
+        missing = [index for index, name in enumerate(grant.accounts) if name not in grants]
+        if not missing:
+            return []
+        if missing[0] == 0:
+            raise GrantError("this node has set no energy apart for this grant")
+        root = grant.accounts[0]
+        if len(grants.subtree(root)) + len(missing) > SUB_GRANTS_MAX:
+            used = [process.account for process in self._processes()]
+            for name in grants.unused(root, [*used, *grant.accounts]):
+                grants.drop(name)
+        if len(grants.subtree(root)) + len(missing) > SUB_GRANTS_MAX:
+            raise GrantError(
+                f"more than {SUB_GRANTS_MAX:,} parts of this grant were used",
+                hint="use one more often",
+            )
+        for index in missing:
+            grants.open(grant.accounts[index], _allowance(grant, index))
+        return [grant.accounts[index] for index in missing]
+
+    def _nearest(self, grant: Grant) -> str:
+        """Returns the token's narrowest sub-grant that is registered in the ledger."""
+        return next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
+
+    # Expiry.
+
+    def poll(self) -> None:
+        """Closes expired grants, at most once every `EXPIRY_INTERVAL_S` seconds."""
+        if self._active and time.monotonic() - self._checked_s >= EXPIRY_INTERVAL_S:
+            self._expire()
+
+    def _expire(self) -> None:
+        self._checked_s = time.monotonic()
+        now_s, grants = self._now_s, self._ledger.grants
+        active = [e for e in self._engine.processes.current.values() if e.config.account in grants]
+        for entry in active:
+            why = grants.invalid_reason(entry.config.account, now_s)
+            if why and entry.death is None and entry.number not in self._terminating:
+                self._terminating.add(entry.number)
+                self._kill(entry, f"its grant {why}")
+        self._terminating.intersection_update(entry.number for entry in active)
+        used = {grants.root_account(process.account) for process in self._processes()}
+        ended = [n for n in self._active if n not in used and grants.invalid_reason(n, now_s)]
+        for name in ended[:CLOSE_BATCH_MAX]:
+            self._close(name, self._active[name])
+        for id_, expires_s in list(self._revoked_expiries.items()):
+            if expires_s < now_s:
+                del self._revoked_expiries[id_], self._revoked[id_]
+
+    def _close(self, name: str, row: GrantRow) -> None:
+        root = self._ledger.grants[name]
+        if self._ledger.close_grant(name, row.payer) is None:
+            return
+        del self._active[name], self._rows[name], self._engine.economy.payers[name]
+        # The refund may include credits that processes earned elsewhere; do not log those.
+        self._log_event("grant_ended", name, row.payer, (root.energy_uj or 0) - root.drawn_uj)
+
+    def _log_event(self, event: str, name: str, payer: str, credits: int) -> None:
+        now_ns = self._engine.clock.elapsed_ns
+        self._engine.journal.event(event, now_ns, grant=name, account=payer, credits=credits)
+
+    def _count_processes(self) -> Counter[str]:
+        """Counts the active processes of each grant and sub-grant."""
+        ancestry, active = self._ledger.grants.ancestry, self._engine.processes.current.values()
+        return Counter(name for entry in active for name in ancestry(entry.config.account))
+
+    def _record(self, name: str, counts: Counter[str] | None = None) -> api.Grant:
+        grants = self._ledger.grants
+        ancestry = [grants[one] for one in grants.ancestry(name)]
+        purse = grants.root_account(name)
+        row = self._active[purse]
+        ends = [one.expires_s for one in ancestry if one.expires_s is not None]
+        limits = [one.energy_uj for one in ancestry if one.energy_uj is not None]
+        costs = [one.cost_microusd for one in ancestry if one.cost_microusd is not None]
+        counts = self._count_processes() if counts is None else counts
+        return api.Grant(
+            id=name.removeprefix(PREFIX),
+            holder=row.holder,
+            account=row.payer,
+            energy_uj=min(limits),
+            left_uj=self._ledger.balance(name),
+            cost_microusd=min(costs, default=None),
+            spent_microusd=ancestry[0].spent_microusd,
+            expires_at=_date(min(ends)),
+            processes=counts[name],
+        )
+
+
+def _allowance(grant: Grant, index: int) -> Allowance:
+    """Returns the limits of one block of a grant."""
+    block = grant.blocks[index]
+    return Allowance(
+        parent=grant.accounts[index - 1] if index else "",
+        energy_uj=block.energy_uj,
+        cost_microusd=block.cost_microusd,
+        expires_s=block.expires_s,
+    )
+
+
+def _date(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")

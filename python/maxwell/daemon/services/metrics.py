@@ -1,0 +1,146 @@
+"""Collects the daemon's monitoring metrics on demand.
+
+Cardinality is bounded: only the processes and accounts that use the most energy are listed, and
+exited processes are only counted.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from heapq import nlargest
+from typing import TYPE_CHECKING, Final, get_args
+
+from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.api.usage import Used
+from maxwell.daemon.storage.processes import process_status
+from maxwell.energy.model import Provenance
+from maxwell.engine.core.process import STATES as SLOT_STATES
+from maxwell.records.states import Outcome, ProcessState
+from maxwell.units import format_power
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Node
+    from maxwell.daemon.storage.database import Store
+    from maxwell.daemon.storage.usage import UsageTracker
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.engine import Engine
+    from maxwell.errors import MaxwellError
+    from maxwell.records.run import ProcessRecord
+
+PROCESSES_MAX: Final = 100
+"""Maximum number of processes in a snapshot; those with the highest power draw are listed."""
+ACCOUNTS_MAX: Final = 200
+PARTS: Final = ("processes", "idle", "system")
+_OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
+_STATES: Final[tuple[ProcessState, ...]] = tuple(s for s in get_args(ProcessState) if s != "dead")
+
+
+class _WarningCounter(logging.Handler):
+    """Counts log records at or above the handler's level."""
+
+    count = 0
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.count += 1
+
+
+class MetricsCollector:
+    """Counts exits and warnings and assembles metrics snapshots."""
+
+    def __init__(self, engine: Engine, usage: UsageTracker, store: Store) -> None:
+        self._engine = engine
+        self._usage = usage
+        self._store = store
+        self._warnings = _WarningCounter(logging.WARNING)
+        logging.getLogger("maxwell").addHandler(self._warnings)
+        self._exit_counts = Counter[str]()
+        self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
+
+    def sample(self) -> None:
+        """Records the usage of active processes. Call once per epoch."""
+        self._usage.sample(self._engine.processes)
+
+    def record_exit(self, number: int, record: ProcessRecord) -> None:
+        """Records a process exit. Call in the transaction that closes its lease."""
+        self._usage.record_exit(number, record)
+        self._exit_counts[record.outcome] += 1
+
+    def snapshot(self, node: Node) -> MetricsSnapshot:
+        """Returns a snapshot of all metrics, including the status summary `node`."""
+        engine = self._engine
+        self._usage.sample(engine.processes, at_once=True)
+        reading = engine.energy.read()
+        split = engine.energy.split(reading, engine.processes.processes_uj)
+        for part in PARTS:
+            # Estimates can be revised downward, which Prometheus would treat as a counter reset.
+            self._high_water_uj[part] = max(self._high_water_uj[part], getattr(split, part))
+        active = list(engine.processes.current.values())
+        states = Counter(map(_state, active))
+        stats = self._store.stats
+        return MetricsSnapshot(
+            node=node,
+            parts_uj=self._high_water_uj,
+            unattributed_uj=split.unattributed,
+            metered_uj=by_provenance(reading),
+            hours=reading.hours,
+            modelled_hours=reading.modelled_hours,
+            credits=engine.economy.totals({}),
+            states={state: states[state] for state in _STATES},
+            endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
+            cells_lost=sum(cell.restarts + cell.given_up for cell in engine.cell_pool),
+            warnings=self._warnings.count,
+            commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
+            accounts=self._accounts(),
+            processes=[
+                process_status(entry) for entry in nlargest(PROCESSES_MAX, active, key=_energy_rank)
+            ],
+        )
+
+    def _accounts(self) -> list[AccountMetrics]:
+        economy, used = self._engine.economy, self._usage.since_start
+        zero = Used()
+        names = nlargest(
+            ACCOUNTS_MAX, economy.shares_ppm, key=lambda name: used.get(name, zero).energy_uj
+        )
+        return [
+            AccountMetrics(
+                name=name,
+                balance_credits=economy.ledger.balance(name),
+                used=used.get(name, zero),
+            )
+            for name in names
+        ]
+
+
+def by_provenance(reading: NodeReading) -> dict[str, int]:
+    """Splits metered energy into hardware-measured and modelled microjoules."""
+    metered: dict[str, int] = dict.fromkeys(get_args(Provenance), 0)
+    if reading.counted_uj:
+        metered["silicon"] = reading.counted_uj
+        metered["modelled"] = reading.metered_uj - reading.counted_uj
+    else:
+        metered[reading.provenance] = reading.metered_uj
+    return {name: uj for name, uj in metered.items() if uj}
+
+
+def _state(entry: ProcessEntry) -> ProcessState:
+    return "pending" if entry.slot is None else SLOT_STATES.get(entry.slot.state, "ready")
+
+
+def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
+    """Returns a process's sort key: energy in the last second, then total energy."""
+    energies = [energy_uj for _, energy_uj, _ in entry.trend]
+    return energies[-1] - energies[0] if energies else 0, entry.energy_uj
+
+
+def status_line(engine: Engine, storage_error: MaxwellError | None = None) -> str:
+    """Returns a one-line status for systemd. `storage_error` is the error that blocks new work."""
+    if storage_error is not None:
+        return f"takes no work: {storage_error.message}"
+    count = len(engine.processes.current)
+    power = f"{format_power(engine.stats.power_mw)}"
+    if engine.config.power_mw is not None:
+        power += f" of {format_power(engine.config.power_mw)}"
+    return f"{count:,} process{'' if count == 1 else 'es'}, {power}"

@@ -1,0 +1,132 @@
+"""Sponsors created by submissions. Each is closed when its last worker process exits.
+
+Sponsor and reward names are scoped to their submission.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.services.configured_sponsors import NODE_PREFIX
+from maxwell.daemon.storage.state import KEY_SEPARATOR, RewardRow
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping, Sequence
+
+    from maxwell.config import ProcessConfig, RewardConfig
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.engine.core.economy import Economy
+
+
+class _Sponsor:
+    """A sponsor's rewards and the number of processes that can still earn them."""
+
+    def __init__(self, rewards: frozenset[str], workers: int) -> None:
+        self.rewards = rewards
+        self.workers = workers
+
+
+class SponsorManager:
+    """Opens, persists and closes the sponsors of submissions."""
+
+    def __init__(self, economy: Economy, persistent: PersistentState) -> None:
+        self._economy = economy
+        self._rows = persistent.sponsors
+        self._results = persistent.results
+        self._sponsors: dict[str, _Sponsor] = {}
+        self._rewards: set[str] = set()
+
+    def restore(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+        """Restores the previous boot's sponsors and closes those without workers.
+
+        Args:
+            waiting: the processes to resume, by their previous number.
+            successors: their previous purse IDs, by the same key.
+        """
+        paid: dict[str, dict[str, str]] = {}
+        for name, value in self._results.load().items():
+            reward, _, key = name.partition(KEY_SEPARATOR)
+            paid.setdefault(reward, {})[key] = value
+        for name, offers in self._rows.load().items():
+            rewards = [replace(o.reward, options=json.loads(o.options)) for o in offers]
+            names = frozenset(reward.name for reward in rewards)
+            self._rewards |= names
+            self._economy.adopt_rewards(rewards)
+            workers = sum(not names.isdisjoint(row.config.rewards) for row in waiting.values())
+            self._sponsors[name] = _Sponsor(names, workers)
+            if not workers:
+                self._close(name)
+        self._economy.restore_payout_history(paid, successors.values())
+
+    def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
+        """Opens a submission's sponsors that have workers, funded by the default account.
+
+        Returns:
+            The processes, with reward names replaced by their node-wide unique names.
+
+        Raises:
+            ConfigError: MX1012 if a reward is invalid.
+            InsufficientEnergy: MX1301 if the default account's balance is too low.
+        """
+        processes = list(processes)
+        rewards = [replace(o.reward, options=json.loads(o.options)) for o in work.offers]
+        known_as: dict[str, str] = {}
+        for sponsor in work.sponsors:
+            own = [reward for reward in rewards if reward.sponsor == sponsor.name]
+            wanted = {reward.name for reward in own}
+            workers = sum(not wanted.isdisjoint(process.rewards) for process in processes)
+            if not workers:
+                continue
+            name = _unique_name(sponsor.name, self._sponsors)
+            renamed = [self._rename(reward, name, known_as) for reward in own]
+            self._economy.open_sponsor(replace(sponsor, name=name), DEFAULT_ACCOUNT, renamed)
+            self._sponsors[name] = _Sponsor(frozenset(r.name for r in renamed), workers)
+            options = {offer.reward.name: offer.options for offer in work.offers}
+            self._rows[name] = [
+                RewardRow(replace(new, options={}), options[old.name])
+                for old, new in zip(own, renamed, strict=True)
+            ]
+        return [
+            replace(
+                process, rewards=tuple(known_as.get(n, NODE_PREFIX + n) for n in process.rewards)
+            )
+            for process in processes
+        ]
+
+    def _rename(self, reward: RewardConfig, sponsor: str, known_as: dict[str, str]) -> RewardConfig:
+        name = known_as[reward.name] = _unique_name(reward.name, self._rewards)
+        self._rewards.add(name)
+        return replace(reward, name=name, sponsor=sponsor)
+
+    def release(self, rewards: Sequence[str]) -> None:
+        """Releases a finished process's rewards and closes sponsors left without workers."""
+        if not rewards:
+            return
+        for name, sponsor in list(self._sponsors.items()):
+            if sponsor.rewards.isdisjoint(rewards):
+                continue
+            sponsor.workers -= 1
+            if sponsor.workers == 0:
+                self._close(name)
+
+    def _close(self, name: str) -> None:
+        rewards = self._sponsors.pop(name).rewards
+        self._economy.close_sponsor(name, DEFAULT_ACCOUNT, sorted(rewards))
+        self._rewards -= rewards
+        del self._rows[name]
+        for reward in rewards:
+            self._results.delete_prefix(f"{reward}{KEY_SEPARATOR}")
+
+
+def _unique_name(name: str, taken: Collection[str]) -> str:
+    """Returns `name`, with a numeric suffix if needed to make it unique."""
+    free, count = name, 1
+    while free in taken:
+        count += 1
+        free = f"{name}-{count}"
+    return free

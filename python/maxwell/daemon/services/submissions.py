@@ -1,0 +1,303 @@
+"""Turns client submissions into running processes.
+
+The client waits while a background thread compiles its modules. Processes recovered from the
+previous boot take the same path, without a waiting client.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.state import IdempotencyRecord
+from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.engine import check_memory
+from maxwell.errors import ConfigError, MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+
+    from maxwell.api.models import What
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.services.accounts import AccountManager
+    from maxwell.daemon.services.catalog import ResourceCatalog
+    from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
+    from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.services.sponsors import SponsorManager
+    from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.engine import Engine
+
+IDS_MAX: Final = 10_000
+"""Number of idempotency keys to retain."""
+
+
+class _PendingSubmission(NamedTuple):
+    """A submission that is waiting for compilation."""
+
+    request_ids: list[int]
+    """IDs of the waiting requests; there are several if the client reconnected and retried."""
+    request: messages.Submit
+    processes: tuple[ProcessConfig, ...]
+    previous_number: int | None = None
+    """A recovered process's number in the previous boot."""
+
+
+class Payers(NamedTuple):
+    """The services that fund processes and reward their results."""
+
+    accounts: AccountManager
+    sponsors: SponsorManager
+    grants: GrantManager
+
+
+class SubmissionManager:
+    """Validates submissions, queues their compilation and adds their processes.
+
+    Args:
+        engine: the node's engine.
+        compile_queue: the compile queue.
+        persistent: the persistent state.
+        payers: the funding services.
+        named: the resources that processes may refer to.
+        attach: called for each process whose client needs its full output.
+        remembered: names of exited processes.
+        tell: publishes a process event.
+        answer: sends the response to a request.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        compile_queue: CompileQueue,
+        persistent: PersistentState,
+        payers: Payers,
+        *,
+        named: ResourceCatalog,
+        attach: Callable[[int], None],
+        remembered: Container[str],
+        tell: Callable[[What, ProcessEntry], None],
+        answer: Callable[[int, messages.Result], None],
+    ) -> None:
+        self._engine = engine
+        self._compile_queue = compile_queue
+        self._persistent = persistent
+        self._payers = payers
+        self._catalog = named
+        self._attach = attach
+        self._exited_names = remembered
+        self._publish = tell
+        self._respond = answer
+        self._pending: dict[int, _PendingSubmission] = {}
+        self._reserved: set[str] = set()
+        """Names of processes that are being admitted."""
+        self._submitted = 0
+        ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
+        self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
+        self._last_id = ids[-1][1].number if ids else 0
+        self._counts: OrderedDict[str, int] = OrderedDict()
+        """The last numeric suffix generated for each base name."""
+        self._recovered: dict[int, ProcessRow] = {}
+        self._previous_pids: Mapping[int, int] = {}
+
+    def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+        """Resubmits the processes recovered from the previous boot; see `Desk.resume`."""
+        self._recovered, self._previous_pids = dict(waiting), successors
+        for number, row in waiting.items():
+            wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
+            config = replace(row.config, start_after_ns=wait_ns)
+            request = messages.Submit(
+                id="",
+                processes=(config,),
+                folder=str(row.folder),
+                prior=row.prior,
+                replicates_usage=row.replicates_usage,
+            )
+            self._admit(_PendingSubmission([], request, (config,), number))
+
+    @property
+    def processes(self) -> Iterator[ProcessConfig]:
+        """Yields the processes that are waiting for compilation."""
+        for pending in self._pending.values():
+            yield from pending.processes
+
+    def poll(self) -> None:
+        """Completes the submissions whose compilation has finished."""
+        for compiled in self._compile_queue.take_results():
+            self._complete(compiled)
+
+    def submit(self, number: int, verb: messages.Submit) -> messages.Result | None:
+        """Accepts a submission. Returns the response, or None if it is deferred.
+
+        Raises:
+            MaxwellError: the submission is rejected.
+        """
+        if verb.id and verb.id in self._ids:
+            return messages.SubmitResult(self._ids[verb.id])
+        for pending in self._pending.values():
+            if verb.id and verb.id == pending.request.id:
+                pending.request_ids.append(number)
+                return None
+        active = self._engine.processes
+        processes: list[ProcessConfig] = []
+        taken: set[str] = set()
+        for process in verb.processes:
+            name = process.name
+            if not verb.is_named:
+                name = self._unique_name(name, taken)
+            elif name in active.by_name or name in self._reserved or name in taken:
+                raise NodeError(
+                    f"a living process is named {name!r}",
+                    code="MX2005",
+                    hint="choose another name, or none, or wait until that one has ended",
+                )
+            taken.add(name)
+            self._catalog.check(process, {offer.reward.name for offer in verb.offers})
+            self._payers.accounts.check_funds(process, verb.accounts)
+            processes.append(replace(process, name=name))
+        if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
+            raise ConfigError(
+                f"{len(active.current):,} processes live here, and {active.capacity:,} may",
+                hint="submit when some have ended",
+            )
+        self._admit(_PendingSubmission([number], verb, tuple(processes)))
+        return None
+
+    def _admit(self, pending: _PendingSubmission) -> None:
+        """Reserves a submission's process names and queues its modules for compilation."""
+        self._submitted += 1
+        self._reserved.update(process.name for process in pending.processes)
+        self._pending[self._submitted] = pending
+        folder = Path(pending.request.folder)
+        compiled = self._compile_queue.submit(self._submitted, pending.processes, folder)
+        if compiled is not None:
+            self._complete(compiled)
+
+    def _unique_name(self, name: str, taken: set[str]) -> str:
+        """Returns a name that no active, reserved or recently exited process uses."""
+        active, count = self._engine.processes.by_name, self._counts.pop(name, 1)
+        free = name
+        while (
+            free in active or free in self._reserved or free in taken or free in self._exited_names
+        ):
+            count += 1
+            free = f"{name}-{count}"
+        self._counts[name] = count
+        while len(self._counts) > IDS_MAX:
+            self._counts.popitem(last=False)
+        return free
+
+    def _complete(self, compiled: CompileResult) -> None:
+        """Schedules the processes of a compiled submission and responds to the client."""
+        pending = self._pending.pop(compiled.number)
+        names = [process.name for process in pending.processes]
+        self._reserved.difference_update(names)
+        try:
+            entries = self._add_processes(pending, compiled)
+        except MaxwellError as error:
+            if pending.previous_number is not None:
+                self._drop_recovered(pending.previous_number, error)
+            self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
+            return
+        for entry in entries[:1]:
+            entry.warnings += pending.request.warnings
+        for entry in entries:
+            entry.prior, entry.replicates_usage = (
+                pending.request.prior,
+                pending.request.replicates_usage,
+            )
+            if pending.request.epoch:
+                self._engine.processes.set_lease_epoch(entry, pending.request.epoch)
+            entry.folder, entry.is_attached = Path(pending.request.folder), pending.request.attach
+            if pending.previous_number is not None:
+                self._adopt_recovered(entry, pending.previous_number)
+            self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+            if pending.request.attach:
+                self._open_input(entry)
+            self._publish("submitted", entry)
+            if entry.config.start_after_ns == 0 and entry.death is None:
+                self._engine.placement.place(entry)
+        if self._compile_queue.has_stale_artifacts and not self._pending:
+            active = self._engine.processes.current.values()
+            self._compile_queue.sweep(entry.admitted.artifact for entry in active)
+        self._store_result(pending.request.id, names)
+        self._reply(pending, messages.SubmitResult(names))
+
+    def _add_processes(
+        self, pending: _PendingSubmission, compiled: CompileResult
+    ) -> list[ProcessEntry]:
+        """Adds a submission's processes, accounts and sponsors to the engine.
+
+        Raises:
+            MaxwellError: the submission is rejected; no process was added.
+        """
+        if compiled.error is not None:
+            raise compiled.error
+        for process in pending.processes:
+            if pending.previous_number is not None:
+                self._catalog.check_recovered(process)
+            check_memory(process, compiled.admitted[process.name])
+        if pending.request.grant:
+            self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
+        processes: Iterable[ProcessConfig] = pending.processes
+        if pending.previous_number is None:
+            escrows_uj = sum(sponsor.escrow_uj for sponsor in pending.request.sponsors)
+            self._payers.accounts.open_or_top_up(pending.request.accounts, escrows_uj=escrows_uj)
+            processes = self._payers.sponsors.open(pending.request, pending.processes)
+        return [
+            self._engine.add(self._with_absolute_start(p), compiled.admitted[p.name])
+            for p in processes
+        ]
+
+    def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
+        """Transfers a recovered process's restart count and reward state to its new entry."""
+        row = self._recovered.pop(previous_number)
+        entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
+        del self._persistent.processes[previous_number]
+        pid = self._previous_pids.get(previous_number)
+        if pid is not None:
+            self._engine.economy.rewards.hand_over(pid, entry.pid, entry.config.rewards)
+
+    def _drop_recovered(self, previous_number: int, error: MaxwellError) -> None:
+        """Drops a recovered process that cannot resume, such as one whose module is gone."""
+        row = self._recovered.pop(previous_number)
+        del self._persistent.processes[previous_number]
+        self._engine.warn(f"{row.config.name} does not go on: {error.message}")
+        self._payers.sponsors.release(row.config.rewards)
+
+    def _store_result(self, key: str, names: list[str]) -> None:
+        """Stores a submission's result under its idempotency key."""
+        if not key:
+            return
+        self._last_id += 1
+        self._ids[key] = names
+        self._persistent.ids[key] = IdempotencyRecord(self._last_id, names)
+        while len(self._ids) > IDS_MAX:
+            oldest, _ = self._ids.popitem(last=False)
+            del self._persistent.ids[oldest]
+
+    def _open_input(self, entry: ProcessEntry) -> None:
+        assert self._engine.inputs is not None, "a node that stays up passes input on"
+        self._attach(entry.number)
+        try:
+            self._engine.inputs.open(entry)
+        except OSError as error:
+            reason = f"its input could not be opened: {error.strerror}"
+            death = ExitStatus(outcome="trapped", reason=reason)
+            self._engine.end(entry, death, self._engine.clock.elapsed_ns)
+
+    def _reply(self, pending: _PendingSubmission, result: messages.Result) -> None:
+        for request_id in pending.request_ids:
+            self._respond(request_id, result)
+
+    def _with_absolute_start(self, process: ProcessConfig) -> ProcessConfig:
+        """Converts a process's start delay to an absolute time on the engine's clock."""
+        if process.start_after_ns == 0:
+            return process
+        due_ns = self._engine.clock.elapsed_ns + process.start_after_ns
+        return replace(process, start_after_ns=due_ns)

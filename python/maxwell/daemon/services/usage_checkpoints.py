@@ -1,0 +1,120 @@
+"""Write-ahead persistence of job usage, so that lifetime limits survive a crash.
+
+A model call is sent only after its reservation is in the node's database and, for a job that
+another node may restart, in the job's row. After a crash the next attempt starts from that usage.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.rpc.messages import Checkpoint
+from maxwell.engine.core.hooks import UsageStore
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.engine import Engine
+
+INTERVAL_NS: Final = 4_000_000_000
+"""Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
+UNREPORTED_S: Final = 30
+"""CPU time that a job may use after its last checkpoint: the interval, plus the 20 s for which a
+disconnected node keeps running its jobs, plus a margin."""
+_PPM: Final = 1_000_000
+
+
+@dataclass
+class _Replica:
+    """The checkpoint versions of one process."""
+
+    sent: int = 0
+    required: int = 0
+    confirmed: int = 0
+    due_ns: int = 0
+
+
+class Checkpoints(UsageStore):
+    """Persists usage in the node's database and replicates it to the cluster.
+
+    Args:
+        engine: the node.
+        persistent: its database.
+        send: passes a checkpoint to the HTTP process, which writes the job's row.
+    """
+
+    def __init__(
+        self, engine: Engine, persistent: PersistentState, send: Callable[[Checkpoint], None]
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._send = send
+        self._replicas: dict[int, _Replica] = {}
+
+    def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
+        """Records the usage of a process, including the reservations of its calls in flight."""
+        if is_reservation and not _is_limited(entry):
+            return
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        if entry.replicates_usage:
+            replica = self._replicate(entry)
+            if is_reservation:
+                replica.required = replica.sent
+
+    def is_committed(self, entry: ProcessEntry) -> bool:
+        """Returns whether the last reservation is on disk and, if required, in the cluster."""
+        replica = self._replicas.get(entry.number)
+        if replica is not None and replica.confirmed < replica.required:
+            return False
+        return not _is_limited(entry) or self._engine.commit()
+
+    def start(self, entry: ProcessEntry) -> None:
+        """Sends the first checkpoint of a process that has started."""
+        if entry.replicates_usage and entry.death is None:
+            self._replicate(entry)
+
+    def confirm(self, number: int, version: int) -> None:
+        """Records that the cluster has stored a checkpoint."""
+        if (replica := self._replicas.get(number)) is not None:
+            replica.confirmed = max(replica.confirmed, version)
+
+    def epoch(self) -> None:
+        """Retries unconfirmed checkpoints, and refreshes those of jobs with `energy_max`."""
+        for number, replica in self._replicas.items():
+            entry = self._engine.processes.by_number[number]
+            is_stale = replica.confirmed < replica.sent or entry.config.energy_max_uj is not None
+            if is_stale and self._engine.clock.elapsed_ns >= replica.due_ns:
+                self._replicate(entry)
+
+    def forget(self, entry: ProcessEntry) -> None:
+        """Drops the state of an exited process."""
+        self._replicas.pop(entry.number, None)
+
+    def _replicate(self, entry: ProcessEntry) -> _Replica:
+        replica = self._replicas.setdefault(entry.number, _Replica())
+        replica.sent += 1
+        replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
+        usage = entry.prior.plus(entry.local_uj + self._unreported_uj(entry), entry.worst_case)
+        self._send(Checkpoint(entry.name, entry.number, replica.sent, usage))
+        return replica
+
+    def _unreported_uj(self, entry: ProcessEntry) -> int:
+        """Returns what the process could spend on CPU time before a failure stops it."""
+        config = entry.config
+        if config.energy_max_uj is None:
+            return 0
+        price_ppm = max(_PPM, 0 if entry.slot is None else entry.slot.price_ppm)
+        max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // _PPM
+        if not (config.top_up or config.default_budget_uj):
+            max_uj = min(max_uj, self._engine.economy.ledger.statement(entry.pid).balance)
+        used_uj = entry.prior.plus(entry.local_uj, entry.worst_case).used_uj
+        return max(0, min(max_uj, config.energy_max_uj - used_uj))
+
+
+def _is_limited(entry: ProcessEntry) -> bool:
+    """Returns whether a limit, a budget or a grant depends on the process's reservations."""
+    is_paid = entry.calls is not None and entry.calls.energy.is_paid
+    return is_paid or entry.config.has_lifetime_limit

@@ -1,0 +1,96 @@
+"""Daemon startup: recovers the previous boot and records the new one in one transaction."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from maxwell.daemon.orphans import kill_orphans
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.services.configured_sponsors import fund_configured_sponsors
+from maxwell.daemon.storage.audit_log import AuditLog
+from maxwell.daemon.storage.backups import RollbackFence
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.meters import MeterFiles
+from maxwell.daemon.storage.recovery import CRASH_REASON, recover
+from maxwell.daemon.storage.state import PersistentState
+from maxwell.daemon.storage.usage import UsageTracker
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from contextlib import ExitStack
+
+    from maxwell.api.state_dir import StateDirectory
+    from maxwell.config import SponsorConfig
+    from maxwell.daemon.storage.recovery import RecoveryResult
+    from maxwell.market.ledger import Ledger
+    from maxwell.records.segments import RetentionPolicy
+
+
+class StartupState(NamedTuple):
+    """The persistent stores opened at startup, and the state recovered from them."""
+
+    store: Store
+    books: PersistentState
+    meters: MeterFiles
+    usage: UsageTracker
+    recorder: AuditLog
+    recovered: RecoveryResult
+
+
+def open_and_recover(
+    stack: ExitStack,
+    state: StateDirectory,
+    *,
+    opening_uj: int,
+    budget_uj: int,
+    sponsors: Sequence[SponsorConfig] = (),
+    usage_days: int,
+    keep: RetentionPolicy | None,
+) -> StartupState:
+    """Opens the state directory's stores, recovers the previous boot and starts a new one.
+
+    Args:
+        stack: closes the opened resources.
+        state: the state directory.
+        opening_uj: opening balance, minted on the first boot only.
+        budget_uj: total additional budget, including budget minted by earlier boots.
+        sponsors: the sponsors in the node's configuration file.
+        usage_days: days of usage history to retain.
+        keep: retention policy for audit records.
+
+    Raises:
+        NodeError: the database is unusable, or orphaned processes do not exit.
+    """
+    kill_orphans(state.path)
+    store = Store(state.database)
+    stack.callback(store.close)
+    persistent, meters = (
+        PersistentState(store, RollbackFence(state.path, store)),
+        MeterFiles(state.path),
+    )
+    usage = UsageTracker(store, kept_days=usage_days)
+    recorder = AuditLog(store, state.records, keep=keep)
+    recovered = recover(persistent, meters)
+    usage.recover(lost.exited.record for lost in recovered.lost)
+    for lost in recovered.lost:
+        name = lost.exited.process.name
+        recorder.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
+    _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
+    recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))
+    persistent.commit_boot(recovered.boot_record, recovered.ledger)
+    store.after_commit(persistent.fence.sync)
+    persistent.fence.sync()
+    meters.clear()
+    return StartupState(store, persistent, meters, usage, recorder, recovered)
+
+
+def _mint_initial_credits(ledger: Ledger, boot: int, opening_uj: int, budget_uj: int) -> None:
+    if boot == 1:
+        ledger.open_account(DEFAULT_ACCOUNT)
+        if opening_uj:
+            ledger.mint(opening_uj, line="opening")
+            ledger.fund_account(DEFAULT_ACCOUNT, opening_uj)
+    raised_uj = budget_uj - ledger.minted("budget")
+    if raised_uj > 0:
+        ledger.mint(raised_uj, line="budget")
+        ledger.fund_account(DEFAULT_ACCOUNT, raised_uj)

@@ -1,0 +1,1 @@
+"""The daemon's persistent state: database, audit log, uploads, backups and crash recovery."""

@@ -1,0 +1,391 @@
+"""The daemon's audit log: events and signed receipts for every process's charges.
+
+Each record is committed to the state database in the same transaction as the charges it describes,
+then copied to segment files (`maxwell.records.segments`). `maxwell audit` verifies the segments.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
+from maxwell.daemon.storage.lost import lost_receipt_values
+from maxwell.engine.subsystems.receipts import Accounting, figures_of, identity_of
+from maxwell.receipts.cbor import encode
+from maxwell.receipts.key import run_signer
+from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
+from maxwell.receipts.receipt import decode_receipt
+from maxwell.receipts.segment import BatchState
+from maxwell.receipts.tail import last_statement_hash
+from maxwell.records.events import event_line
+from maxwell.records.outbox import Outbox
+from maxwell.records.segments import (
+    LogChunk,
+    RetentionPolicy,
+    SegmentFiles,
+    list_segments,
+    prune_segments,
+)
+from maxwell.records.wall_clock import MonotonicWallClock
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from concurrent.futures import Executor
+    from pathlib import Path
+
+    from maxwell._native import Slot
+    from maxwell.daemon.storage.database import Store
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.market.ledger import Ledger
+    from maxwell.receipts.cose import Signer
+    from maxwell.records.credits import ProcessStatement
+
+NS: Final = 1_000_000_000
+EPOCH_NS: Final = 60 * NS
+"""Minimum interval between receipts for a running process."""
+PROCESSES_PER_EPOCH: Final = 240
+"""Process count above which the receipt interval grows.
+
+This caps the rate at 4 receipts (3 KB) per second, plus one per exit.
+"""
+BATCH_NS: Final = NS
+"""Maximum time that events and final receipts wait to be signed."""
+BATCH_BYTES: Final = 64 << 10
+"""Size of pending events at which a batch is signed immediately."""
+SEGMENT_BYTES: Final = 64 << 20
+SEGMENT_NS: Final = 86_400 * NS
+BACKLOG_BYTES_MAX: Final = 64 << 20
+"""Maximum database backlog while segment files are unwritable; overflow is logged as a gap."""
+OMITTED_EVENTS: Final = frozenset({"sample", "income", "output"})
+"""High-volume events to omit; receipts, the database and process logs already cover them."""
+
+
+class AuditLog(Accounting):
+    """Writes the daemon's audit log.
+
+    Args:
+        store: the state database.
+        folder: the audit log directory; created on the first write.
+        keep: the retention policy.
+        signer: overrides the user's signing key, for tests.
+        dates: the wall clock.
+        segment_bytes: size at which a segment is rotated.
+        backlog_bytes: maximum backlog while segment files are unwritable.
+        files: overrides the files in `folder`, for tests.
+        executor: runs blocking disk I/O.
+
+    Raises:
+        ConfigError: MX1601 if the signing key is unavailable.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        folder: Path,
+        *,
+        keep: RetentionPolicy | None = None,
+        signer: Signer | None = None,
+        dates: MonotonicWallClock | None = None,
+        segment_bytes: int = SEGMENT_BYTES,
+        backlog_bytes: int = BACKLOG_BYTES_MAX,
+        files: SegmentFiles | None = None,
+        executor: Executor | None = None,
+    ) -> None:
+        self._on_warning: Callable[[str], None] | None = None
+        self._pending_warnings: list[str] = []
+        if signer is None:
+            signer, warning = run_signer()
+            self._pending_warnings += [] if warning is None else [warning]
+        self._folder = folder
+        self._retention = keep or RetentionPolicy()
+        self._dates = dates or MonotonicWallClock()
+        self._segment_bytes = segment_bytes
+        self._backlog_bytes = backlog_bytes
+        self._positions = store.table("records", LogPosition)
+        lives = store.table("lives", ChainRow)
+        position = self._positions.load().get(0) or LogPosition()
+        self._files = files or SegmentFiles(folder)
+        self._outbox = Outbox(
+            store.table("outbox", LogChunk), self._files, self._warn, executor=executor
+        )
+        store.after_commit(self._outbox.on_commit)
+        self._book = NodeReceiptWriter(
+            signer,
+            position,
+            lives.load(),
+            lives,
+            engine=ENGINE_VERSION,
+            price_table=PRICE_TABLE_VERSION,
+            version=__version__,
+        )
+        self._digest = sha256()
+        self._batch = LogChunk(segment=0, events_at=0, receipts_at=0)
+        self._key = 0
+        """Outbox key of the current batch; 0 while the batch is empty."""
+        self._bytes = 0
+        """Size of the events in the current batch."""
+        self._settled_ns = 0
+        self._dropped = 0
+        """Number of batches dropped since the last successful write."""
+        self._dates.advance_to(position.t_ns)
+        self._resume(signer.public_key)
+
+    def set_warning_handler(self, warn: Callable[[str], None]) -> None:
+        """Sets the warning callback and replays earlier warnings to it."""
+        self._on_warning = warn
+        pending, self._pending_warnings = self._pending_warnings, []
+        for text in pending:
+            warn(text)
+
+    def _warn(self, text: str) -> None:
+        self._pending_warnings.append(text) if self._on_warning is None else self._on_warning(text)
+
+    # Recording.
+
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
+        """Writes an event."""
+        if name in OMITTED_EVENTS:
+            return
+        line = event_line(name, self._dates.now_ns(), fields).decode()
+        self._batch.lines.append(line)
+        self._bytes += len(line)
+        self._changed()
+        if self._bytes >= BATCH_BYTES:
+            self._sign()
+
+    def placed(self, entry: ProcessEntry) -> None:
+        """Registers a process whose lease was just opened."""
+        if not self._book.has_chain(entry.pid):
+            self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
+
+    def epoch(
+        self,
+        t_ns: int,
+        entries: list[ProcessEntry],
+        slots: Mapping[int, Slot],
+        ledger: Ledger,
+        reading: NodeReading,
+    ) -> None:
+        """Writes a receipt for every running process, if due; see `Accounting`."""
+        del t_ns
+        now_ns = self._dates.now_ns()
+        length_ns = EPOCH_NS * max(1, -(-len(entries) // PROCESSES_PER_EPOCH))
+        if now_ns < self._settled_ns + length_ns:
+            return
+        self._settled_ns = now_ns
+        for entry in entries:
+            self._add(entry, slots[entry.pid], ledger, reading, None)
+        books = msgspec.structs.asdict(ledger.totals({}))
+        self._sign(books | {"income": ledger.income_paid()})
+
+    def end(
+        self,
+        t_ns: int,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str,
+    ) -> None:
+        """Writes a process's final receipt. Its lease must already be closed."""
+        del t_ns
+        self._add(entry, slot, ledger, reading, ending)
+
+    def lost(
+        self, process: int, books: ProcessStatement, slot: Slot | None, *, name: str, reason: str
+    ) -> None:
+        """Writes the final receipt and exit event of a process lost in a daemon crash.
+
+        Call in the transaction that closes its lease.
+
+        Args:
+            process: the process ID in the lease.
+            books: the ledger statement after the lease was closed.
+            slot: the last meter reading; None if lost, as after a power failure.
+            name: the process name for the exit event.
+            reason: the reason for the exit event.
+        """
+        if self._book.has_chain(process):
+            self._add_receipt(
+                process, lost_receipt_values(self._book.last(process), books, slot), "lost"
+            )
+        self.event("died", {"process": name, "outcome": "lost", "reason": reason})
+
+    def turn(self) -> None:
+        """Signs pending records and rotates the segment if it is full or old."""
+        position, now_ns = self._book.position, self._dates.now_ns()
+        if self._key and now_ns - position.t_ns >= BATCH_NS:
+            self._sign()
+            if self._outbox.backlog_bytes > self._backlog_bytes or self._outbox.is_removed:
+                gap = self._drop_unwritten()
+                self._begin_segment(gap)
+                self._warn(f"the node's records have a gap: {gap}")
+        size = position.receipts_bytes - position.opening_bytes + position.events_bytes
+        is_old = now_ns - position.opened_ns >= SEGMENT_NS and position.batches
+        if size >= self._segment_bytes or is_old:
+            self._finish_segment()
+            self._begin_segment()
+
+    def stop(self) -> None:
+        """Signs pending records and seals the segment. The next commit persists both."""
+        self._finish_segment()
+
+    # Segments.
+
+    def _resume(self, public_key: bytes) -> None:
+        """Starts a new segment and carries over the previous boot's unsigned records."""
+        position = self._book.position
+        left = [key for key, batch in self._outbox.chunks.items() if not batch.is_signed]
+        batches = [self._outbox.chunks[key] for key in left]
+        for key in left:
+            self._outbox.drop(key)
+        gap = self._skip_newer_segments()
+        if not gap:
+            self._outbox.flush()
+            if self._outbox.is_removed:
+                gap = self._drop_unwritten()
+                self._warn(f"the node's records have a gap: {gap}")
+            elif not position.is_sealed and position.public_key == public_key:
+                self._seal(interrupted=True)
+        position.starts += 1
+        self._begin_segment(gap)
+        for batch in batches:
+            for raw in batch.receipts:
+                receipt = decode_receipt(raw, what="a receipt of the node's store")
+                ending = receipt.ending
+                self._add_receipt(receipt.identity.process, receipt.figures, ending, receipt.to_ns)
+            self._batch.lines += batch.lines
+            self._changed()
+
+    def _skip_newer_segments(self) -> str:
+        """Skips segments newer than a restored database; returns the gap's reason, if any."""
+        position = self._book.position
+        newest = max(list_segments(self._folder), default=0)
+        path = self._folder / f"{position.segment:06}" / "receipts.cbor"
+        is_longer = path.is_file() and path.stat().st_size > position.receipts_bytes
+        if newest <= position.segment and not is_longer:
+            return ""
+        for key in list(self._outbox.chunks):
+            self._outbox.drop(key)
+        position.last = last_statement_hash(self._folder, newest)
+        position.segment = newest
+        return "the node went on from a backup of its books"
+
+    def _begin_segment(self, gap: str = "") -> None:
+        position, previous = self._book.position, self._book.position.last
+        statement, carried = self._book.open(self._dates.now_ns(), epoch_ns=EPOCH_NS, gap=gap)
+        item = encode([statement, carried])
+        position.receipts_bytes = position.opening_bytes = len(item)
+        self._digest = sha256()
+        self._positions[0] = position
+        opening = LogChunk(
+            segment=position.segment, events_at=0, receipts_at=0, item=item, previous=previous
+        )
+        self._outbox.put(opening)
+        self._next_batch()
+        # Retain segments that the outbox still has to append to.
+        first = next(iter(self._outbox.chunks.values())).segment
+        prune_segments(self._folder, self._retention, current=first, now_ns=self._dates.now_ns())
+
+    def _finish_segment(self) -> None:
+        if self._key:
+            self._sign()
+        self._seal(interrupted=False)
+
+    def _seal(self, *, interrupted: bool) -> None:
+        position, previous = self._book.position, self._book.position.last
+        seal = self._book.seal(self._dates.now_ns(), interrupted=interrupted)
+        self._positions[0] = position
+        self._outbox.put(
+            LogChunk(
+                segment=position.segment,
+                events_at=position.events_bytes,
+                receipts_at=position.receipts_bytes,
+                seal=seal,
+                previous=previous,
+            )
+        )
+
+    def _drop_unwritten(self) -> str:
+        """Drops unwritten batches and returns a gap description for the next segment."""
+        position, outbox = self._book.position, self._outbox
+        keys = outbox.unwritten()
+        first = outbox.chunks[keys[0]]
+        with suppress(OSError):
+            self._files.truncate(
+                first.segment, events_bytes=first.events_at, receipts_bytes=first.receipts_at
+            )
+        for key in keys:
+            outbox.drop(key)
+        # If a segment's header was never written, the next inherits its number and drop count.
+        is_opening = first.receipts_at == 0
+        position.segment = first.segment - is_opening
+        position.last = first.previous
+        self._dropped = len(keys) + (self._dropped if is_opening else 0)
+        why = outbox.failure or "the node's database is not written"
+        outbox.failure, outbox.is_removed = None, False
+        return f"{self._dropped:,} batches could not be written: {why}"
+
+    # Batches.
+
+    def _add(
+        self,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str | None,
+    ) -> None:
+        self.placed(entry)
+        values = figures_of(slot, ledger.statement(entry.pid), reading, entry)
+        self._add_receipt(entry.pid, values, ending)
+
+    def _add_receipt(
+        self,
+        process: int,
+        values: Mapping[int, Mapping[int, int | str]],
+        ending: str | None,
+        t_ns: int | None = None,
+    ) -> None:
+        raw = self._book.add(process, t_ns or self._dates.now_ns(), values, ending=ending)
+        self._batch.receipts.append(raw)
+        self._changed()
+
+    def _changed(self) -> None:
+        if self._key:
+            self._outbox.mark_changed(self._key)
+        else:
+            self._key = self._outbox.put(self._batch)
+
+    def _next_batch(self) -> None:
+        position = self._book.position
+        self._batch = LogChunk(
+            segment=position.segment,
+            events_at=position.events_bytes,
+            receipts_at=position.receipts_bytes,
+            previous=position.last,
+        )
+        self._key = self._bytes = 0
+
+    def _sign(self, books: dict[str, int] | None = None) -> None:
+        """Signs the current batch, optionally including the ledger totals in `books`."""
+        batch, position = self._batch, self._book.position
+        events = "".join(batch.lines).encode()
+        self._digest.update(events)
+        standing = BatchState(
+            events_bytes=position.events_bytes + len(events),
+            events_hash=self._digest.digest(),
+            books=books,
+        )
+        statement, receipts = self._book.batch(self._dates.now_ns(), standing)
+        batch.item, batch.receipts = encode([statement, receipts]), []
+        position.receipts_bytes += len(batch.item)
+        self._positions[0] = position
+        self._changed()
+        self._next_batch()

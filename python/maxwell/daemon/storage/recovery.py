@@ -1,0 +1,207 @@
+"""Crash recovery: restores the ledger and the processes of the previous boot.
+
+Each open lease is settled from its process's meter, which is accurate to one slice. After a power
+failure there are no meters, so the last settlement is used. External operations in flight, such as
+model calls, are charged in full. Recovery commits in one transaction with the new boot number, so
+it is safe to interrupt.
+"""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from maxwell.daemon.services.restarts import RESUMABLE_POLICIES
+from maxwell.daemon.storage.meters import system_boot_id
+from maxwell.daemon.storage.processes import exited_process
+from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
+from maxwell.engine.core.process import ExitStatus, ProcessEntry
+from maxwell.errors import InternalError, NodeError
+from maxwell.market.ledger import Ledger
+from maxwell.records.credits import LedgerCounters
+from maxwell.records.job_usage import JobUsage
+
+if TYPE_CHECKING:
+    from maxwell._native import Slot, Slots
+    from maxwell.daemon.storage.meters import MeterFiles
+    from maxwell.daemon.storage.processes import ExitedProcess
+    from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
+    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.records.credits import ProcessStatement
+
+CRASH_REASON: Final = "its node ended without settling"
+
+
+class LostProcess(NamedTuple):
+    """A process that was running when the daemon crashed."""
+
+    number: int
+    pid: int
+    exited: ExitedProcess
+    statement: ProcessStatement
+    """The process's final ledger statement."""
+    slot: Slot | None
+    """The process's meter; None after a power failure."""
+
+
+class RecoveryResult(NamedTuple):
+    """The state recovered from the previous boot."""
+
+    boot_record: BootRecord
+    ledger: Ledger
+    lost: list[LostProcess]
+    waiting: dict[int, ProcessRow]
+    """Pending and restartable processes to resubmit, by their previous number."""
+    previous_pids: dict[int, int]
+    """Previous PIDs of the processes in `waiting` that were running, by the same key."""
+    warnings: list[str]
+
+
+class _ModuleMetadata(NamedTuple):
+    """Stored metadata that stands in for a module that is not loaded."""
+
+    digest: str
+    admission_credits: int
+
+
+def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
+    """Settles the previous boot's leases in memory; `commit_boot` persists the result.
+
+    Raises:
+        NodeError: MX2008 if the database is unreadable or the ledger does not balance.
+    """
+    last = persistent.boot_table.load().get(SINGLETON_KEY) or BootRecord()
+    machine = system_boot_id()
+    slots = meters.read(last.boot) if last.boot and last.machine == machine else None
+    leases, rows = persistent.leases.load(), persistent.processes.load()
+    ledger = _read_ledger(persistent, leases)
+    ledger.track()
+    warnings: list[str] = []
+    slots_of = {pid: _meter(slots, pid, lease) for pid, lease in leases.items()}
+    returned = {pid: _close(ledger, pid, slots_of[pid], warnings) for pid in leases}
+    ledger.charge_lost()
+    ended_s = persistent.store.written_s
+    lost = [
+        LostProcess(
+            lease.number,
+            pid,
+            _exit_record(lease, rows[lease.number], slots_of[pid], returned[pid], ended_s),
+            ledger.statement(pid),
+            slots_of[pid],
+        )
+        for pid, lease in leases.items()
+        if lease.number in rows
+    ]
+    lost_by_number = {one.number: one for one in lost}
+    for pid in leases:
+        ledger.forget(pid)
+    ledger.check({})
+    waiting: dict[int, ProcessRow] = {}
+    for number, row in rows.items():
+        if (
+            number in lost_by_number
+            and row.config.restart in RESUMABLE_POLICIES
+            and not row.is_attached
+        ):
+            last_attempt = lost_by_number[number].exited.process
+            prior = JobUsage(last_attempt.used_uj, last_attempt.models)
+            row = replace(row, restarts=row.restarts + 1, prior=prior, models=())
+            waiting[number] = persistent.processes[number] = row
+        elif number in lost_by_number or row.is_attached:
+            del persistent.processes[number]
+        else:
+            waiting[number] = row
+    for one in lost:
+        persistent.ended[one.number] = one.exited
+    highest = max([last.last_pid, *leases, *rows])
+    boot = max(last.boot, persistent.fence.boot) + 1
+    return RecoveryResult(
+        boot_record=BootRecord(boot=boot, machine=machine, last_pid=highest),
+        ledger=ledger,
+        lost=lost,
+        waiting=waiting,
+        previous_pids={
+            number: one.pid for number, one in lost_by_number.items() if number in waiting
+        },
+        warnings=warnings,
+    )
+
+
+def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Ledger:
+    balances = {balance_key(name): credits for name, credits in persistent.balances.load().items()}
+    for pid, row in leases.items():
+        balances["lease", pid] = row.balance
+    ledger = Ledger()
+    try:
+        ledger.restore(
+            balances,
+            {pid: row.lease for pid, row in leases.items()},
+            persistent.sums.load().get(SINGLETON_KEY) or LedgerCounters(),
+            persistent.allowances.load(),
+        )
+    except InternalError as error:
+        raise NodeError(
+            f"the node's books do not add up: {error.message}",
+            code="MX2008",
+            hint="`maxwell restore` puts a backup in their place",
+        ) from error
+    return ledger
+
+
+def _meter(slots: Slots | None, pid: int, row: LeaseRow) -> Slot | None:
+    """Returns a process's meter, or None if it is missing or was never initialized."""
+    if slots is None or row.place >= slots.capacity:
+        return None
+    slot = slots.read(row.place)
+    return slot if slot.pid == pid else None
+
+
+def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> int:
+    try:
+        return ledger.close(pid, slot)
+    except InternalError as error:
+        # If the meter contradicts the ledger, trust the ledger.
+        warnings.append(f"a process's meter was not used: {error.message}")
+        return ledger.close(pid, None)
+
+
+def _exit_record(
+    lease: LeaseRow, row: ProcessRow, slot: Slot | None, returned: int, ended_s: float
+) -> ExitedProcess:
+    """Builds the exit record of a process lost in a daemon crash."""
+    admitted = cast("Admitted", _ModuleMetadata(row.digest, row.admission_credits))
+    entry = ProcessEntry(lease.number, row.config, admitted)
+    entry.placed = entry.started = True
+    entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
+    entry.results, entry.earned_credits = lease.results, lease.lease.rewards
+    entry.returned_credits = returned
+    entry.prior, entry.models = row.prior, row.models
+    entry.request_credits = lease.lease.requests_paid
+    entry.inference_uj = lease.lease.host_burned
+    entry.inference_premium = lease.lease.host_premium
+    meter = cast("Slot", _meter_from_lease(lease)) if slot is None else slot
+    entry.registered_ns = meter.born_ns
+    entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
+    entry.update_meter(entry.ended_ns, meter)
+    entry.death = ExitStatus(outcome="lost", reason=CRASH_REASON)
+    return exited_process(entry)
+
+
+def _meter_from_lease(row: LeaseRow) -> SimpleNamespace:
+    """Reconstructs a meter from the last settlement."""
+    lease = row.lease
+    known = {
+        "energy_uj": lease.burned,
+        "burned": lease.burned,
+        "premium": lease.premium,
+        "rent": lease.rent,
+        "tax": lease.tax,
+    }
+    names = (
+        "purse escrow bond stake uncollected_uj rent_unpaid tax_unpaid erased_bits freed_bytes "
+        "discarded_bytes memory_byte_ns memory_bytes memory_bytes_max slices fuel cpu_ns calls "
+        "bytes born_ns died_ns bid_ppm price_ppm state"
+    )
+    return SimpleNamespace(**dict.fromkeys(names.split(), 0) | known)

@@ -1,0 +1,257 @@
+"""Persists ledger and process state in the state database.
+
+Changes that add credits or complete a request are committed before they are acknowledged, so a
+crash never loses acknowledged credits. Other changes are committed once a second. Spending since
+the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
+(`maxwell.daemon.storage.meters`).
+"""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+
+from maxwell.config.schema import ProcessConfig, RewardConfig
+from maxwell.daemon.storage.processes import ExitedProcess
+from maxwell.gateway.bill import ModelBill
+from maxwell.market.allowances import Allowance
+from maxwell.records.credits import Lease, LedgerCounters
+from maxwell.records.job_usage import NO_USAGE, JobUsage
+
+if TYPE_CHECKING:
+    from maxwell.daemon.storage.backups import RollbackFence
+    from maxwell.daemon.storage.database import Store
+    from maxwell.engine.core.economy import PayoutHistorySource
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.market.double_entry import BalanceClass, Key
+    from maxwell.market.ledger import Ledger
+
+COMMIT_INTERVAL_S: Final = 1.0
+"""Interval between commits of running processes' spending."""
+KEY_SEPARATOR: Final = "\x1f"
+"""Separator between reward name and result key; cannot occur in a name."""
+SINGLETON_KEY: Final = "node"
+"""The key used in single-row tables."""
+
+
+class BootRecord(msgspec.Struct, frozen=True):
+    """The record of one daemon boot."""
+
+    boot: int = 0
+    """Incremented on every start, to distinguish state from earlier boots."""
+    machine: str = ""
+    """The Linux boot ID. Meters are valid only while it is unchanged."""
+    last_pid: int = 0
+
+
+class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
+    """A process's persisted lease. Encoded as an array, so append new fields."""
+
+    number: int
+    """The process number. The row's key is the purse ID."""
+    place: int
+    """Index of the process's meter slot."""
+    balance: int
+    results: int
+    lease: Lease
+
+
+class ProcessRow(msgspec.Struct, frozen=True):
+    """The state needed to resume a process after a daemon restart."""
+
+    config: ProcessConfig
+    digest: str
+    """Digest of the process's module."""
+    admission_credits: int
+    folder: Path
+    """Base directory for relative paths."""
+    restarts: int = 0
+    taken_in_s: float = 0.0
+    due_s: float = 0.0
+    """Earliest start time, as Unix time."""
+    is_attached: bool = False
+    """Whether a client writes its standard input."""
+    prior: JobUsage = NO_USAGE
+    """The usage of the job's finished attempts."""
+    models: tuple[ModelBill, ...] = ()
+    """The model calls of the running attempt, with those in flight at their reservations."""
+    replicates_usage: bool = False
+
+
+class AccountRow(msgspec.Struct, frozen=True):
+    """A persisted account."""
+
+    number: int
+    """The ID by which cells identify the account."""
+    share_ppm: int
+    is_brought: bool = False
+    """Whether a submission created the account, so that it is closed when idle."""
+
+
+class GrantRow(msgspec.Struct, frozen=True):
+    """A grant's payer and holder, keyed by the grant's account name."""
+
+    payer: str
+    holder: str
+
+
+class IdempotencyRecord(msgspec.Struct, frozen=True):
+    """The stored result of a submission with an idempotency key."""
+
+    number: int
+    """Sequence number, used to evict the oldest records."""
+    names: list[str]
+
+
+class RewardRow(msgspec.Struct, frozen=True):
+    """A persisted reward. Options are a JSON string because they may hold large integers."""
+
+    reward: RewardConfig
+    options: str
+
+
+class PersistentState:
+    """Writes ledger and process changes to the state database.
+
+    Attributes:
+        life: the current boot record.
+        accounts: accounts by name.
+        sponsors: the rewards of each submission-created sponsor, by sponsor name.
+        endowed: credits given to each sponsor in the node's configuration file, by name.
+        processes: processes by number.
+    """
+
+    def __init__(self, store: Store, fence: RollbackFence) -> None:
+        self.store: Final = store
+        self.fence: Final = fence
+        self.boot_table: Final = store.table("life", BootRecord)
+        self.balances: Final = store.table("balances", int)
+        self.allowances: Final = store.table("allowances", Allowance)
+        self.sums: Final = store.table("sums", LedgerCounters)
+        self.leases: Final = store.table("leases", LeaseRow)
+        self.accounts: Final = store.table("accounts", AccountRow, is_binding=True)
+        self.grants: Final = store.table("grants", GrantRow, is_binding=True)
+        self.revoked: Final = store.table("revoked", int, is_binding=True)
+        self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
+        self.endowed: Final = store.table("endowed", int)
+        self.processes: Final = store.table("processes", ProcessRow, is_binding=True)
+        self.results: Final = store.table("results", str)
+        self.ended: Final = store.table("ended", ExitedProcess)
+        self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
+        self._written_s = 0.0
+        self._needs_retry = False
+
+    def commit_boot(self, life: BootRecord, ledger: Ledger) -> None:
+        """Commits the boot record and the recovered ledger together; see `Store.commit`."""
+        self._boot, self._ledger = life, ledger
+        self.boot_table[SINGLETON_KEY] = life
+        self.fence.advance(life)
+        self._stage_ledger()
+        self.store.commit()
+
+    def track(self, living: ProcessTable, paid: PayoutHistorySource) -> None:
+        """Starts tracking changes to the process table and to paid results."""
+        self._process_table = living
+        self._paid = paid
+
+    def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
+        """Stages a new or modified process for the next commit."""
+        wait_ns = entry.config.start_after_ns - now_ns
+        self.processes[entry.number] = ProcessRow(
+            config=entry.config,
+            digest=entry.admitted.digest,
+            admission_credits=entry.admitted.admission_credits,
+            folder=entry.folder,
+            restarts=entry.restarts,
+            taken_in_s=entry.registered_s,
+            due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
+            is_attached=entry.is_attached,
+            prior=entry.prior if entry.death is None else entry.usage,
+            models=entry.worst_case if entry.death is None else (),
+            replicates_usage=entry.replicates_usage,
+        )
+
+    def delete_process(self, entry: ProcessEntry) -> None:
+        """Deletes the row of an exited process."""
+        del self.processes[entry.number]
+
+    def commit_if_due(self, *, at_once: bool = False) -> None:
+        """Commits changes that are due. Call before the engine sends any message.
+
+        Raises:
+            NodeError: see `Store.commit`.
+        """
+        now_s = time.monotonic()
+        is_due = self._needs_retry or now_s - self._written_s >= COMMIT_INTERVAL_S
+        if not (at_once or is_due or self._ledger.is_binding or self.store.is_binding):
+            return
+        self._needs_retry = True
+        self._stage_changes()
+        if self.store.is_changed:
+            self.fence.advance(self._boot)
+        self.store.commit()
+        self._needs_retry, self._written_s = False, now_s
+
+    def _stage_ledger(self) -> None:
+        """Stages ledger changes for the next commit."""
+        changes = self._ledger.take_changes()
+        if changes:
+            self.sums[SINGLETON_KEY] = self._ledger.sums
+        for key, balance in changes.items():
+            kind, name = key
+            if kind == "lease":
+                self._stage_lease(int(name), balance)
+            elif balance is None:
+                del self.balances[balance_name(key)]
+            else:
+                self.balances[balance_name(key)] = balance
+        self._stage_allowances()
+
+    def _stage_changes(self) -> None:
+        """Stages all pending changes for the next commit."""
+        self._stage_ledger()
+        if self._process_table.last_pid != self._boot.last_pid:
+            self._boot = msgspec.structs.replace(self._boot, last_pid=self._process_table.last_pid)
+            self.boot_table[SINGLETON_KEY] = self._boot
+        for reward, memory in self._paid.memories():
+            for key, value in memory.take_news().items():
+                if value is None:
+                    del self.results[result_name(reward, key)]
+                else:
+                    self.results[result_name(reward, key)] = value
+
+    def _stage_allowances(self) -> None:
+        """Stages grant usage in the same transaction as the balances it was drawn from."""
+        for name, allowance in self._ledger.grants.take_changes().items():
+            if allowance is None:
+                del self.allowances[name]
+            else:
+                self.allowances[name] = allowance
+
+    def _stage_lease(self, pid: int, balance: int | None) -> None:
+        lease = self._ledger.open_lease(pid)
+        entry = None if lease is None else self._process_table.known.get(pid)
+        if balance is None or lease is None or entry is None:
+            del self.leases[pid]
+            return
+        self.leases[pid] = LeaseRow(entry.number, entry.slot_index, balance, entry.results, lease)
+
+
+def balance_name(key: Key) -> str:
+    """Converts a ledger key to a database key."""
+    return f"{key[0]}:{key[1]}"
+
+
+def balance_key(name: str) -> Key:
+    """Converts a database key to a ledger key."""
+    kind, _, rest = name.partition(":")
+    return cast("BalanceClass", kind), rest
+
+
+def result_name(reward: str, key: str) -> str:
+    """Returns the database key of a paid result."""
+    return f"{reward}{KEY_SEPARATOR}{key}"

@@ -1,0 +1,216 @@
+"""Records daily usage per account.
+
+Meters are cumulative, so each sample adds its delta to the current day. The usage already counted
+for active processes is also persisted per account, so that crash recovery counts the remainder
+exactly once.
+"""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime, timedelta
+from operator import add, neg, sub
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from maxwell.api.usage import COUNTER_NAMES, TABLE, Used, split_usage_key, usage_key
+from maxwell.grants.token import grant_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from datetime import date
+
+    from maxwell.daemon.storage.database import Store
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.gateway.bill import ModelBill
+    from maxwell.records.run import ProcessRecord
+
+RETENTION_DAYS: Final = 400
+"""Default retention: a year, plus a month for reporting."""
+ROWS_MAX: Final = 100_000
+"""Maximum number of (day, account) rows: 20 MB on disk and 10 MB of keys in memory."""
+EVERY_NS: Final = 5_000_000_000
+"""Sampling interval. A day's last seconds may be attributed to the next day."""
+_OPEN_TABLE: Final = "usage_open"
+_REFUNDED: Final = frozenset({"energy_uj", "paid_credits", "earned_credits"})
+"""Counters that recovery may reduce after a power failure; the ledger is authoritative."""
+
+Counters: TypeAlias = tuple[int, ...]
+"""Counter values in the field order of `Used`."""
+_ZERO: Final[Counters] = (0,) * len(COUNTER_NAMES)
+
+
+class UsageTracker:
+    """Aggregates process usage by UTC day and account.
+
+    Args:
+        store: the state database.
+        kept_days: days to retain, including today.
+        now_s: returns Unix time in seconds.
+
+    Attributes:
+        since_start: usage per account since startup, for metrics. Accounts that were idle yesterday
+            and today are dropped.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        kept_days: int = RETENTION_DAYS,
+        now_s: Callable[[], float] = time.time,
+    ) -> None:
+        assert kept_days > 0
+        self._retention_days = kept_days
+        self._now_s = now_s
+        self._days = store.table(TABLE, Used)
+        self._open = store.table(_OPEN_TABLE, Used)
+        self._active_usage: dict[str, Used] = {}
+        """Usage already counted for active processes, by account."""
+        self._counted: dict[int, Counters] = {}
+        """Usage already counted for each active process, by process number."""
+        self._accounts: dict[str, set[str]] = {}
+        """The accounts that have a row, by day."""
+        for key in self._days.load():
+            day, account = split_usage_key(key)
+            self._accounts.setdefault(day, set()).add(account)
+        self.since_start: dict[str, Used] = {}
+        self._today: date | None = None
+        self._rows: dict[str, Used] = {}
+        self._sampled_ns = 0
+        self._roll_over_day()
+
+    def recover(self, lost: Iterable[ProcessRecord]) -> None:
+        """Counts the unsampled usage of processes lost in a daemon crash.
+
+        Call in the transaction that closes their leases.
+        """
+        before: dict[str, Used] = self._open.load()
+        last: dict[str, Counters] = dict.fromkeys(before, _ZERO)
+        for record in lost:
+            counters = map(
+                add, last.get(reporting_account(record.account), _ZERO), _final_counters(record)
+            )
+            last[reporting_account(record.account)] = tuple(counters)
+        for account, counters in last.items():
+            counted = _ZERO
+            if account in before:
+                counted = before[account].counters
+                del self._open[account]
+            # Without a meter the final CPU time is unknown, so keep the sampled value.
+            deltas = (
+                value if name in _REFUNDED else max(0, value)
+                for name, value in zip(COUNTER_NAMES, map(sub, counters, counted), strict=True)
+            )
+            self._add(account, deltas)
+        self.since_start.clear()  # Recovered usage predates this boot.
+
+    def sample(self, living: Iterable[ProcessEntry], *, at_once: bool = False) -> None:
+        """Samples the usage of active processes, if a sample is due or `at_once` is set."""
+        now_ns = time.monotonic_ns()
+        if now_ns - self._sampled_ns < EVERY_NS and not at_once:
+            return
+        self._sampled_ns = now_ns
+        self._roll_over_day()
+        deltas: dict[str, Counters] = {}
+        for entry in living:
+            account, counters = reporting_account(entry.config.account), _current_counters(entry)
+            before = self._counted.get(entry.number, _ZERO)
+            if counters != before:
+                self._counted[entry.number] = counters
+                step = map(sub, counters, before)
+                deltas[account] = tuple(map(add, deltas.get(account, _ZERO), step))
+        for account, counters in deltas.items():
+            self._add(account, counters)
+            self._add_to_active(account, counters)
+
+    def record_exit(self, number: int, record: ProcessRecord) -> None:
+        """Counts a process's final usage. Call in the transaction that closes its lease."""
+        self._roll_over_day()
+        before = self._counted.pop(number, _ZERO)
+        self._add(reporting_account(record.account), map(sub, _final_counters(record), before))
+        if before != _ZERO:
+            self._add_to_active(reporting_account(record.account), map(neg, before))
+
+    def _add(self, account: str, counters: Iterable[int]) -> None:
+        assert self._today is not None
+        counters = tuple(counters)
+        day = self._today.isoformat()
+        row = self._rows.get(account)
+        if row is None:
+            row = self._rows[account] = Used()
+            self._accounts.setdefault(day, set()).add(account)
+        row.add(counters)
+        self._days[usage_key(day, account)] = row
+        self.since_start.setdefault(account, Used()).add(counters)
+
+    def _add_to_active(self, account: str, counters: Iterable[int]) -> None:
+        used = self._active_usage.setdefault(account, Used())
+        used.add(counters)
+        if used == Used():
+            del self._active_usage[account], self._open[account]
+        else:
+            self._open[account] = used
+
+    def _roll_over_day(self) -> None:
+        """Rolls over to a new day if the date has changed, and deletes expired rows."""
+        today = datetime.fromtimestamp(self._now_s(), UTC).date()
+        if self._today is not None and timedelta(0) <= self._today - today <= timedelta(1):
+            return  # A small backward clock step must not reopen yesterday.
+        for account in self.since_start.keys() - self._rows.keys() - self._active_usage.keys():
+            del self.since_start[account]
+        self._today, self._rows = today, {}
+        if today.isoformat() in self._accounts:
+            rows = self._days.load().items()
+            days = ((split_usage_key(key), row) for key, row in rows)
+            self._rows = {account: row for (day, account), row in days if day == today.isoformat()}
+        oldest = (today - timedelta(days=self._retention_days - 1)).isoformat()
+        count = sum(map(len, self._accounts.values()))
+        for day in sorted(self._accounts):
+            if day >= oldest and count <= ROWS_MAX:
+                break
+            count -= len(self._accounts[day])
+            for account in self._accounts.pop(day):
+                del self._days[usage_key(day, account)]
+
+
+def reporting_account(account: str) -> str:
+    """Returns the reporting account. Sub-grants, possibly thousands, map to their root."""
+    return grant_of(account) or account
+
+
+def _current_counters(entry: ProcessEntry) -> Counters:
+    """Returns an active process's cumulative usage."""
+    slot = entry.slot
+    count, cost = _billed(entry.models)
+    cpu_ns = 0 if slot is None else slot.cpu_ns
+    return (
+        entry.energy_uj,
+        entry.paid_credits,
+        entry.earned_credits,
+        entry.results,
+        0,
+        cpu_ns,
+        count,
+        cost,
+    )
+
+
+def _final_counters(record: ProcessRecord) -> Counters:
+    """Returns an exited process's final usage, counting one exit."""
+    return (
+        record.energy_uj,
+        record.paid_credits,
+        record.earned_credits,
+        record.results,
+        1,
+        record.cpu_ns,
+        *_billed(record.models),
+    )
+
+
+def _billed(bills: Iterable[ModelBill]) -> tuple[int, int]:
+    count = cost = 0
+    for bill in bills:
+        count += bill.calls
+        cost += bill.cost_microusd
+    return count, cost

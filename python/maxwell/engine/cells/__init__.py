@@ -1,0 +1,1 @@
+"""Cells: the worker processes, one per core, that run the auction."""

@@ -1,0 +1,300 @@
+"""The engine's handle to a cell subprocess and its control socket."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections import deque
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell import _native
+from maxwell.engine.core.protocol import (
+    MESSAGES_PER_FRAME_MAX,
+    EpochReport,
+    FrameReader,
+    Message,
+    encode_frame,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+_MAIN: Final = Path(__file__).with_name("main.py")
+_READ_BYTES: Final = 1 << 20
+RECEIVE_BYTES_MAX: Final = 8 << 20
+"""Read limit per cell and event-loop iteration, equal to four full-size reports."""
+SEND_BACKLOG_BYTES_MAX: Final = 256 << 20
+"""A cell is considered dead once its send backlog exceeds this size."""
+_FRAME_DATA_BYTES: Final = 8 << 20
+"""Payload limit for one frame, leaving room for one more response."""
+STOP_S: Final = 10.0
+"""How long a cell may take to end after its last report."""
+RESTARTS_MAX: Final = 16
+"""Maximum number of restarts of a cell within `RESTART_WINDOW_NS`."""
+RESTART_WINDOW_NS: Final = 3_600_000_000_000
+"""Window for the cell restart limit. The node continues without a cell that exceeds it."""
+
+
+class CellTotals(msgspec.Struct):
+    """Counters of one cell, summed across restarts."""
+
+    cpu_ns: int = 0
+    startup_cpu_ns: int = 0
+    slice_ns: int = 0
+    overhead_ns: int = 0
+    idle_ns: int = 0
+    stolen_ns: int = 0
+    slices: int = 0
+
+
+class Cell:
+    """Starts a cell subprocess, exchanges messages with it and detects its exit.
+
+    Args:
+        number: the cell's index.
+        config: the initial configuration message.
+        environ: the subprocess environment.
+        stdin: the socket over which the cell requests a guest's standard input, if any.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        config: Message,
+        environ: Mapping[str, str],
+        *,
+        stdin: socket.socket | None = None,
+    ) -> None:
+        self.number = number
+        self.restarts = 0
+        self.reports: list[EpochReport] = []
+        self.last: EpochReport | None = None
+        self._config = config
+        self._environ = dict(environ)
+        self._stdin = stdin
+        self._past = CellTotals()
+        self._losses_ns: deque[int] = deque(maxlen=RESTARTS_MAX)
+        self._start()
+
+    def _start(self) -> None:
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+                [
+                    *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.cells.main"),
+                    *(str(theirs.fileno()), str(_native.__file__)),
+                ],
+                pass_fds=(theirs.fileno(),),
+                stdin=subprocess.DEVNULL if self._stdin is None else self._stdin.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                env=self._environ,
+                process_group=0,  # not a session: see `maxwell.runner.job_control`
+            )
+        self._connect(ours)
+        self._send(encode_frame(self._config))
+
+    def _connect(self, ours: socket.socket) -> None:
+        ours.setblocking(False)
+        self._socket = ours
+        self._reader = FrameReader()
+        self._outgoing = bytearray()
+        self._queued: list[Message] = []
+        self.is_open = True
+        self.given_up = False
+        """Whether the cell has exceeded its restart limit."""
+        self.failure: str | None = None
+
+    @property
+    def core(self) -> object:
+        """The CPU core that the cell is pinned to, or None."""
+        return self._config.get("core")
+
+    @property
+    def pid(self) -> int:
+        """Process id."""
+        return self._process.pid
+
+    def fileno(self) -> int:
+        """Descriptor to wait on."""
+        return self._socket.fileno()
+
+    @property
+    def wants_write(self) -> bool:
+        """Whether the send buffer holds unsent data."""
+        return bool(self._outgoing)
+
+    def queue(self, message: Message) -> None:
+        """Queues a message for the next `flush`."""
+        self._queued.append(message)
+
+    def flush(self) -> None:
+        """Encodes the queued messages into frames and sends them."""
+        queued, self._queued = self._queued, []
+        for batch in batches_of(queued):
+            self._outgoing += encode_frame(batch)
+        self.push()
+
+    def push(self) -> None:
+        """Retries sending buffered data."""
+        if self._outgoing:
+            self._send(b"")
+
+    def _send(self, frame: bytes) -> None:
+        self._outgoing += frame
+        while self._outgoing and self.is_open:
+            try:
+                sent = self._socket.send(self._outgoing)
+            except BlockingIOError:
+                break
+            except OSError as error:
+                if error.errno != errno.EINTR:
+                    # The cell has exited. Its earlier reports can still be read until EOF.
+                    self._outgoing.clear()
+            else:
+                del self._outgoing[:sent]
+        if len(self._outgoing) > SEND_BACKLOG_BYTES_MAX:
+            self.failure = "it does not read its messages"
+            self.is_open = False
+
+    def receive(self) -> None:
+        """Reads available reports into `reports`, and clears `is_open` at EOF.
+
+        Reads at most `RECEIVE_BYTES_MAX` per call so that other cells are not starved.
+        """
+        left = RECEIVE_BYTES_MAX
+        while self.is_open and left > 0:
+            try:
+                data = self._socket.recv(_READ_BYTES)
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if error.errno != errno.EINTR:
+                    self.is_open = False
+                continue
+            if not data:
+                self.is_open = False
+                return
+            left -= len(data)
+            try:
+                reports = self._reader.feed(data)
+            except ValueError as error:
+                self.failure = f"it sent {error}"
+                self.is_open = False
+                return
+            if reports:
+                self.last = reports[-1]
+                self.reports += reports
+
+    def take_reports(self) -> list[EpochReport]:
+        """Returns the reports since the last call."""
+        taken, self.reports = self.reports, []
+        return taken
+
+    def totals(self) -> CellTotals:
+        """Returns the cell's counters, summed across restarts."""
+        now = self.last
+        past = self._past
+        if now is None:
+            return msgspec.structs.replace(past)
+        return CellTotals(
+            cpu_ns=past.cpu_ns + now.cpu_ns,
+            startup_cpu_ns=past.startup_cpu_ns + now.startup_cpu_ns,
+            slice_ns=past.slice_ns + now.slice_ns,
+            overhead_ns=past.overhead_ns + now.overhead_ns,
+            idle_ns=past.idle_ns + now.idle_ns,
+            stolen_ns=past.stolen_ns + now.stolen_ns,
+            slices=past.slices + now.slices,
+        )
+
+    def await_end(self) -> str:
+        """Waits for the process to end, killing it after `STOP_S`; returns how it ended."""
+        self._socket.close()
+        self.is_open = False
+        try:
+            _, stderr = self._process.communicate(timeout=STOP_S)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            _, stderr = self._process.communicate()
+        status = self._process.returncode
+        last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        how = f"killed by {_signal_name(-status)}" if status < 0 else f"exited with {status}"
+        parts = [how, self.failure, last_line or None]
+        return "; ".join(part for part in parts if part)
+
+    def kill(self) -> None:
+        """Sends SIGKILL to the cell."""
+        self._process.kill()
+
+    def send_signal(self, number: int) -> None:
+        """Sends a signal to the process, if it lives."""
+        if self._process.returncode is None:
+            # Avoid `Popen`, which could reap the process before its CPU time is read.
+            os.kill(self.pid, number)
+
+    def wait_without_reaping(self, *, timeout_s: float) -> bool:
+        """Waits until the process has ended, without reaping it; returns whether it has."""
+        deadline = time.monotonic() + timeout_s
+        while time.monotonic() < deadline:
+            flags = os.WEXITED | os.WNOWAIT | os.WNOHANG
+            try:
+                if os.waitid(os.P_PID, self.pid, flags) is not None:
+                    return True
+            except ChildProcessError:  # The embedding program ignores SIGCHLD.
+                return True
+            time.sleep(0.001)
+        return False
+
+    def may_restart(self, now_ns: int) -> bool:
+        """Records a crash and returns whether the cell is within its restart limit."""
+        is_rare = (
+            len(self._losses_ns) < RESTARTS_MAX or now_ns - self._losses_ns[0] > RESTART_WINDOW_NS
+        )
+        self._losses_ns.append(now_ns)
+        return is_rare
+
+    def restart(self, *, start_ns: int, start_monotonic_ns: int | None) -> None:
+        """Starts a replacement subprocess, preserving the cell's counters and clock.
+
+        Args:
+            start_ns: the current time on the run's clock.
+            start_monotonic_ns: the corresponding monotonic time; None for virtual time.
+        """
+        clock: Message = {"start_ns": start_ns, "start_monotonic_ns": start_monotonic_ns}
+        self._config = {**self._config, **clock}
+        self._past = self.totals()
+        self.last = None
+        self.reports = []
+        self.restarts += 1
+        self._start()
+
+
+def batches_of(messages: list[Message]) -> Iterator[list[Message]]:
+    """Splits messages into batches limited by count and payload size."""
+    batch: list[Message] = []
+    carried = 0
+    for message in messages:
+        data = message.get("data")
+        size = len(data) if isinstance(data, bytes) else 0
+        if batch and (len(batch) == MESSAGES_PER_FRAME_MAX or carried + size > _FRAME_DATA_BYTES):
+            yield batch
+            batch, carried = [], 0
+        carried += size
+        batch.append(message)
+    if batch:
+        yield batch
+
+
+def _signal_name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"

@@ -1,0 +1,249 @@
+"""Starts, polls and restarts the node's cell processes."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import selectors
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.cells.handle import Cell
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    from maxwell.config import NodeConfig
+    from maxwell.energy import EnergyModel
+    from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.power import NodeEnergy
+    from maxwell.engine.core.protocol import EpochReport, Message
+
+GUESTS_PER_CELL_MAX: Final = 5_000
+"""Limit on live guests per cell. At 5 mappings each, they fit the usual 65,530 maximum."""
+CELL_TIMEOUT_S: Final = 60.0
+"""Timeout for a cell to become ready, or to send its final report."""
+
+_log = logging.getLogger(__name__)
+
+
+class CellPool:
+    """Manages the node's pool of cells and multiplexes their control connections.
+
+    Attributes:
+        cells: the cells, indexed by cell number.
+        loads: the sum of bidder rates on each cell, as last reported or estimated.
+    """
+
+    def __init__(self, clock: RunClock, energy: NodeEnergy) -> None:
+        self._clock = clock
+        self._energy = energy
+        self._selector = selectors.DefaultSelector()
+        self.cells: list[Cell] = []
+        self.loads: list[int] = []
+
+    def __iter__(self) -> Iterator[Cell]:
+        return iter(self.cells)
+
+    @property
+    def open(self) -> list[Cell]:
+        """The cells whose control connection is open."""
+        return [cell for cell in self.cells if cell.is_open]
+
+    def watch(self, source: int) -> None:
+        """Registers an additional file descriptor that wakes `wait` when readable."""
+        self._selector.register(source, selectors.EVENT_READ)
+
+    def unwatch(self, source: int) -> None:
+        """Unregisters a file descriptor. Call this before closing it."""
+        self._selector.unregister(source)
+
+    def start(
+        self,
+        configs: Iterable[Message],
+        environ: Mapping[str, str],
+        *,
+        stdin: socket.socket | None,
+        news: Callable[[], list[Message]],
+    ) -> None:
+        """Starts the cells and waits until all are ready.
+
+        Args:
+            configs: the initial configuration message for each cell.
+            environ: the environment of the cell processes.
+            stdin: the socket over which cells request a guest's standard input.
+            news: returns pending standard-stream notifications to broadcast to the cells.
+
+        Raises:
+            MaxwellError: MX1901 if a cell fails to start.
+        """
+        self._news = news
+        for number, config in enumerate(configs):
+            cell = Cell(number, config, environ, stdin=stdin)
+            self.cells.append(cell)
+            self.loads.append(0)
+            _log.info("cell %d: process %d on core %s", number, cell.pid, cell.core)
+            self._energy.watch(cell)
+            self._selector.register(cell, selectors.EVENT_READ)
+        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
+        while waiting := [cell for cell in self.cells if cell.last is None]:
+            self.wait(0.05)
+            self.flush()
+            for cell in waiting:
+                if not cell.is_open or self._clock.awake_s() > deadline:
+                    ended = cell.await_end() if not cell.is_open else "it is not ready in time"
+                    raise MaxwellError(
+                        f"cell {cell.number} did not start: {ended}",
+                        code="MX1901",
+                        hint="`maxwell doctor` shows what this machine lacks",
+                    )
+        for cell in self.cells:
+            cell.take_reports()
+
+    def wait(self, timeout_s: float | None) -> None:
+        """Waits until a watched descriptor is ready, then performs pending cell I/O."""
+        events = self._selector.select(timeout_s)
+        for message in self._news():
+            self.broadcast(message)
+        for key, ready in events:
+            cell = key.fileobj
+            if not isinstance(cell, Cell):
+                continue  # Subsystems poll their own descriptors.
+            if ready & selectors.EVENT_READ:
+                cell.receive()
+            if ready & selectors.EVENT_WRITE:
+                cell.push()
+
+    def broadcast(self, message: Message) -> None:
+        """Queues a message for all cells."""
+        for cell in self.cells:
+            cell.queue(message)
+
+    def flush(self) -> None:
+        """Sends the queued messages of every open cell."""
+        for cell in self.cells:
+            if cell.is_open:
+                cell.flush()
+                self._watch(cell)
+
+    def _watch(self, cell: Cell) -> None:
+        """Polls a cell's connection for writability only while output is pending."""
+        wanted = selectors.EVENT_READ | (selectors.EVENT_WRITE if cell.wants_write else 0)
+        if self._selector.get_key(cell).events != wanted:
+            self._selector.modify(cell, wanted)
+
+    def reap(self, cell: Cell) -> str:
+        """Reaps a failed cell and returns a description of its exit status."""
+        self._selector.unregister(cell)
+        if cell.failure is not None:
+            cell.kill()
+        cell.wait_without_reaping(timeout_s=5.0)
+        self._energy.cell_ended(cell.pid)
+        return cell.await_end()
+
+    def restart(self, cell: Cell) -> bool:
+        """Restarts a reaped cell. Returns False if it has reached its restart limit."""
+        clock = self._clock
+        if not cell.may_restart(clock.elapsed_ns):
+            cell.given_up = True
+            return False
+        start_monotonic_ns = None if clock.is_virtual else clock.start_ns + clock.elapsed_ns
+        cell.restart(start_ns=clock.elapsed_ns, start_monotonic_ns=start_monotonic_ns)
+        self._energy.cell_started(cell.pid)
+        self._selector.register(cell, selectors.EVENT_READ)
+        self.loads[cell.number] = 0
+        return True
+
+    def await_last(self) -> list[EpochReport]:
+        """Waits for the final reports and returns them in cell order.
+
+        The order in which cells exit is nondeterministic.
+        """
+        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
+        waiting = self.open
+        last: dict[int, list[EpochReport]] = {cell.number: [] for cell in self.cells}
+        while waiting and self._clock.awake_s() < deadline:
+            self.wait(0.1)
+            self.flush()
+            for cell in self.cells:
+                last[cell.number] += cell.take_reports()
+            waiting = [c for c in waiting if c.is_open and not (c.last and c.last.last)]
+        return [report for reports in last.values() for report in reports]
+
+    def send_signal(self, number: int) -> None:
+        """Sends a signal to all cells."""
+        for cell in self.cells:
+            cell.send_signal(number)
+
+    def close(self) -> None:
+        """Waits for all cells to exit and closes the selector."""
+        for cell in self.cells:
+            if cell.fileno() >= 0:
+                cell.await_end()
+        self._selector.close()
+
+
+def cell_configs(
+    config: NodeConfig,
+    model: EnergyModel,
+    *,
+    epoch_ns: int,
+    guests_max: int,
+    slots_path: Path,
+    rent: tuple[int, int],
+    dozes: bool,
+) -> list[Message]:
+    """Builds the initial configuration message for each cell.
+
+    Args:
+        config: the node configuration.
+        model: the energy model used for billing.
+        epoch_ns: the interval between reports.
+        guests_max: the limit on concurrent guests per cell.
+        slots_path: the shared-memory file of the meter slots.
+        rent: rent per second, as (per process, per MiB).
+        dozes: whether empty cells report less often.
+    """
+    cores = sorted(os.sched_getaffinity(0))
+    return [
+        {
+            "cell": number,
+            "core": cores[number % len(cores)] if len(cores) >= config.cells else None,
+            "seed": list(derived_key(config.seed, "auction")[:16]),
+            "deterministic": config.deterministic,
+            "epoch_ns": epoch_ns,
+            "temperature_log2": config.temperature_log2,
+            "reserve_ppm": config.reserve_ppm,
+            "model": _rates(model, timed=config.metering == "timed"),
+            "quantum_fuel": config.quantum_fuel,
+            "slice_quanta": config.slice_quanta,
+            "guests_max": min(GUESTS_PER_CELL_MAX, guests_max),
+            "slots_path": str(slots_path),
+            "rent_per_process": rent[0],
+            "rent_per_mib": rent[1],
+            "dozes": dozes,
+            "timed": config.metering == "timed",
+            "slice_ns": config.slice_ns,
+        }
+        for number in range(config.cells)
+    ]
+
+
+def _rates(model: EnergyModel, *, timed: bool) -> dict[str, int]:
+    """Returns the billing rates for cells. Timed guests pay no fuel, byte or call charge."""
+    return {
+        "alpha_pj_per_fuel": 0 if timed else model.alpha_pj_per_fuel,
+        "beta_pj_per_ns": model.core_power_mw if timed else model.beta_pj_per_ns,
+        "gamma_pj_per_byte": 0 if timed else model.gamma_pj_per_byte,
+        "delta_pj_per_call": 0 if timed else model.delta_pj_per_call,
+        "switch_pj": model.switch_pj,
+        "femtoseconds_per_fuel": model.picoseconds_per_fuel * 1_000,
+    }
+
+
+def derived_key(seed: int, purpose: str) -> bytes:
+    """Derives 32 bytes from a run's seed for one purpose."""
+    return hashlib.sha256(f"maxwell {purpose} {seed}".encode()).digest()

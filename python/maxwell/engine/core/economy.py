@@ -1,0 +1,319 @@
+"""The node's ledger, mint, sponsors and per-epoch income.
+
+This module does not communicate with cells: methods return credit amounts, and the engine delivers
+them to purses. The ledger asserts conservation on every entry, and `check` verifies it across all
+meter slots.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+from maxwell.config.proof_options import is_proof
+from maxwell.errors import InsufficientEnergy
+from maxwell.market.ledger import Credits, Ledger
+from maxwell.market.mint import make_mint, open_books
+from maxwell.market.prediction_rewards import QuestionBook
+from maxwell.market.rewards import RewardBook
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+    from maxwell._native import Slot
+    from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.protocol import Message
+    from maxwell.market.resolvers import Resolver, ResolverState
+    from maxwell.market.rewards import Payout, Refusal
+
+_OWN_BIDDER: Final = 1 << 61
+UNJUDGED_NAMED: Final = 3
+"""Maximum number of processes named in the warning about unevaluated results."""
+
+
+class PayoutHistorySource(Protocol):
+    """A reward source whose payout history is persisted so restarts never pay twice."""
+
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
+        """Yields each reward's name and payout history."""
+        ...
+
+
+class Economy:
+    """Manages a node's accounts, leases, rewards and income.
+
+    Args:
+        fleet: the validated configuration.
+        idle_power_mw: the node's idle power according to its energy model.
+        idle_is_sure: whether the idle power is reliable enough to reject a power cap.
+        resolvers: resolvers by reward name that override the configured ones.
+        ledger: a recovered ledger in which the fleet's accounts are already open.
+
+    Attributes:
+        common_account: a shared account whose processes bid individually; empty for none.
+        payers: maps each grant's account to the account that funded it. A grant's processes bid and
+            receive income as the funder's, so splitting a grant gains nothing.
+
+    Raises:
+        ConfigError: the budget or power cap does not cover the fleet. Nothing is minted.
+    """
+
+    def __init__(
+        self,
+        fleet: FleetConfig,
+        *,
+        idle_power_mw: int,
+        idle_is_sure: bool = False,
+        resolvers: Mapping[str, Resolver] | None = None,
+        ledger: Ledger | None = None,
+    ) -> None:
+        self.ledger: Final = Ledger() if ledger is None else ledger
+        self.common_account = ""
+        self.payers: Final[dict[str, str]] = {}
+        self._numbers = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
+        self._income_ppm = fleet.income_shares_ppm if fleet.node.power_mw is not None else {}
+        if ledger is None:
+            self._mint = open_books(
+                fleet, self.ledger, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure
+            )
+        else:
+            self._mint = make_mint(fleet, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure)
+        self.questions = QuestionBook(fleet.rewards, self.ledger, base_dir=fleet.base_dir)
+        results = [
+            r
+            for r in fleet.rewards
+            if r.name not in self.questions.names and not is_proof(r.resolver)
+        ]
+        self._results = {reward.name for reward in results}
+        self.rewards = RewardBook(
+            results,
+            self.ledger,
+            base_dir=fleet.base_dir,
+            resolvers=resolvers,
+            deterministic=fleet.node.deterministic,
+        )
+
+        self._books: list[PayoutHistorySource] = [self.rewards, self.questions]
+
+    def remember(self, book: PayoutHistorySource) -> None:
+        """Registers a reward source whose payout history must survive restarts."""
+        self._books.append(book)
+
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
+        """Yields each reward's name and payout history."""
+        for book in self._books:
+            yield from book.memories()
+
+    def restore_payout_history(
+        self, paid: Mapping[str, Mapping[str, str]], successors: Collection[int]
+    ) -> None:
+        """Restores the previous boot's payout history and starts tracking changes.
+
+        Args:
+            paid: the payout history by reward name.
+            successors: the pids from the previous boot whose jobs continue.
+        """
+        for reward, memory in self.memories():
+            memory.recall(paid.get(reward, {}))
+            memory.track()
+            memory.keep_only(successors)
+        self.rewards.track()
+
+    def place(self, entry: ProcessEntry) -> int:
+        """Leases a process's funds, charges admission and returns the opening balance.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
+        """
+        self.ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
+        try:
+            self.ledger.admission(entry.pid, entry.admitted.admission_credits)
+        except InsufficientEnergy:
+            self.ledger.close(entry.pid, None)
+            self.ledger.forget(entry.pid)
+            raise
+        self._subscribe(entry)
+        entry.rewards_open = self.takes_reports(entry)
+        return self.ledger.lease_balance(entry.pid)
+
+    def may_wait(self, entry: ProcessEntry) -> bool:
+        """Returns whether future income could fund a process that cannot start yet."""
+        return (
+            self._income_ppm.get(entry.config.account, 0) > 0
+            and entry.funds_credits >= entry.admitted.admission_credits
+        )
+
+    def lease_again(self, entry: ProcessEntry, credits: int) -> int:
+        """Opens a new lease for a migrated process and returns its balance."""
+        # Credits received from other sources are not drawn from a grant again.
+        credits = min(credits, self.ledger.balance(entry.config.account))
+        self.ledger.lease(entry.pid, entry.config.account, credits)
+        self._subscribe(entry)
+        return credits
+
+    def _subscribe(self, entry: ProcessEntry) -> None:
+        names = entry.config.rewards
+        self.rewards.subscribe(entry.pid, [n for n in names if n in self._results])
+        self.questions.ask(entry.pid, names)
+
+    def takes_reports(self, entry: ProcessEntry) -> bool:
+        """Returns whether anything may still be paid for a report of the process."""
+        return self.rewards.is_open(entry.pid) or self.questions.hears_reports(entry.pid)
+
+    def note_payouts(self, entry: ProcessEntry, payouts: Iterable[Payout]) -> int:
+        """Counts a process's payouts; returns their credits."""
+        credits = 0
+        for payout in payouts:
+            credits += payout.credits
+            entry.results += 1
+            if payout.worth is not None:
+                entry.bits_q32 += payout.worth.bits_q32
+        entry.earned_credits += credits
+        return credits
+
+    def forget(self, pid: int) -> None:
+        """Discards the reward and ledger state of an exited process."""
+        self.rewards.forget(pid)
+        self.questions.forget(pid)
+        self.ledger.forget(pid)
+
+    def transfer(
+        self, sender: ProcessEntry, receiver: ProcessEntry | None, credits: int, slot: Slot
+    ) -> ProcessEntry:
+        """Records a credit transfer and returns the process to be credited.
+
+        If the receiver is not running, the credits return to the sender.
+        """
+        target = receiver if receiver is not None and receiver.is_alive else sender
+        self.ledger.settle(sender.pid, slot)
+        self.ledger.transfer(sender.pid, target.pid, credits)
+        return target
+
+    @property
+    def shares_ppm(self) -> Mapping[str, int]:
+        """Accounts, and their shares of the income."""
+        return {name: self._income_ppm.get(name, 0) for name in self._numbers}
+
+    @property
+    def net_mw(self) -> int:
+        """The minting rate in milliwatts; 0 under a fixed budget."""
+        return self._mint.net_mw
+
+    def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
+        """Sets each account's share of future income."""
+        self._income_ppm = {name: share for name, share in shares_ppm.items() if share}
+        self._mint.set_shares(shares_ppm)
+
+    def open_account(self, name: str, number: int) -> None:
+        """Opens an account, which cells identify by `number`."""
+        self.ledger.open_account(name)
+        self.adopt_account(name, number)
+
+    def close_account(self, name: str, heir: str) -> int:
+        """Closes an unused account, moves its balance to `heir` and returns its number."""
+        self.ledger.move(name, heir, self.ledger.balance(name))
+        self.ledger.close_account(name)
+        return self._numbers.pop(name)
+
+    def adopt_account(self, name: str, number: int) -> None:
+        """Registers an account that already exists in the ledger."""
+        self._numbers[name] = number
+
+    def open_sponsor(
+        self, sponsor: SponsorConfig, payer: str, rewards: Sequence[RewardConfig]
+    ) -> None:
+        """Registers a sponsor and its rewards, funding the escrow from `payer`."""
+        self.ledger.open_sponsor(sponsor.name)
+        self.ledger.endow(payer, sponsor.name, sponsor.escrow_uj)
+        self.adopt_rewards(rewards)
+
+    def adopt_rewards(self, rewards: Sequence[RewardConfig]) -> None:
+        """Registers rewards whose sponsors already exist in the ledger."""
+        self.rewards.add(rewards)
+        self._results.update(reward.name for reward in rewards)
+
+    def close_sponsor(self, name: str, payer: str, rewards: Sequence[str]) -> None:
+        """Closes an unused sponsor and refunds its escrow to `payer`."""
+        self._results.difference_update(rewards)
+        self.rewards.remove(rewards)
+        self.ledger.endow(payer, name, -self.ledger.sponsor_balance(name))
+        self.ledger.close_sponsor(name)
+
+    def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
+        """Settles a process a last time; returns the credits given back to its account."""
+        return self.ledger.close(entry.pid, slot)
+
+    def set_cap(self, ppm: int) -> None:
+        """Sets the share of the power cap that is minted, in ppm."""
+        self._mint.set_cap(ppm)
+
+    def set_idle(self, idle_power_mw: int) -> None:
+        """Updates the estimate of the node's idle power."""
+        self._mint.set_idle(idle_power_mw)
+
+    def income(
+        self, entries: Iterable[ProcessEntry], *, elapsed_ns: int, system_uj: int
+    ) -> dict[str, int]:
+        """Mints and pays the basic income; returns the credits by account."""
+        by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
+        alive = [entry for entry in entries if entry.is_alive]
+        accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
+        each = self.ledger.basic_income(accounts)
+        if each:
+            for account in accounts:
+                by_account[account] = by_account.get(account, 0) + each
+        return by_account
+
+    def close_questions(self, pid: int) -> list[Message]:
+        """Closes questions whose escrow is empty and returns the messages for the cell."""
+        return [
+            {"op": "question", "pid": pid, "question": number, "open": False}
+            for number in self.questions.close_empty(pid)
+        ]
+
+    def bidder_number(self, entry: ProcessEntry) -> int:
+        """Returns the number under which a process bids: its account's, or one of its own."""
+        if self.payer_of(entry.config.account) == self.common_account:
+            # Cells retain every bidder ID, so use the slot index, which is recycled.
+            return _OWN_BIDDER | entry.slot_index
+        return self.account_number(entry.config.account)
+
+    def account_number(self, account: str) -> int:
+        """Returns the number by which cells know an account."""
+        return self._numbers[self.payer_of(account)]
+
+    def payer_of(self, account: str) -> str:
+        """Returns the account that funded a grant, or `account` if it is not a grant."""
+        return self.payers.get(self.ledger.grants.root_account(account), account)
+
+    def refusals(self) -> list[Refusal]:
+        """Returns the results refused since the last call."""
+        return self.rewards.take_refusals()
+
+    def unjudged_warning(self, names: Mapping[int, str]) -> str | None:
+        """Returns a warning about results that were dropped without evaluation, if any."""
+        times = {
+            names.get(int(pid), str(pid)): count for pid, count in self.rewards.unjudged.items()
+        }
+        if not times:
+            return None
+        ranked = sorted(times.items(), key=lambda item: (-item[1], item[0]))
+        listed = ", ".join(f"{name!r} ({count:,})" for name, count in ranked[:UNJUDGED_NAMED])
+        rest = len(ranked) - UNJUDGED_NAMED
+        return (
+            f"there was no time to judge all results: lines of {listed}"
+            + (f" and {rest:,} more" if rest > 0 else "")
+            + " were refused unread; a simpler pattern, or fewer lines, are judged in time"
+        )
+
+    def totals(self, slots: Mapping[int, Slot]) -> Credits:
+        """Returns the node's credit totals by category."""
+        return self.ledger.totals(dict(slots))
+
+    def check(self, slots: Mapping[int, Slot]) -> None:
+        """Checks that credits are conserved across the ledger and the meter slots.
+
+        Raises:
+            InternalError: MX1302 to MX1304.
+        """
+        self.ledger.check(dict(slots))

@@ -1,0 +1,155 @@
+"""Interfaces between the engine and its subsystems.
+
+A subsystem implements one feature, such as outbound requests, inference, thermal control or
+receipts. The engine calls the hooks of its subsystems in a fixed order.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell._native import Slot
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.economy import Economy
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.process import ExitStatus, ProcessEntry
+    from maxwell.engine.core.protocol import CellEvent, Message
+
+
+class UsageStore:
+    """Persists the usage of running processes. A run restarts nothing and uses these defaults."""
+
+    def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
+        """Records the usage of a process, including the reservations of its calls in flight."""
+
+    def is_committed(self, entry: ProcessEntry) -> bool:
+        """Returns whether the last reservation that was saved would survive a crash."""
+        del entry
+        return True
+
+
+class EngineContext(Protocol):
+    """The engine operations that are available to subsystems."""
+
+    @property
+    def clock(self) -> RunClock:
+        """The node's real or virtual clock."""
+        ...
+
+    @property
+    def epoch(self) -> int:
+        """The number of completed epochs."""
+        ...
+
+    @property
+    def economy(self) -> Economy:
+        """The node's ledger, accounts and rewards."""
+        ...
+
+    @property
+    def journal(self) -> Journal:
+        """The sink for events, warnings and process output."""
+        ...
+
+    @property
+    def reading(self) -> NodeReading:
+        """The latest reading of the node's energy meter."""
+        ...
+
+    @property
+    def stopping(self) -> str | None:
+        """The shutdown reason, or None while the node is running."""
+        ...
+
+    @property
+    def commit(self) -> Callable[[], bool]:
+        """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
+        ...
+
+    @property
+    def usage_store(self) -> UsageStore:
+        """Persists the usage that lifetime limits depend on."""
+        ...
+
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
+        """Returns the fields that subsystems add to a process's spawn message."""
+        ...
+
+    def settle(self, entry: ProcessEntry) -> Slot:
+        """Posts a live process's spending to the ledger and returns its meter slot."""
+        ...
+
+    def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
+        """Closes a process's lease and returns the credits refunded to its account."""
+        ...
+
+    def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
+        """Dispatches a process event that did not arrive through a cell."""
+        ...
+
+    def end(self, entry: ProcessEntry, death: ExitStatus, t_ns: int) -> None:
+        """Records the exit of a process that has left its cell or never reached one."""
+        ...
+
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
+        """Adds credits that are already in a process's lease to its purse."""
+        ...
+
+    def send(self, entry: ProcessEntry, message: Message) -> None:
+        """Sends a message to a process's cell."""
+        ...
+
+    def broadcast(self, message: Message) -> None:
+        """Sends a message to all cells."""
+        ...
+
+
+class Subsystem:
+    """Base class for engine subsystems. Subclasses override the hooks they need.
+
+    Attributes:
+        event_types: the cell event types that the subsystem subscribes to.
+    """
+
+    event_types: ClassVar[tuple[type[CellEvent], ...]] = ()
+
+    @property
+    def poll_fd(self) -> int | None:
+        """A file descriptor that wakes the event loop when it is readable, or None."""
+        return None
+
+    def on_start(self) -> None:
+        """Logs the subsystem's startup events."""
+
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
+        """Returns extra fields for a process's spawn message."""
+        del entry
+        return {}
+
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
+        """Handles an event from a live process, or late output from an exited one."""
+
+    def poll(self) -> None:
+        """Polls for completed work, once per event-loop iteration."""
+
+    def on_epoch(self) -> None:
+        """Runs at the end of each epoch, before leases are settled."""
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        """Runs after settlement, with the meter slots of all live processes by pid."""
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Settles an exiting process's pending operations before its lease is closed."""
+
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
+        """Runs after a lease is closed. `ending` is the process's outcome or `MOVED`."""
+
+    def forget(self, entry: ProcessEntry) -> None:
+        """Discards the subsystem's state for an exited process."""
+
+    def close(self) -> None:
+        """Releases the subsystem's resources."""

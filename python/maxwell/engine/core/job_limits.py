@@ -1,0 +1,126 @@
+"""Limit policy shared by every mode: how much a process may receive, and when it must stop.
+
+`energy_max` is enforced where credits enter a purse. A process never holds more than its job may
+still spend, so the cell needs no limit of its own.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process import ExitStatus, ProcessEntry
+    from maxwell.market.ledger import Ledger
+
+SHUTDOWN_DIVISOR: Final = 10
+"""A command gets SIGTERM with a tenth of its energy left. Model calls cannot use that tenth."""
+GRACE_NS: Final = 5_000_000_000
+"""Time between SIGTERM and SIGKILL."""
+
+
+def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
+    """Returns the credits that this attempt has received for its purse, spent or not."""
+    books = ledger.statement(entry.pid)
+    received = books.leased + books.rewards + books.received - books.sent - books.stakes_lost
+    # A process that changed cells before it started paid for admission under its first lease.
+    received += entry.admitted.admission_credits - books.admission
+    from_account = 0 if entry.calls is None else entry.calls.energy.account_paid
+    return received - from_account - entry.parked_credits
+
+
+def headroom(ledger: Ledger, entry: ProcessEntry) -> int | None:
+    """Returns the part of `energy_max` that is not spent, reserved or in the purse.
+
+    None without a limit. Negative while the lease holds credits that `admit_credits` must park.
+    """
+    limit_uj = entry.config.energy_max_uj
+    if limit_uj is None:
+        return None
+    calls_uj = 0 if entry.calls is None else entry.calls.energy.outside_purse
+    return limit_uj - entry.prior.used_uj - received_credits(ledger, entry) - calls_uj
+
+
+def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
+    """Returns the most that a top-up may add to the purse; None without a limit."""
+    room = headroom(ledger, entry)
+    budget_uj = entry.config.default_budget_uj
+    if room is None and budget_uj is not None:
+        room = budget_uj - entry.local_uj - ledger.statement(entry.pid).balance
+    return None if room is None else max(0, room)
+
+
+def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
+    """Returns how many credits may enter the purse after `credits` were added to the lease.
+
+    Any excess over `energy_max` is parked in the lease and returns to the account at exit.
+    """
+    room = headroom(ledger, entry)
+    if room is None:
+        return credits
+    admitted = max(0, credits + min(room, entry.parked_credits))
+    entry.parked_credits += credits - admitted
+    return admitted
+
+
+def energy_exhausted(entry: ProcessEntry) -> str:
+    """Returns the exit reason if the job has used up its `energy_max`, or an empty string."""
+    limit_uj = entry.config.energy_max_uj
+    if limit_uj is None:
+        return ""
+    reserve_uj = limit_uj // SHUTDOWN_DIVISOR if entry.config.command else 0
+    return _energy_reason(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else ""
+
+
+def _energy_reason(entry: ProcessEntry, limit_uj: int) -> str:
+    used_uj = entry.usage.used_uj
+    text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
+    has_reserve = entry.config.command and used_uj < limit_uj
+    return f"{text} (the rest is reserved for shutdown)" if has_reserve else text
+
+
+def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
+    """Returns why a running command must stop because of a limit, or an empty string."""
+    if reason := energy_exhausted(entry):
+        return reason
+    budget_uj = entry.config.default_budget_uj
+    if budget_uj is not None and entry.local_uj >= budget_uj - budget_uj // SHUTDOWN_DIVISOR:
+        return (
+            f"used {format_energy(entry.local_uj)} of its default budget of "
+            f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
+        )
+    return "" if entry.calls is None else entry.calls.stop_reason(now_ns)
+
+
+def apply_limits(ledger: Ledger, entry: ProcessEntry, death: ExitStatus) -> ExitStatus:
+    """Returns the final exit status of a process, and sets `entry.limit_reached`.
+
+    Call it after the gateway is closed and before the lease is.
+    """
+    calls, limit_uj = entry.calls, entry.config.energy_max_uj
+    overrun = "" if calls is None else calls.overrun_reason
+    refusal = None if calls is None else calls.refusal
+    entry.limit_reached = bool(overrun or energy_exhausted(entry))
+    if death.outcome not in {"finished", "bankrupt"}:
+        return death
+    if calls is not None and refusal is not None and refusal.is_final:
+        # A job that handled one oversized call may still have most of its limit.
+        entry.limit_reached |= bool(death.exit_code) or calls.is_exhausted
+    if overrun:
+        reason = overrun
+    elif refusal is not None and (death.exit_code or death.reason == refusal.reason):
+        reason = refusal.reason
+    elif (
+        death.outcome == "bankrupt"
+        and limit_uj is not None
+        and (entry.limit_reached or refill_max(ledger, entry) == 0)
+    ):
+        entry.limit_reached, reason = True, _energy_reason(entry, limit_uj)
+    else:
+        if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
+            entry.warnings.append("it reached its lifetime limit and will not be restarted")
+        return death
+    return replace(death, outcome="bankrupt", reason=reason, exit_code=None)

@@ -1,0 +1,214 @@
+"""Writes a run's event log and forwards metrics and output to observers."""
+
+from __future__ import annotations
+
+import logging
+import os
+from codecs import getincrementaldecoder
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import asdict
+
+from maxwell.records.events import HIGH_VOLUME_EVENTS, EventLog
+
+if TYPE_CHECKING:
+    from codecs import IncrementalDecoder
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell.energy import EnergySplit, NodeReading
+    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.engine.subsystems.receipts import Accounting
+    from maxwell.market.ledger import Credits
+    from maxwell.records.view import NodeView
+
+
+OUTPUT_BYTES_MAX: Final = 16 << 20
+"""Limit on logged output per process and stream. Further bytes are only counted."""
+
+_Decoder: Final = getincrementaldecoder("utf-8")
+
+_log = logging.getLogger(__name__)
+
+
+class Journal:
+    """Writes events and calls observers. An exception in an observer ends the run cleanly.
+
+    Args:
+        out: the run directory; None disables the event log.
+        on_view: called once per epoch.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        on_compile: called during startup for each module that is slow to compile.
+        on_measure: called during startup if calibration is slow.
+        on_start: called after all validation has passed, before the first event.
+
+    Attributes:
+        receipts: the receipt signer; None without a run directory.
+        warnings: warnings for the run report.
+
+    Raises:
+        ConfigError: the node's key cannot be read.
+    """
+
+    def __init__(
+        self,
+        out: Path | None,
+        on_view: Callable[[NodeView], None] | None,
+        on_output: Callable[[str, str, bytes, int], None] | None,
+        on_compile: Callable[[Compiling], None] | None = None,
+        on_measure: Callable[[], None] | None = None,
+        on_start: Callable[[], None] | None = None,
+    ) -> None:
+        self._out = out
+        self._log: EventLog | None = None
+        self.receipts: Accounting | None = None
+        self.warnings: list[str] = []
+        if out is not None:
+            from maxwell.engine.subsystems.receipts import Receipts
+            from maxwell.records.run_directory import RunDirectory
+
+            self.receipts = receipts = Receipts(RunDirectory(out))
+            if receipts.warning is not None:
+                self.warnings.append(receipts.warning)
+        self._on_start = on_start
+        self._on_view = on_view
+        self._on_output = on_output
+        self._on_compile = on_compile
+        self._on_measure = on_measure
+        self._noted_bytes: dict[tuple[str, str], int] = {}
+        self._decoders: dict[tuple[str, str], IncrementalDecoder] = {}
+
+    def start(self) -> None:
+        """Creates the run's output files. Call once, before the first event.
+
+        Raises:
+            ConfigError: the files cannot be created, or would overwrite unrelated files (MX1020).
+        """
+        if self._on_start is not None:
+            self._on_start()
+        if self._out is not None:
+            from maxwell.records.overwrite_check import check_files
+            from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
+
+            check_files(self._out, (EVENTS_FILE, RECEIPTS_FILE), what="not a run folder")
+            self._log = EventLog(self._out / EVENTS_FILE)
+
+    def event(self, name: str, t_ns: int, **fields: object) -> None:
+        """Writes one event."""
+        if name not in HIGH_VOLUME_EVENTS:
+            _log.debug("%.3f s %s %s", t_ns / 1e9, name, fields.get("process", ""))
+        if self._log is not None:
+            self._log.write(name, t_ns, **fields)
+
+    def flush(self) -> None:
+        """Flushes buffered events so that they survive if the run is killed."""
+        if self._log is not None:
+            self._log.flush()
+
+    def compiling(self, module: Compiling) -> None:
+        """Notifies the observer of a slow compilation."""
+        if self._on_compile is not None:
+            self._on_compile(module)
+
+    def measuring(self) -> None:
+        """Notifies the observer that the one-time calibration is running."""
+        if self._on_measure is not None:
+            self._on_measure()
+
+    def warn(self, t_ns: int, text: str) -> None:
+        """Records a warning for the report, escaping file names that are not UTF-8."""
+        text = os.fsencode(text).decode("utf-8", "backslashreplace")
+        self.warnings.append(text)
+        self.event("warning", t_ns, text=text)
+
+    def view(self, view: NodeView) -> None:
+        """Passes a metrics snapshot to the observer."""
+        if self._on_view is not None:
+            self._on_view(view)
+
+    def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
+        """Forwards process output to the observer and logs it."""
+        if self._on_output is not None:
+            self._on_output(process, stream, data, 0)
+        if self._log is not None:
+            key = (process, stream)
+            kept = data[: OUTPUT_BYTES_MAX - self._noted_bytes.get(key, 0)]
+            self._noted_bytes[key] = self._noted_bytes.get(key, 0) + len(kept)
+            self._note(t_ns, key, kept, lost_bytes=len(data) - len(kept))
+
+    def end_output(self, t_ns: int, process: str) -> None:
+        """Flushes any incomplete UTF-8 sequence before a process's exit is logged."""
+        for stream in ("stdout", "stderr"):
+            if (process, stream) in self._decoders:
+                self._note(t_ns, (process, stream), b"", is_last=True)
+                del self._decoders[process, stream]
+
+    def _note(
+        self,
+        t_ns: int,
+        key: tuple[str, str],
+        data: bytes,
+        *,
+        lost_bytes: int = 0,
+        is_last: bool = False,
+    ) -> None:
+        # A UTF-8 sequence can span two chunks.
+        decoder = self._decoders.setdefault(key, _Decoder("replace"))
+        text = decoder.decode(data, is_last)
+        if text or lost_bytes:
+            process, stream = key
+            self.event(
+                "output", t_ns, process=process, stream=stream, text=text, lost_bytes=lost_bytes
+            )
+
+    def finish(
+        self,
+        t_ns: int,
+        *,
+        credits: Credits,
+        income: int,
+        energy: EnergySplit,
+        uncollected_uj: int,
+        reading: NodeReading,
+        conserved: bool,
+        interrupted: bool,
+    ) -> None:
+        """Logs the final totals, signs the last receipts and closes the files.
+
+        `income` is the basic income paid, and `uncollected_uj` is energy that processes could not
+        pay for. `conserved` indicates whether the credit and energy totals balance.
+        """
+        settled = {"credits": asdict(credits), "energy_uj": asdict(energy)}
+        self.event("settled", t_ns, **settled)
+        self.event("run_finished", t_ns, conservation_ok=conserved)
+        if self.receipts is not None:
+            from maxwell.receipts.run_writer import Totals
+
+            self.receipts.finish(
+                Totals(
+                    credits=asdict(credits) | {"income": income},
+                    energy=asdict(energy)
+                    | {"uncollected": uncollected_uj, "interval": reading.interval_uj},
+                    provenance=reading.provenance,
+                    conserved=conserved,
+                    interrupted=interrupted,
+                    ended_ns=t_ns,
+                )
+            )
+        self.close()
+
+    def close(self) -> None:
+        """Writes what is buffered; lost events and receipts become warnings."""
+        if self._log is None:
+            return
+        self._log.close()
+        lost = [self._log.warning()]
+        if self.receipts is not None:
+            lost.append(self.receipts.close())
+        self.warnings += [text for text in lost if text is not None]
+        if not self._log.path.exists():
+            self.warnings.append(
+                f"{self._log.path.parent} was removed while the run wrote to it: its events, its "
+                "receipts and what its guests wrote are gone"
+            )
+        self._log = None

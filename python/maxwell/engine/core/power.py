@@ -1,0 +1,127 @@
+"""Meters the node's total energy and attributes it to processes, idle and system use."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.energy import (
+    CpuMeter,
+    CpuTimes,
+    NodeMeter,
+    attribute,
+    unattributed_warning,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.energy import EnergyModel, EnergySplit, NodeReading
+    from maxwell.engine.cells.handle import Cell, CellTotals
+
+LITTLE_NS: Final = 20_000_000
+"""Unattributed CPU time tolerated per cell, to cover process startup and exit."""
+
+
+class NodeEnergy:
+    """Measures the node's energy and breaks it down by consumer.
+
+    Args:
+        model: the energy model used for billing.
+        virtual_ns: returns virtual time in deterministic mode; None for real time.
+        learns_idle: whether the idle power was measured and may be revised downward.
+        by_hour: whether provenance covers recent hours instead of the whole run.
+    """
+
+    def __init__(
+        self,
+        model: EnergyModel,
+        *,
+        virtual_ns: Callable[[], int] | None = None,
+        learns_idle: bool = False,
+        by_hour: bool = False,
+    ) -> None:
+        self._model = model
+        self._cells: list[Cell] = []
+        self._virtual_ns = virtual_ns
+        self._cpu = CpuMeter()
+        self._charged_uj: Callable[[], int] = int
+        clock = time.monotonic_ns if virtual_ns is None else virtual_ns
+        read = self._cpu if virtual_ns is None else self._virtual_cpu
+        self._meter = NodeMeter(model, clock, read, learns_idle=learns_idle, by_hour=by_hour)
+
+    @property
+    def idle_power_mw(self) -> int:
+        """The current estimate of the node's idle power."""
+        return self._meter.idle_power_mw
+
+    def _virtual_cpu(self) -> CpuTimes:
+        return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))
+
+    def watch_prover(self, living_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
+        """Meters the prover, excluding work billed to processes from system energy.
+
+        Args:
+            living_ns: returns the running prover's CPU time.
+            charged_uj: returns the energy billed for its jobs.
+        """
+        self._cpu.watch_helper(living_ns)
+        self._charged_uj = charged_uj
+
+    def watch_trees(self, trees_ns: Callable[[], int]) -> None:
+        """Counts the CPU time of commands."""
+        self._cpu.watch_trees(trees_ns)
+
+    def watch(self, cell: Cell) -> None:
+        """Starts metering a new cell."""
+        self._cells.append(cell)
+        self._cpu.add_cell(cell.pid)
+
+    def cell_ended(self, pid: int) -> None:
+        """Records the final CPU time of an exited cell. Call before reaping it."""
+        self._cpu.remove_cell(pid)
+
+    def cell_started(self, pid: int) -> None:
+        """Starts metering a restarted cell."""
+        self._cpu.add_cell(pid)
+
+    def read(self) -> NodeReading:
+        """Reads the node's meter."""
+        return self._meter.read()
+
+    def system_uj(self, reading: NodeReading) -> int:
+        """Returns the energy used by the engine, its helpers and the cells outside slices.
+
+        Context-switch energy that was billed to processes is excluded. Cell overhead is measured in
+        wall-clock time and capped at the cell's CPU time outside slices.
+        """
+        if self._virtual_ns is not None:
+            return 0
+        totals: list[CellTotals] = [cell.totals() for cell in self._cells]
+        outside_ns = sum(
+            min(total.overhead_ns, max(0, total.cpu_ns - total.slice_ns)) + total.startup_cpu_ns
+            for total in totals
+        )
+        charged_pj = sum(total.slices for total in totals) * self._model.switch_pj
+        outside_uj = max(0, self._model.cpu_energy_uj(outside_ns) - charged_pj // 1_000_000)
+        prover_uj = self._charged_uj()
+        own_uj = max(0, self._model.cpu_energy_uj(reading.system_cpu_ns) - prover_uj)
+        return own_uj + outside_uj
+
+    def warning(self, split: EnergySplit, *, provenance: str) -> str | None:
+        """Returns a warning if much energy is unattributed, ignoring cell startup and exit."""
+        if abs(split.unattributed) < self._model.cpu_energy_uj(LITTLE_NS * len(self._cells)):
+            return None
+        return unattributed_warning(split, provenance=provenance)
+
+    def split(self, reading: NodeReading, processes_uj: int) -> EnergySplit:
+        """Splits a reading into process, idle, system and unattributed energy."""
+        system = self.system_uj(reading)
+        if self._virtual_ns is not None:
+            # Virtual time has no other meter than the slices themselves.
+            reading = msgspec.structs.replace(
+                reading, metered_uj=processes_uj + reading.idle_uj + system
+            )
+        return attribute(reading, processes_uj, system)

@@ -1,0 +1,326 @@
+"""Per-process state held by the engine."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+
+from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.run import ProcessRecord
+from maxwell.records.states import Outcome, ProcessState
+from maxwell.records.view import ProcessView
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell._native import Slot
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.drivers.process.call_billing import ModelCalls
+    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.gateway.bill import ModelBill
+
+STATES: Final[dict[int, ProcessState]] = {
+    0: "pending",
+    1: "born",
+    2: "ready",
+    3: "running",
+    4: "blocked",
+    5: "dead",
+    6: "broke",
+}
+MOVED: Final = "moved"
+"""Final status of a receipt chain whose process migrated; a new chain starts afterwards."""
+TREND_NS: Final = 1_000_000_000
+"""Averaging window for a process's power and estimated time to bankruptcy."""
+_NS: Final = 1_000_000_000
+
+
+class ExitStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How a process ended."""
+
+    outcome: Outcome
+    reason: str
+    exit_code: int | None = None
+    unsupported: tuple[str, ...] = ()
+
+
+class ProcessEntry:
+    """The configuration, placement and usage counters of one process.
+
+    Args:
+        pid: the node-local process ID, starting at 1.
+        config: the process configuration.
+        admitted: the admitted module or program.
+    """
+
+    def __init__(self, pid: int, config: ProcessConfig, admitted: Admitted) -> None:
+        self.number = pid
+        """The stable ID by which other guests address this process."""
+        self.pid = pid
+        """The ID used by the cell and the meter slot. It changes on migration."""
+        self.slot_index = 0
+        """The index of the process's meter slot."""
+        self.epoch = 0
+        """The node lease epoch under which a cluster job may run; 0 for other processes."""
+        self.config = config
+        self.admitted = admitted
+        self.cell: int | None = None
+        self.placed = False
+        self.started = False
+        self.metered_by = ""
+        """The mechanism that measures a command's CPU time."""
+        self.is_held = True
+        """Whether the process is registered with its cell; False while a command starts."""
+        self.revoking = False
+        self.withheld_credits = 0
+        """Credits whose delivery to the purse is deferred during startup or migration."""
+        self.restarts = 0
+        self.death: ExitStatus | None = None
+        self.ended_ns = 0
+        """When the engine saw the exit. The slot has the exact time unless the cell crashed."""
+        self.slot: Slot | None = None
+        self.rewards_open = False
+        self.results = 0
+        self.earned_credits = 0
+        self.requests = 0
+        self.request_credits = 0
+        self.inferences = 0
+        self.macs = 0
+        self.inference_uj = 0
+        """Energy of the inferences that the host ran for this process."""
+        self.proof_uj = 0
+        """Energy of proving, verifying and auditing this process's inferences."""
+        self.inference_uncollected_uj = 0
+        self.inference_premium = 0
+        self.claims_paid = 0
+        self.claims_refused = 0
+        self.information_credits = 0
+        self.bits_q32 = 0
+        self.beliefs = 0
+        self.beliefs_refused = 0
+        self.stake_lost_credits = 0
+        self.stdout_bytes = 0
+        self.returned_credits = 0
+        """Credits refunded at exit: the purse balance plus undelivered credits."""
+        self.registered_s = time.time()
+        """Registration time as a Unix timestamp."""
+        self.registered_ns = 0
+        """Registration time on the node's clock."""
+        self.seen_ns = 0
+        """When the process's meter slot was last read."""
+        self.folder: Path = Path("/")
+        """The base directory for relative paths of a process submitted to the daemon."""
+        self.is_attached = False
+        """Whether a daemon client supplies the process's standard input."""
+        self.calls: ModelCalls | None = None
+        """A command's model gateway, if it has one."""
+        self.models: tuple[ModelBill, ...] = ()
+        """The settled model calls of this attempt."""
+        self.prior: JobUsage = NO_USAGE
+        """The usage of the job's earlier attempts."""
+        self.replicates_usage = False
+        """Whether a cluster must store its usage, because another node may restart it."""
+        self.parked_credits = 0
+        """Credits in its lease that `energy_max` keeps out of its purse."""
+        self.limit_reached = False
+        """Whether it exhausted a lifetime limit, so that it must not be restarted."""
+        self.warnings: list[str] = []
+        self._trend: deque[tuple[int, int, int]] = deque()
+
+    @property
+    def name(self) -> str:
+        return self.config.name
+
+    @property
+    def trend(self) -> Iterable[tuple[int, int, int]]:
+        """Samples of (time in ns, energy in µJ, balance in credits) over the last second."""
+        return self._trend
+
+    def rebid(self, *, bid_ppm: int | None, urgency_millis: int | None) -> None:
+        """Sets an explicit bid, or the urgency used for automatic bidding."""
+        if urgency_millis is None:
+            urgency_millis = self.config.urgency_millis
+        self.config = msgspec.structs.replace(
+            self.config, bid_ppm=bid_ppm, urgency_millis=urgency_millis
+        )
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process has been placed and has not exited."""
+        return self.placed and self.death is None
+
+    @property
+    def host_uj(self) -> int:
+        """Energy that the host spent on inferences and proofs for this process."""
+        return self.inference_uj + self.proof_uj
+
+    @property
+    def energy_uj(self) -> int:
+        """Energy metered so far, including host work on behalf of the process."""
+        return (0 if self.slot is None else self.slot.energy_uj) + self.host_uj
+
+    @property
+    def _host_credits(self) -> int:
+        return self.host_uj - self.inference_uncollected_uj + self.inference_premium
+
+    @property
+    def paid_credits(self) -> int:
+        """Credits spent so far, admission included once it is placed."""
+        slot = self.slot
+        admission = self.admitted.admission_credits if self.placed else 0
+        if slot is None:
+            return admission + self._host_credits
+        charged = slot.burned + slot.premium + slot.rent + slot.tax
+        return charged + admission + self.request_credits + self._host_credits
+
+    @property
+    def model_uj(self) -> int:
+        """Estimated energy of this attempt's model calls."""
+        return sum(model.energy_uj for model in self.models) if self.models else 0
+
+    @property
+    def local_uj(self) -> int:
+        """This attempt's charges other than model calls, including energy it could not pay for."""
+        calls_credits = self.request_credits if self.config.command else 0
+        uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
+        return self.paid_credits - calls_credits + uncollected_uj
+
+    @property
+    def usage(self) -> JobUsage:
+        """The usage of the job so far, over all attempts."""
+        return self.prior.plus(self.local_uj, self.models)
+
+    @property
+    def worst_case(self) -> tuple[ModelBill, ...]:
+        """This attempt's model calls, with those in flight at the cost of their reservations."""
+        return self.models if self.calls is None else self.calls.worst_case()
+
+    @property
+    def funds_credits(self) -> int:
+        """Its opening purse: its funds, or what is left of `energy_max` if that is less."""
+        funds_uj, limit_uj = self.config.funds_uj, self.config.energy_max_uj
+        return (
+            funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
+        )
+
+    def update_meter(self, now_ns: int, slot: Slot) -> None:
+        """Stores the latest meter reading and updates the trend window."""
+        self.slot = slot
+        self.seen_ns = now_ns
+        self._trend.append((now_ns, self.energy_uj, slot.purse + slot.escrow + slot.stake))
+        while len(self._trend) > 2 and now_ns - self._trend[0][0] > TREND_NS:
+            self._trend.popleft()
+
+    def view(self) -> ProcessView:
+        """Returns the process's row for the live table."""
+        slot = self.slot
+        power_mw, bankrupt_in_s = self._trends()
+        state: ProcessState = "dead" if self.death else "pending"
+        if slot is not None and self.death is None:
+            state = STATES.get(slot.state, "ready")
+        return ProcessView(
+            name=self.name,
+            account=self.config.account,
+            cell=-1 if self.cell is None else self.cell,
+            state=state,
+            bid_ppm=slot.bid_ppm if slot else 0,
+            price_ppm=slot.price_ppm if slot else 0,
+            energy_uj=self.energy_uj,
+            inference_uj=self.inference_uj,
+            proof_uj=self.proof_uj,
+            model_uj=self.model_uj,
+            power_mw=power_mw,
+            results=self.results,
+            earned_credits=self.earned_credits,
+            bits_q32=self.bits_q32,
+            paid_credits=self.paid_credits,
+            balance_credits=slot.purse + slot.escrow + slot.stake if slot else 0,
+            returned_credits=self.returned_credits,
+            bankrupt_in_s=bankrupt_in_s,
+            outcome=self.death.outcome if self.death else None,
+            reason=self.death.reason if self.death else None,
+        )
+
+    def _trends(self) -> tuple[int, float | None]:
+        if self.death is not None or len(self._trend) < 2:
+            return 0, None
+        (t0, energy0, balance0), (t1, energy1, balance1) = self._trend[0], self._trend[-1]
+        if t1 <= t0:
+            return 0, None
+        # One microjoule in a nanosecond is a kilowatt.
+        power_mw = (energy1 - energy0) * 1_000_000 // (t1 - t0)
+        falling = balance0 - balance1
+        left_s = balance1 * (t1 - t0) / falling / _NS if falling > 0 else None
+        return power_mw, left_s
+
+    def record(self) -> ProcessRecord:
+        """Returns the process's outcome and usage record."""
+        slot = self.slot
+        death = self.death or ExitStatus(outcome="killed", reason="it never started")
+
+        def figure(name: str) -> int:
+            return 0 if slot is None else cast("int", getattr(slot, name))
+
+        freed_bits, discarded_bits = 8 * figure("freed_bytes"), 8 * figure("discarded_bytes")
+        record = ProcessRecord(
+            name=self.name,
+            account=self.config.account,
+            outcome=death.outcome,
+            reason=death.reason,
+            exit_code=death.exit_code,
+            module_digest=self.admitted.digest,
+            energy_uj=self.energy_uj,
+            uncollected_uj=figure("uncollected_uj") + self.inference_uncollected_uj,
+            paid_credits=self.paid_credits,
+            earned_credits=self.earned_credits,
+            rent_credits=figure("rent"),
+            tax_credits=figure("tax"),
+            premium_credits=figure("premium") + self.inference_premium,
+            admission_credits=self.admitted.admission_credits if self.placed else 0,
+            returned_credits=self.returned_credits,
+            rent_unpaid=figure("rent_unpaid"),
+            tax_unpaid=figure("tax_unpaid"),
+            erased_bits=figure("erased_bits") + freed_bits + discarded_bits,
+            freed_bits=freed_bits,
+            discarded_bits=discarded_bits,
+            memory_byte_ns=figure("memory_byte_ns"),
+            memory_bytes_max=figure("memory_bytes_max"),
+            results=self.results,
+            bits_q32=self.bits_q32,
+            beliefs=self.beliefs,
+            beliefs_refused=self.beliefs_refused,
+            information_credits=self.information_credits,
+            stake_lost_credits=self.stake_lost_credits,
+            slices=figure("slices"),
+            fuel=figure("fuel"),
+            cpu_ns=figure("cpu_ns"),
+            host_calls=figure("calls"),
+            host_bytes=figure("bytes"),
+            stdout_bytes=self.stdout_bytes,
+            stdout_lost_bytes=0,
+            unsupported_calls=death.unsupported,
+            requests=self.requests,
+            request_credits=self.request_credits,
+            inferences=self.inferences,
+            macs=self.macs,
+            inference_uj=self.inference_uj,
+            proof_uj=self.proof_uj,
+            claims_paid=self.claims_paid,
+            claims_refused=self.claims_refused,
+            born_ns=figure("born_ns") if self.is_held else self.ended_ns,
+            died_ns=figure("died_ns") or self.ended_ns,
+            cell=-1 if self.cell is None else self.cell,
+            last_bid_ppm=figure("bid_ppm"),
+            last_price_ppm=figure("price_ppm"),
+            metered_by=self.metered_by,
+            models=self.models,
+            spend_max_microusd=self.config.spend_max_microusd,
+            energy_max_uj=self.config.energy_max_uj,
+            prior=None if self.prior == NO_USAGE else self.prior,
+            warnings=tuple(self.warnings),
+        )
+        return record if self.calls is None else self.calls.note(record)

@@ -1,0 +1,163 @@
+"""The node's process table and its shared-memory meter slots."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell._native import KernelError, Slots
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from maxwell._native import Slot
+    from maxwell.engine.core.process import ProcessEntry
+
+
+class ProcessTable:
+    """Indexes a node's processes and allocates their meter slots.
+
+    Args:
+        path: the shared-memory file to create for the slots.
+        capacity: the number of slots.
+        last_pid: the highest pid allocated in previous boots.
+
+    Attributes:
+        known: processes by pid, including exited ones that have not been removed.
+        current: processes that have not exited, in insertion order.
+        by_name: processes by name.
+        by_number: processes by the stable ID that guests use.
+        ended_uj: the total energy of exited processes.
+        capacity: the maximum number of concurrent processes.
+        last_pid: the highest pid allocated so far.
+
+    Raises:
+        MaxwellError: MX1901 if shared memory cannot be allocated.
+    """
+
+    def __init__(self, path: Path, capacity: int, *, last_pid: int = 0) -> None:
+        self.known: dict[int, ProcessEntry] = {}
+        self.current: dict[int, ProcessEntry] = {}
+        self.by_name: dict[str, ProcessEntry] = {}
+        self.by_number: dict[int, ProcessEntry] = {}
+        self.ended_uj = 0
+        self.capacity: Final = (capacity - 1) // 2
+        self._began: list[ProcessEntry] = []
+        self._departed: list[ProcessEntry] = []
+        self.last_pid = last_pid
+        self._free: list[int] = []
+        self._leased: set[int] = set()
+        """Indexes of the slots whose current or last process is a cluster job."""
+        self._next_slot = 1  # slot 0 stays empty
+        try:
+            self._slots: Final = Slots.create(str(path), capacity)
+        except KernelError as error:
+            raise MaxwellError(
+                f"cannot make the meters: {error.args[-1]}",
+                code="MX1901",
+                hint="free some shared memory (/dev/shm); each process takes 640 bytes",
+            ) from error
+        self._empty: Final = self._slots.read(0)
+
+    def __iter__(self) -> Iterator[ProcessEntry]:
+        """Yields the processes that have been placed and have not exited."""
+        return (entry for entry in self.current.values() if entry.is_alive)
+
+    @property
+    def processes_uj(self) -> int:
+        """The total energy of all processes, including exited ones."""
+        return self.ended_uj + sum(entry.energy_uj for entry in self.current.values())
+
+    @property
+    def has_room(self) -> bool:
+        """Whether a meter slot is free."""
+        return bool(self._free) or self._next_slot < self._slots.capacity
+
+    def new_pid(self) -> int:
+        """Allocates a pid. Pids are never reused."""
+        self.last_pid += 1
+        return self.last_pid
+
+    def add(self, entry: ProcessEntry) -> None:
+        """Registers a process and allocates its meter slot."""
+        self._allocate_slot(entry)
+        self.known[entry.pid] = self.current[entry.pid] = entry
+        self.by_name[entry.name] = entry
+        self.by_number[entry.number] = entry
+
+    def move(self, entry: ProcessEntry) -> None:
+        """Assigns a new pid and slot to a process that migrates before it has run."""
+        del self.known[entry.pid], self.current[entry.pid]
+        place = entry.slot_index
+        entry.pid = self.new_pid()
+        self._allocate_slot(entry)
+        self._free.append(place)
+        self.known[entry.pid] = self.current[entry.pid] = entry
+
+    def _allocate_slot(self, entry: ProcessEntry) -> None:
+        if self._free:
+            entry.slot_index = self._free.pop()
+        else:
+            entry.slot_index = self._next_slot
+            self._next_slot += 1
+        self.set_lease_epoch(entry, entry.epoch)
+
+    def set_lease_epoch(self, entry: ProcessEntry, epoch: int) -> None:
+        """Binds a process to an epoch of the node's cluster lease."""
+        entry.epoch = epoch
+        if epoch or entry.slot_index in self._leased:  # only cluster jobs have an epoch
+            self._slots.set_epoch(entry.slot_index, epoch)
+            (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
+
+    def lease(self, epoch: int, until_ms: int) -> None:
+        """Sets when the jobs of a lease epoch must stop, in milliseconds since system boot.
+
+        Cells read the deadline directly from shared memory.
+        """
+        self._slots.set_lease(epoch, until_ms)
+
+    def end(self, entry: ProcessEntry) -> None:
+        """Marks a process as exited."""
+        del self.current[entry.pid]
+        self.ended_uj += entry.energy_uj
+        self._departed.append(entry)
+
+    def begin(self, entry: ProcessEntry) -> None:
+        """Marks a process as started. Repeated calls have no effect."""
+        if not entry.started:
+            entry.started = True
+            self._began.append(entry)
+
+    def drain_started(self) -> list[ProcessEntry]:
+        """Returns the processes that started since the last call."""
+        taken, self._began = self._began, []
+        return taken
+
+    def drain_exited(self) -> list[ProcessEntry]:
+        """Returns the processes that exited since the last call."""
+        taken, self._departed = self._departed, []
+        return taken
+
+    def forget(self, entry: ProcessEntry) -> None:
+        """Removes an exited process and frees its meter slot."""
+        del self.known[entry.pid]
+        if self.by_number.get(entry.number) is entry:
+            del self.by_number[entry.number]
+        if self.by_name.get(entry.name) is entry:
+            del self.by_name[entry.name]
+        self._free.append(entry.slot_index)
+
+    def slot(self, entry: ProcessEntry) -> Slot:
+        """Reads a process's meter."""
+        slot = self._slots.read(entry.slot_index)
+        return slot if slot.pid == entry.pid else self._empty
+
+    def slots(self) -> dict[int, Slot]:
+        """Reads the meter slots of all live processes, keyed by pid."""
+        entries = list(self)
+        found = self._slots.read_many([entry.slot_index for entry in entries])
+        return {
+            entry.pid: slot if slot.pid == entry.pid else self._empty
+            for entry, slot in zip(entries, found, strict=True)
+        }

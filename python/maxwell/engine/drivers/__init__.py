@@ -1,0 +1,1 @@
+"""Workload drivers, one for each kind of program that the engine can run."""

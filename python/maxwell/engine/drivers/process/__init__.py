@@ -1,0 +1,1 @@
+"""The driver for Linux commands, including billing for their model calls."""

@@ -1,0 +1,279 @@
+"""Connects one command's model gateway to its funds, its limits and the journal, in every mode."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.drivers.process.call_funds import CallDollars, CallEnergy, PurseAccess
+from maxwell.engine.drivers.process.call_refusals import refused_call
+from maxwell.engine.drivers.process.call_warnings import exit_warnings
+from maxwell.errors import ConfigError
+from maxwell.gateway.bill import Bill, total
+from maxwell.gateway.environment import without_keys
+from maxwell.gateway.handle import Gateway
+from maxwell.gateway.purse import NOTHING, Amount, Purse
+from maxwell.gateway.purse_owner import PurseOwner
+from maxwell.observe.model_calls import overrun_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from maxwell.engine.core.hooks import UsageStore
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.drivers.process.call_refusals import Mode, RefusedCall
+    from maxwell.executor.confine.policy import GatewayAddress
+    from maxwell.gateway.bill import CallStep, ModelBill
+    from maxwell.market.ledger import Ledger
+    from maxwell.records.run import ProcessRecord
+
+PREPARED_NS: Final = 200_000_000
+"""Delay before the gateway starts. Clients take longer to import, and short commands skip it."""
+REFUSED_NS: Final = 30_000_000_000
+"""Time that a command may keep running after its limit for model calls is exhausted."""
+
+
+class CallContext(PurseAccess, Protocol):
+    """The services that `ModelCalls` needs from the engine or from a lone command's account."""
+
+    ledger: Ledger
+    journal: Journal
+    mode: Mode
+    has_budget: bool
+    """Whether credits are minted once; under a power cap the energy of calls is only counted."""
+
+    @property
+    def now_ns(self) -> int:
+        """The run's clock."""
+        ...
+
+    @property
+    def usage_store(self) -> UsageStore:
+        """Persists usage."""
+        ...
+
+    def peers(self, entry: ProcessEntry) -> Iterable[ModelCalls]:
+        """Returns the gateways of the other processes that draw on the same account."""
+        ...
+
+
+class ModelCalls(PurseOwner):
+    """The model calls of one command.
+
+    Args:
+        context: the ledger, the journal and the command's purse.
+        entry: the command; its lease is open.
+
+    Attributes:
+        refusal: the last call refused for lack of funds, until another call is allowed.
+    """
+
+    def __init__(self, context: CallContext, entry: ProcessEntry) -> None:
+        config, ledger = entry.config, context.ledger
+        self._context = context
+        self._entry = entry
+        self._is_granted = config.account in ledger.grants
+        self.energy: Final = CallEnergy(
+            ledger,
+            entry,
+            context,
+            is_paid=self._is_granted or (context.has_budget and not config.has_unpaid_calls),
+            uses_account=context.mode != "command",
+        )
+        self.dollars: Final = CallDollars(ledger, entry)
+        self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
+        self.gateway: Final = Gateway(
+            self._purse, on_step=self._record, has_socket=config.confine, owner=self
+        )
+        self.refusal: RefusedCall | None = None
+        self._in_flight: dict[int, CallStep] = {}
+        self._stop_at_ns: int | None = None
+        self._is_expected = config.spend_max_microusd is not None
+        self._is_closed = False
+
+    @property
+    def door(self) -> GatewayAddress:
+        """The gateway's address for a confined command."""
+        from maxwell.executor.confine.policy import GatewayAddress
+
+        return GatewayAddress(self.gateway.port, self.gateway.socket_path)
+
+    def prepare(self, now_ns: int) -> None:
+        """Starts the gateway's process early for a command that is expected to make calls."""
+        if self._is_expected and now_ns >= PREPARED_NS:
+            self._is_expected = False
+            self.gateway.launch()
+
+    # Hooks of the gateway.
+
+    def requires_energy(self) -> bool:
+        """Returns whether `energy_max` or a grant limits the energy of calls."""
+        return self._is_granted or self._entry.config.energy_max_uj is not None
+
+    def held_elsewhere(self) -> Amount:
+        """Returns how much more a call could reserve if other processes' calls cost nothing."""
+        busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
+        return Amount(
+            self.energy.gain(sum(peer.energy.account_held for peer in busy)),
+            self.dollars.gain(sum(peer.dollars.reserved for peer in busy)),
+        )
+
+    def is_committed(self) -> bool:
+        """Returns whether the reserved credits have left the purse and are persisted."""
+        return not self.energy.pending and self._context.usage_store.is_committed(self._entry)
+
+    def explain(self, refused: CallStep) -> str:
+        """Returns the error message for the client of a refused call."""
+        if self.overrun_reason:
+            return f"the run's budget allows no further calls after an {self.overrun_reason}"
+        if refused.purse or self.refusal is None:
+            return super().explain(refused)
+        return self.refusal.message
+
+    # The bill.
+
+    @property
+    def overrun_reason(self) -> str:
+        """The exit reason after an overrun; empty without one."""
+        return overrun_text(self._purse.overrun)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether a call overran a limit, or was refused with less than a tenth of it left."""
+        return self._stop_at_ns is not None
+
+    def stop_reason(self, now_ns: int) -> str:
+        """Returns the exit reason if the command has outlived its limit for calls."""
+        if self._stop_at_ns is None or now_ns < self._stop_at_ns:
+            return ""
+        return self.overrun_reason or ("" if self.refusal is None else self.refusal.reason)
+
+    def worst_case(self) -> tuple[ModelBill, ...]:
+        """Returns the bill as it would be if the calls in flight were never settled."""
+        bill = Bill(self._entry.models)
+        for step in self._in_flight.values():
+            bill.add_interrupted(step.call, step.amount)
+        return tuple(bill.models())
+
+    @property
+    def is_conserved(self) -> bool:
+        """Whether the bill equals the spent amount plus the overrun, with nothing reserved."""
+        billed, purse = total(self._entry.models), self._purse
+        cost = Amount(billed.energy_uj, billed.cost_microusd)
+        return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
+
+    def note(self, process: ProcessRecord) -> ProcessRecord:
+        """Adds a grant's dollar limit and the hint for a refused call to a process's record."""
+        if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
+            process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
+        if self.refusal is None or self.overrun_reason:
+            return process
+        return msgspec.structs.replace(process, larger_purse=self.refusal.options)
+
+    def close(self) -> None:
+        """Closes the gateway; a call in flight is charged its whole reservation."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self.gateway.close()
+        entry = self._entry
+        if self.gateway.failure is not None:
+            entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
+        else:
+            entry.warnings += exit_warnings(entry.config, entry.usage.models)
+
+    def _record(self, step: CallStep) -> None:
+        entry = self._entry
+        if step.step == "reserved":
+            self._in_flight[step.number] = step
+        else:
+            self._in_flight.pop(step.number, None)
+            entry.models = tuple(self.gateway.bill())
+            entry.requests = sum(model.calls for model in entry.models)
+        if step.overrun != NOTHING:
+            self.dollars.record_overrun(step.overrun.cost_microusd)
+            self._stop_soon()
+        elif step.purse == 0 and step.step == "reserved":
+            self.refusal = self._stop_at_ns = None
+        elif step.purse == 0 and step.step == "refused" and step.number:
+            self._record_refusal(step)
+        self._write_event(step)
+        if step.step != "refused":
+            self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
+
+    def _record_refusal(self, step: CallStep) -> None:
+        rooms = self.energy.rooms(), self.dollars.rooms()
+        self.refusal = refused_call(self._entry, step, *rooms, self._context.mode)
+        for needed, left, ceiling in (
+            (step.amount.energy_uj, step.left[0], self.energy.ceiling),
+            (
+                step.amount.cost_microusd,
+                step.left[1],
+                self._entry.config.spend_max_microusd or self.dollars.ceiling,
+            ),
+        ):
+            if left is not None and needed > left and left * SHUTDOWN_DIVISOR <= (ceiling or 0):
+                self._stop_soon()
+
+    def _stop_soon(self) -> None:
+        if self._stop_at_ns is None:
+            self._stop_at_ns = self._context.now_ns + REFUSED_NS
+
+    def _write_event(self, step: CallStep) -> None:
+        fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
+        del fields["used"]
+        if step.overrun != NOTHING:
+            fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)
+        if self._is_granted:
+            fields |= {"grant": self._entry.config.account, "in_receipts": True}
+        is_paid = self.energy.is_paid and step.step != "refused"
+        journal = self._context.journal
+        journal.event(
+            "model_call",
+            self._context.now_ns,
+            process=self._entry.name,
+            step=step.step,
+            number=step.number,
+            paid_credits=(step.amount - step.overrun).energy_uj if is_paid else 0,
+            **fields,
+        )
+        if step.step == "reserved":
+            # The events must include the call even if this process is killed.
+            journal.flush()
+
+
+def open_calls(
+    context: CallContext, entry: ProcessEntry, environ: Mapping[str, str]
+) -> dict[str, str]:
+    """Opens a command's gateway as `entry.calls`, and returns the command's environment.
+
+    If the gateway cannot be opened, a command without a limit runs with a warning instead.
+
+    Raises:
+        ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
+            invalid key, MX1001 to MX1006 for the tariff file.
+    """
+    config, calls = entry.config, ModelCalls(context, entry)
+    try:
+        variables = calls.gateway.start(environ)
+        if not calls.gateway.providers:
+            raise ConfigError(
+                "no provider's key is set in the environment of the job, so --spend-max would "
+                "count nothing; pass one with --env or --env-file",
+                code="MX1050",
+                hint="keys are variables such as OPENAI_API_KEY or ANTHROPIC_API_KEY; for a local "
+                "Ollama server set OLLAMA_HOST=127.0.0.1",
+            )
+    except ConfigError as error:
+        calls.gateway.close()
+        if config.has_lifetime_limit:
+            raise
+        entry.warnings.append(f"its model calls are not counted: {error.message}")
+        # A grant must not allow uncounted calls, and a sandbox must not see real keys.
+        is_restricted = config.confine or config.account in context.ledger.grants
+        return without_keys(environ) if is_restricted else dict(environ)
+    entry.calls = calls
+    return without_keys(environ) | variables

@@ -1,0 +1,279 @@
+"""The energy and the dollars that pay for a command's model calls.
+
+Both classes implement `maxwell.gateway.purse.Funds`.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
+
+from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, headroom, received_credits
+from maxwell.gateway.bill import total
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.market.ledger import Ledger
+
+
+class PurseAccess(Protocol):
+    """Moves credits out of and into the purse that pays for a process's CPU time."""
+
+    def settle(self, entry: ProcessEntry) -> object:
+        """Books what the process has spent so far."""
+        ...
+
+    def withdraw(self, entry: ProcessEntry, credits: int) -> None:
+        """Takes credits out of the purse; `CallEnergy.withdrawn` follows, now or later."""
+        ...
+
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
+        """Puts credits that its lease has received into the purse."""
+        ...
+
+
+class Room(NamedTuple):
+    """The amounts that a call may reserve under each constraint; None where there is none.
+
+    A negative amount says how far the constraint is already exceeded.
+    """
+
+    limit: int | None
+    """Under the job's own `energy_max` or `spend_max`."""
+    payer: int | None
+    """From the purse, account or grant that pays."""
+
+    @property
+    def usable(self) -> int | None:
+        """The amount under both constraints."""
+        return min((max(0, units) for units in self if units is not None), default=None)
+
+
+class _CallFunds(ABC):
+    """Derives the figures of `Funds` from `rooms` and `free`."""
+
+    def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
+        self._ledger = ledger
+        self._entry = entry
+        self._account = entry.config.account
+        self.reserved: int = 0
+        self.spent: int = 0
+
+    @abstractmethod
+    def rooms(self) -> Room:
+        """Returns the amounts that a call may reserve."""
+
+    @property
+    def room(self) -> int | None:
+        """The amount that a call may reserve."""
+        return self.rooms().usable
+
+    @property
+    def free(self) -> int | None:
+        """The amount available for a cost above its reservation."""
+        return self.room
+
+    @property
+    def left(self) -> int | None:
+        """The free and the reserved amounts together."""
+        free = self.free
+        return None if free is None else free + self.reserved
+
+    @property
+    def ceiling(self) -> int | None:
+        """The amount that would be left without this process's calls."""
+        left = self.left
+        return None if left is None else left + self.spent
+
+    @property
+    def source(self) -> Self:
+        """These funds themselves."""
+        return self
+
+    def gain(self, released: int) -> int:
+        """Returns how much `room` would grow if other processes released so much to the payer."""
+        now = self.rooms()
+        if now.payer is None:
+            return 0
+        return (Room(now.limit, now.payer + released).usable or 0) - (now.usable or 0)
+
+
+class CallDollars(_CallFunds):
+    """Dollars under the job's `spend_max` and under the limit of its grant, if it has either."""
+
+    def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
+        super().__init__(ledger, entry)
+        limit = entry.config.spend_max_microusd
+        self._limit = None if limit is None else limit - total(entry.prior.models).cost_microusd
+
+    def rooms(self) -> Room:
+        """Returns the micro-dollars that a call may reserve."""
+        own = None if self._limit is None else self._limit - self.reserved - self.spent
+        return Room(own, self._ledger.grants.remaining_microusd(self._account))
+
+    def hold(self, units: int) -> None:
+        """Reserves; a grant counts the reservation as spent until it is released."""
+        if units:
+            self._ledger.grants.reserve_cost(self._account, units)
+        self.reserved += units
+
+    def release(self, units: int) -> None:
+        """Frees a reservation."""
+        self._ledger.grants.release_cost(self._account, units)
+        self.reserved -= units
+
+    def spend(self, units: int) -> None:
+        """Spends a reservation."""
+        self.reserved -= units
+        self.spent += units
+
+    def record_overrun(self, units: int) -> None:
+        """Adds a cost above the limit to the grant, so that the grant shows its true cost."""
+        self._ledger.grants.release_cost(self._account, -units)
+
+
+class CallEnergy(_CallFunds):
+    """Energy from the process's account first, then from its purse, within its `energy_max`.
+
+    A reservation leaves a tenth of the purse for CPU time, and a tenth of the account for the
+    account's other processes. Calls that are only counted still take credits out of the purse when
+    `energy_max` requires it, so that CPU time cannot use the same part of the limit.
+
+    Args:
+        ledger: holds the process's open lease.
+        entry: the process.
+        purse: access to its purse.
+        is_paid: whether the energy is paid for; otherwise it is only counted.
+        uses_account: whether the account may pay.
+
+    Attributes:
+        account_paid: the credits that the account has paid.
+        pending: the credits requested from the purse that have not arrived yet.
+    """
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        entry: ProcessEntry,
+        purse: PurseAccess,
+        *,
+        is_paid: bool,
+        uses_account: bool,
+    ) -> None:
+        super().__init__(ledger, entry)
+        self._purse = purse
+        self._uses_account = uses_account
+        self.is_paid = is_paid
+        self.account_paid = 0
+        self.pending = 0
+        self._outside_held = 0
+        """Reserved from the account or, for unpaid calls, from the headroom of `energy_max`."""
+        self._purse_held = 0
+        self._purse_paid = 0
+        self._unbooked = 0
+        """Spent, but not in the ledger until the pending credits arrive."""
+
+    @property
+    def account_held(self) -> int:
+        """The credits of the account that are reserved."""
+        return self._outside_held if self.is_paid else 0
+
+    @property
+    def outside_purse(self) -> int:
+        """The energy spent on calls or reserved for them that did not come from the purse."""
+        return self.spent - self._unbooked - self._purse_paid + self._outside_held
+
+    def rooms(self) -> Room:
+        """Returns the microjoules that a call may reserve."""
+        return self._rooms(keeps_reserves=True)
+
+    @property
+    def free(self) -> int | None:
+        """The energy available for a cost above its reservation, reserves included."""
+        return self._rooms(keeps_reserves=False).usable
+
+    def _rooms(self, *, keeps_reserves: bool) -> Room:
+        limit_uj = self._entry.config.energy_max_uj
+        if limit_uj is None and not self.is_paid:
+            return Room(None, None)
+        self._purse.settle(self._entry)
+        limit = payer = None
+        if limit_uj is not None:
+            limit = (headroom(self._ledger, self._entry) or 0) + self._in_purse(False)
+            limit -= limit_uj // SHUTDOWN_DIVISOR if keeps_reserves else 0
+        if self.is_paid:
+            payer = self._in_account(keeps_reserves) + self._in_purse(keeps_reserves)
+        return Room(limit, payer)
+
+    def _in_purse(self, keeps_reserve: bool) -> int:
+        entry, config = self._entry, self._entry.config
+        credits = self._ledger.lease_balance(entry.pid) - entry.parked_credits - self.pending
+        if keeps_reserve:
+            is_refilled = config.top_up or config.default_budget_uj
+            given = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
+            credits -= given // SHUTDOWN_DIVISOR
+        return max(0, credits)
+
+    def _in_account(self, keeps_reserve: bool) -> int:
+        credits = self._ledger.balance(self._account) if self._uses_account else 0
+        if keeps_reserve:
+            credits -= (credits + self._outside_held) // SHUTDOWN_DIVISOR
+        return max(0, credits)
+
+    def hold(self, units: int) -> None:
+        """Reserves; the part from the purse is pending until `withdrawn`."""
+        from_account = None
+        if self.is_paid:
+            # Only a cost above its reservation reaches into the reserves, the account's first.
+            beyond_purse = min(units - self._in_purse(True), self._in_account(False))
+            from_account = max(self._in_account(True), beyond_purse)
+        most = Room(headroom(self._ledger, self._entry), from_account).usable
+        outside = units if most is None else min(units, most)
+        if outside and self.is_paid:
+            self._ledger.hold_call(self._account, outside)
+        self._outside_held += outside
+        self.reserved += units
+        if units > outside:
+            self.pending += units - outside
+            self._purse.withdraw(self._entry, units - outside)
+
+    def withdrawn(self, requested: int, credits: int) -> None:
+        """Books the credits that left the purse for one request."""
+        self._ledger.hold_request(self._entry.pid, credits)
+        self.pending -= requested
+        self._purse_held += credits
+        self._reconcile()
+
+    def release(self, units: int) -> None:
+        """Frees a reservation."""
+        self.reserved -= units
+        self._reconcile()
+
+    def spend(self, units: int) -> None:
+        """Spends a reservation."""
+        self.reserved -= units
+        self.spent += units
+        self._unbooked += units
+        self._reconcile()
+
+    def _reconcile(self) -> None:
+        """Books what was spent, and returns what the open reservations do not need."""
+        outside_price = min(self._unbooked, self._outside_held)
+        purse_price = min(self._unbooked - outside_price, self._purse_held)
+        self._unbooked -= outside_price + purse_price
+        outside_kept = min(self._outside_held - outside_price, self.reserved)
+        purse_kept = min(self._purse_held - purse_price, self.reserved - outside_kept)
+        outside_ended, self._outside_held = self._outside_held - outside_kept, outside_kept
+        purse_ended, self._purse_held = self._purse_held - purse_kept, purse_kept
+        entry = self._entry
+        if not self.is_paid:
+            purse_price = 0
+        elif outside_ended:
+            self._ledger.settle_call(self._account, outside_ended, outside_price, process=entry.pid)
+            self.account_paid += outside_price
+        if purse_ended:
+            self._ledger.settle_purse_call(entry.pid, purse_ended, purse_price)
+            self._purse_paid += purse_price
+        entry.request_credits = self.account_paid + self._purse_paid
+        if purse_ended > purse_price or entry.parked_credits:
+            self._purse.fund(entry, purse_ended - purse_price)

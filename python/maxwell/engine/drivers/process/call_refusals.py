@@ -1,0 +1,104 @@
+"""Explains a call refused for lack of funds, with the smallest limits that would allow it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+
+from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
+from maxwell.gateway.shortfall import lacking
+from maxwell.units import format_cost, format_energy
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.drivers.process.call_funds import Room
+    from maxwell.gateway.bill import CallStep
+
+Mode: TypeAlias = Literal["command", "fleet", "node"]
+"""How the process was started, which decides how its limits are spelled."""
+
+
+class RefusedCall(NamedTuple):
+    """A refusal in words."""
+
+    shortfall: str
+    """The call's cost beside the available amount."""
+    options: str
+    """The smallest limits that would have allowed it; empty if only its payer was short."""
+    is_final: bool
+    """Whether a lifetime limit refused it, so that a restart cannot help."""
+
+    @property
+    def reason(self) -> str:
+        """The exit reason of a process that fails because of this refusal."""
+        return f"a model call was refused: {self.shortfall}"
+
+    @property
+    def message(self) -> str:
+        """The error message for the client."""
+        text = f"the run's budget does not allow this call: {self.shortfall}"
+        return (
+            f"{text}; the smallest limit that allows it: {self.options}" if self.options else text
+        )
+
+
+def refused_call(
+    entry: ProcessEntry, step: CallStep, energy: Room, cost: Room, mode: Mode
+) -> RefusedCall:
+    """Explains a refused step, given the energy and the dollars that were available."""
+    config, needed = entry.config, step.amount
+    texts = [f"{step.call.model} may need {lacking(needed, step.left)}"]
+    options: dict[str, str] = {}
+
+    def raised(base_uj: int, missing_uj: int) -> str:
+        # CPU time differs between runs, so the suggestion allows for twice what was used.
+        more_uj = (missing_uj + entry.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
+        return format_energy(_round_up(base_uj + more_uj + 1), exact=True)
+
+    # A purse that `energy_max` has reduced grows with that limit, up to the process's funds.
+    clipped_uj = 0 if mode != "command" else config.funds_uj - entry.funds_credits
+    missing = _missing(needed.energy_uj - clipped_uj + clipped_uj // SHUTDOWN_DIVISOR, energy.payer)
+    if missing and mode == "command":
+        if not config.default_budget_uj:
+            options["budget"] = raised(config.funds_uj, missing)
+    elif (
+        missing
+        and mode == "fleet"
+        and config.account == config.name
+        and not config.default_budget_uj
+    ):
+        options["funds"] = raised(config.funds_uj, missing)
+    elif missing:
+        remedy = f"raise its funds or the {mode}'s budget"
+        texts.append(f"account {config.account!r} needs {raised(0, missing)} more ({remedy})")
+    if missing := _missing(needed.energy_uj, energy.limit):
+        options["energy_max"] = raised(config.energy_max_uj or 0, missing)
+    if missing := _missing(needed.cost_microusd, cost.limit):
+        limit = _round_up((config.spend_max_microusd or 0) + missing)
+        options["spend_max"] = format_cost(limit, exact=True)
+    elif missing := _missing(needed.cost_microusd, cost.payer):
+        texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
+    is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, cost.usable))
+    return RefusedCall("; ".join(texts), _spell(options, mode), is_final)
+
+
+def _missing(needed: int, room: int | None) -> int:
+    return 0 if room is None or needed <= 0 else max(0, needed - room)
+
+
+def _spell(options: dict[str, str], mode: Mode) -> str:
+    """Writes limits as fleet file keys or as command-line options.
+
+    >>> _spell({"spend_max": "0.12 USD"}, "node"), _spell({"funds": "2 kJ"}, "fleet")
+    ('--spend-max 0.12USD', 'funds = "2 kJ"')
+    """
+    if mode == "fleet":
+        return ", ".join(f'{key} = "{value}"' for key, value in options.items())
+    return " ".join(
+        f"--{key.replace('_', '-')} {value.replace(' ', '')}" for key, value in options.items()
+    )
+
+
+def _round_up(units: int) -> int:
+    """Rounds up to three significant digits."""
+    step = 10 ** max(0, len(str(units)) - 3)
+    return -(-units // step) * step

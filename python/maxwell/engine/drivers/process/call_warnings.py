@@ -1,0 +1,74 @@
+"""Warnings about model calls that a command's limits or bill do not cover."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.bypass import bypass_warnings
+from maxwell.gateway.environment import without_keys
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from maxwell.api.models import Process
+    from maxwell.config import ProcessConfig
+    from maxwell.gateway.bill import ModelBill
+
+
+def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:
+    """Returns the warnings that are known before a command starts.
+
+    Args:
+        config: the command.
+        environ: its environment before the gateway changes it.
+    """
+    if config.confine:
+        return []
+    return bypass_warnings(without_keys(environ), config.folder or Path(), config.command)
+
+
+def fleet_wide(warnings: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
+    """Returns each distinct warning once, prefixed with its first process's name."""
+    names: dict[str, list[str]] = {}
+    for name, texts in warnings:
+        for text in texts:
+            names.setdefault(text, []).append(name)
+    return [
+        f"{first}{f' and {len(rest):,} more' if rest else ''}: {text}"
+        for text, (first, *rest) in names.items()
+    ]
+
+
+def budget_notes(process: ProcessConfig | Process) -> list[str]:
+    """Returns a note that announces the budget of a command with only a dollar limit."""
+    if process.default_budget_uj is None or process.energy_max_uj is not None:
+        return []
+    budget = format_energy(process.default_budget_uj, exact=True)
+    return [f"CPU time and memory get a default budget of {budget}; --energy-max replaces it"]
+
+
+def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[str]:
+    """Returns the warnings that follow from the bill of a command that had a gateway.
+
+    Args:
+        config: the command.
+        models: its bill over all attempts.
+    """
+    warnings = [
+        f"{model.model}: joules unknown, so the bill omits its energy; add the model to the tariff "
+        "file to count it"
+        for model in models
+        if model.calls > model.failed and not model.energy_source
+    ]
+    if not models and config.spend_max_microusd is not None:
+        text = "no model call was counted, because none reached the gateway"
+        if config.confine:
+            warnings.append(text)
+        else:
+            warnings.append(
+                f"{text}. Calls bypass it if the program loads its own keys, or has a base URL in "
+                "its code (the provider then rejects the substitute key); --confine blocks them"
+            )
+    return warnings

@@ -1,0 +1,1 @@
+"""The driver for WebAssembly modules: compilation, code cache, directories and stdio."""

@@ -1,0 +1,300 @@
+"""Module admission: validates and compiles each module once, in a subprocess.
+
+At most one subprocess runs per core, and rejections are raised as `GuestError`. The admission fee
+is the same for cache hits and misses; see `admission_credits`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import subprocess
+import sys
+import time
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.engine.drivers.wasm.code_cache import CodeCache, ModuleInfo
+from maxwell.errors import ConfigError, GuestError, ModuleError
+from maxwell.modules import CACHE_VARIABLE, make_cache
+from maxwell.util.files import size_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from concurrent.futures import Future
+
+    from maxwell.config.schema import Metering
+
+ADMISSION_S_MAX: Final = 1_500
+"""Wall-clock timeout for one admission. The subprocess limits its CPU time to 1,200 s."""
+BYTES_PER_CREDIT: Final = 64
+MODULE_BYTES_MAX: Final = 256 << 20
+"""Mirrors the kernel's module size limit, so oversized files are rejected unread."""
+REPLY_BYTES_MAX: Final = 1 << 20
+COMPILED_FOLDER: Final = "compiled"
+PROGRESS_DELAY_S: Final = 1.0
+"""Delay before compilation progress is reported. Cache hits finish well within it."""
+
+_log = logging.getLogger(__name__)
+
+KIND_CODES: Final = {
+    "invalid_module": "MX1204",
+    "unknown_import": "MX1205",
+    "over_limit": "MX1206",
+    "engine": "MX1207",
+    "io": "MX1207",
+    "bug": "MX1900",
+}
+"""Maps the kernel's rejection kinds to error codes."""
+
+HINTS: Final = {
+    "invalid_module": "compile for wasm32-wasi (WASI preview 1), such as "
+    "`python -m ziglang cc --target=wasm32-wasi`",
+    "unknown_import": "guests may use WASI preview 1 and the `maxwell` module; rebuild without it",
+    "over_limit": "`maxwell docs limits` lists the limits of admission",
+    "io": "free some space in the folder for temporary files, or name another one in TMPDIR",
+}
+
+
+class AdmissionReply(msgspec.Struct, frozen=True):
+    """The admission subprocess's result: module metadata or an error."""
+
+    info: ModuleInfo | None = None
+    error: tuple[str, str] | None = None
+
+
+_replies: Final = msgspec.json.Decoder(AdmissionReply)
+"""Created before any thread starts: msgspec inspects a struct on first decode, and crashes if two
+threads do so concurrently.
+"""
+
+
+class Admitted(msgspec.Struct, frozen=True):
+    """A validated and compiled module."""
+
+    path: Path
+    digest: str
+    """`sha256:` and hex digits."""
+    artifact: Path
+    info: ModuleInfo
+
+    @property
+    def admission_credits(self) -> int:
+        """The price of admission: 1 credit per 64 bytes of module, rounded up."""
+        return -(-self.info.module_bytes // BYTES_PER_CREDIT)
+
+
+class Compiling(msgspec.Struct, frozen=True, kw_only=True):
+    """Progress information for a slow compilation."""
+
+    file: str
+    """The module's file name."""
+    number: int
+    """The module's position among the `total` modules, starting at 1."""
+    total: int
+    cache: Path | None
+    """The directory in which the compiled code is cached."""
+
+
+class Admissions:
+    """Validates and compiles modules, caching them by content digest.
+
+    Args:
+        folder: the run's private directory for compiled code.
+        cache: the cache directory; None disables caching.
+        environ: the environment of the admission subprocesses.
+        on_compile: progress callback, invoked on the thread that calls `admit_all`.
+        warn: receives warnings for the run report.
+        metering: the metering mode to compile for.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        cache: Path | None,
+        environ: Mapping[str, str],
+        *,
+        on_compile: Callable[[Compiling], None] | None = None,
+        warn: Callable[[str], None] | None = None,
+        metering: Metering = "counted",
+    ) -> None:
+        self._folder = folder
+        self._on_compile = on_compile
+        self._warn = warn
+        self._cache = None if cache is None else cache / COMPILED_FOLDER
+        self._environ = dict(environ)
+        self._timed = metering == "timed"
+        self._ready = None if self._cache is None else CodeCache(self._cache, timed=self._timed)
+        self._drafts = count()
+
+    def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
+        """Admits (process name, module path) pairs, compiling cache misses in parallel.
+
+        Raises:
+            ConfigError: MX1017 if an explicitly configured cache is not writable.
+            GuestError: MX1204 to MX1207 for the first rejected module.
+            ModuleError: MX1101 if a file cannot be read.
+        """
+        self._open_cache()
+        wanted = {path: name for name, path in reversed(list(modules))}
+        digests = {path: _digest(path, name) for path, name in wanted.items()}
+        # Identical files are admitted only once.
+        first = {digest: path for path, digest in reversed(digests.items())}
+        known = {digest: self._take_ready(digest, path) for digest, path in first.items()}
+        missing = {
+            first[digest]: (wanted[first[digest]], digest)
+            for digest, admitted in known.items()
+            if admitted is None
+        }
+        for admitted in self._admit_missing(missing) if missing else ():
+            known[admitted.artifact.stem] = admitted
+        return {path: admitted for path in wanted if (admitted := known[digests[path]]) is not None}
+
+    def _open_cache(self) -> None:
+        """Creates the cache. An unwritable default, common in containers, is only a warning."""
+        if self._cache is None:
+            return
+        try:
+            make_cache(self._cache)
+        except ConfigError as error:
+            if self._environ.get(CACHE_VARIABLE):
+                raise
+            self._cache = None
+            if self._warn is not None:
+                self._warn(f"{error.message}: each run compiles anew; {error.hint}")
+
+    def _take_ready(self, digest: str, path: Path) -> Admitted | None:
+        artifact = self._artifact(digest)
+        info = None if self._ready is None else self._ready.load(digest, artifact)
+        if info is None:
+            return None
+        _log.info("%s: ready in the cache %s", path.name, self._cache)
+        return Admitted(path, f"sha256:{digest}", artifact, info)
+
+    def _artifact(self, digest: str) -> Path:
+        return self._folder / f"{digest}.cwasm"
+
+    def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[Admitted]:
+        """Admits modules by path, each with the name of a process and its digest."""
+        from concurrent.futures import ThreadPoolExecutor
+
+        with ThreadPoolExecutor(max_workers=max(1, os.cpu_count() or 1)) as pool:
+            results = {
+                path: pool.submit(self._admit, name, path, digest)
+                for path, (name, digest) in sorted(modules.items(), key=lambda item: item[1])
+            }
+            self._await(results)
+            return [future.result() for future in results.values()]
+
+    def _await(self, results: Mapping[Path, Future[Admitted]]) -> None:
+        """Waits for all admissions, reporting the first pending one when progress is slow."""
+        from concurrent.futures import FIRST_COMPLETED, wait
+
+        reported: Path | None = None
+        pending = set(results.values())
+        while pending:
+            done, pending = wait(pending, timeout=PROGRESS_DELAY_S, return_when=FIRST_COMPLETED)
+            if done or self._on_compile is None:
+                continue
+            path = next(path for path, future in results.items() if not future.done())
+            if path != reported:
+                reported = path
+                self._on_compile(
+                    Compiling(
+                        file=path.name,
+                        number=len(results) - len(pending) + 1,
+                        total=len(results),
+                        cache=self._cache,
+                    )
+                )
+
+    def _admit(self, name: str, path: Path, digest: str) -> Admitted:
+        artifact = self._artifact(digest)
+        # A cell may be running the existing file, so replace it by renaming.
+        draft = self._folder / f"{digest}.{next(self._drafts)}"
+        info = self._run(name, path, draft)
+        draft.replace(artifact)
+        if self._ready is not None:
+            self._ready.store(digest, artifact, info)
+        return Admitted(path, f"sha256:{digest}", artifact, info)
+
+    def _run(self, name: str, path: Path, artifact: Path) -> ModuleInfo:
+        command = [sys.executable, "-m", "maxwell.engine.drivers.wasm.compile_main"]
+        command += [str(os.getpid()), str(path), str(artifact)]
+        command += ["timed"] if self._timed else ["counted"]
+        if self._cache is not None:
+            command.append(str(self._cache))
+        started = time.monotonic()
+        try:
+            done = subprocess.run(  # noqa: S603 - our own interpreter and module
+                command,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                env=self._environ,
+                timeout=ADMISSION_S_MAX,
+                check=False,
+                start_new_session=True,
+            )
+        except subprocess.TimeoutExpired as error:
+            raise GuestError(
+                f"process {name!r}: {path}: compiling took more than {ADMISSION_S_MAX} s",
+                code="MX1206",
+                hint=HINTS["over_limit"],
+            ) from error
+        info = _read_reply(name, path, done.returncode, done.stdout, done.stderr)
+        _log.info(
+            "%s: %s in %.2f s",
+            path.name,
+            f"from the cache {self._cache}" if info.cached else "compiled",
+            time.monotonic() - started,
+        )
+        _log.debug("%s: %s, digest %s", name, path, artifact.stem)
+        return info
+
+
+def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes) -> ModuleInfo:
+    try:
+        reply = _replies.decode(stdout[:REPLY_BYTES_MAX])
+    except msgspec.DecodeError:
+        reply = AdmissionReply()
+    if reply.info is not None:
+        return reply.info
+    if reply.error is None:
+        last = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        ended = f"was ended by signal {-status}" if status < 0 else f"exited with {status}"
+        raise GuestError(
+            f"process {name!r}: {path}: its admission {ended}{': ' + last if last else ''}",
+            code="MX1206",
+            hint="compiling it needs more memory or time than admission allows",
+        )
+    kind, message = reply.error
+    # The message can contain names from the module, so escape control characters.
+    message = "".join(
+        c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
+    )
+    raise GuestError(
+        f"process {name!r}: {path}: {message}",
+        code=KIND_CODES.get(kind, "MX1207"),
+        hint=HINTS.get(kind),
+    )
+
+
+def _digest(path: Path, name: str) -> str:
+    try:
+        size = path.stat().st_size
+        if size > MODULE_BYTES_MAX:
+            raise GuestError(
+                f"process {name!r}: {path}: larger than {size_text(MODULE_BYTES_MAX)}",
+                code="MX1206",
+                hint=HINTS["over_limit"],
+            )
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    except OSError as error:
+        raise ModuleError(
+            f"cannot read the module: {path}: {error.strerror}", code="MX1101"
+        ) from error

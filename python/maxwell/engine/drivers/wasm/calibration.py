@@ -1,0 +1,268 @@
+"""Measures and caches this machine's energy calibration.
+
+A calibration expires after a month, or after an hour if it was taken under background load. User
+overrides (`core_power`, `idle_power`) apply to one run and are never cached. Deterministic runs do
+not use the cache.
+
+Background load can inflate idle power severalfold. It is measured again if it would consume a run's
+entire power cap, and the cached value is lowered whenever a run observes less.
+"""
+
+from __future__ import annotations
+
+import resource
+import threading
+import time
+from contextlib import contextmanager
+from importlib.resources import files
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.energy import EnergyModel, HostPaths, Measurement
+from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
+from maxwell.energy.model import INTERVAL_PPM_MIN
+from maxwell.energy.sources.zones import find_zones
+from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
+from maxwell.units import format_power
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+    from maxwell.config import NodeConfig
+    from maxwell.engine.core.journal import Journal
+
+KIND: Final = "calibration"
+AGE_S_MAX: Final = 30 * 86_400
+AGE_DISTURBED_S_MAX: Final = 3_600
+DISTURBED: Final = 0.1
+"""Background load, in cores, above which CPU frequency, caches and idle power are skewed."""
+PROGRESS_DELAY_S: Final = 1.0
+"""Delay before the user is notified that calibration is running."""
+_SWITCH_CALLS: Final = 2_000
+
+
+def energy_model(
+    node: NodeConfig | None = None,
+    *,
+    cells: int = 1,
+    on_measure: Callable[[], None] | None = None,
+) -> EnergyModel:
+    """Returns this machine's energy model, or the fixed one for deterministic mode.
+
+    Args:
+        node: the configuration with the user's power overrides, if any.
+        cells: the number of cells.
+        on_measure: called from another thread if calibration takes over a second.
+    """
+    core = node.core_power_mw if node else None
+    idle = node.idle_power_mw if node else None
+    if node is not None and node.deterministic:
+        return EnergyModel.deterministic(core, idle, cells=cells)
+    found = calibration(counters=core is None, on_measure=on_measure)
+    return found.model(core, idle, cells=cells)
+
+
+def calibration(
+    *, counters: bool = True, anew: bool = False, on_measure: Callable[[], None] | None = None
+) -> Calibration:
+    """Returns the cached calibration, measuring again if it is missing or expired.
+
+    Args:
+        counters: use hardware energy counters if available; False if core power is configured.
+        anew: ignore the cache.
+        on_measure: see `energy_model`.
+    """
+    key = _key(counters=counters)
+    kept = None if anew else load_measurement(KIND, key, Calibration)
+    if kept is not None:
+        age_s = time.time() - kept.measured_s
+        if -60 <= age_s <= (AGE_DISTURBED_S_MAX if kept.disturbed else AGE_S_MAX):
+            return kept
+    host = HostPaths()
+    with _notify_if_slow(on_measure):
+        with _watched(host) as watch:
+            found = measure_machine(measure_kernel, counters=counters, host=host)
+        # A failed fit indicates that the counters included background load.
+        disturbed = watch.disturbed or (counters and not found.fitted and bool(find_zones(host)))
+        found = msgspec.structs.replace(found, measured_s=int(time.time()), disturbed=disturbed)
+    if kept is not None and found.disturbed and _agree(kept, found):
+        # The new result is no better, and other cached values depend on the old one.
+        found = msgspec.structs.replace(kept, measured_s=found.measured_s)
+    store_measurement(KIND, key, found)
+    return found
+
+
+def _agree(kept: Calibration, found: Calibration) -> bool:
+    """Returns whether two calibrations agree within measurement uncertainty."""
+    before, now = kept.model(), found.model()
+    pairs = (
+        (before.core_power_mw, now.core_power_mw),
+        (before.picoseconds_per_fuel, now.picoseconds_per_fuel),
+    )
+    return before.provenance == now.provenance and all(
+        abs(a - b) * 1_000_000 <= INTERVAL_PPM_MIN * a for a, b in pairs
+    )
+
+
+def recalibrate(*, on_measure: Callable[[], None] | None = None) -> Calibration:
+    """Clears cached calibrations and pricing trials, then recalibrates."""
+    from maxwell.runner.trial import KIND as TRIALS
+
+    clear_measurements(TRIALS)
+    clear_measurements(KIND)
+    return calibration(anew=True, on_measure=on_measure)
+
+
+def is_cached(found: Calibration) -> bool:
+    """Returns whether a calibration was successfully stored in the cache."""
+    return load_measurement(KIND, _key(counters=True), Calibration) == found
+
+
+def remeasure_idle(model: EnergyModel) -> tuple[EnergyModel, bool]:
+    """Measures idle power again when the cached value leaves nothing to mint.
+
+    Returns:
+        The model with the lower value, which is also cached, and whether the measurement was free
+            of background load.
+    """
+    host = HostPaths()
+    with _watched(host) as watch:
+        idle_mw = measure_idle_mw(host=host)
+    if idle_mw is not None and idle_mw < model.idle_power_mw:
+        keep_idle(idle_mw)
+        model = msgspec.structs.replace(model, idle_power_mw=idle_mw)
+    return model, not watch.disturbed
+
+
+def keep_idle(idle_power_mw: int) -> None:
+    """Lowers the cached idle power to a value observed during a run."""
+    key = _key(counters=True)
+    kept = load_measurement(KIND, key, Calibration)
+    if kept is None or kept.fitted is None or kept.fitted.idle_power_mw <= idle_power_mw:
+        return
+    fitted = msgspec.structs.replace(kept.fitted, idle_power_mw=idle_power_mw)
+    store_measurement(KIND, key, msgspec.structs.replace(kept, fitted=fitted))
+
+
+def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
+    """Selects the energy model at node startup.
+
+    Returns:
+        The model, whether its idle power is reliable enough to reject a power cap, and whether the
+            idle power may be revised downward.
+    """
+    model = energy_model(config, cells=config.cells, on_measure=journal.measuring)
+    learns_idle = model.provenance == "silicon" and config.idle_power_mw is None
+    cap_mw = config.power_mw
+    if cap_mw is None or cap_mw > model.idle_power_mw or not learns_idle:
+        return model, False, learns_idle
+    model, is_sure = remeasure_idle(model)
+    if cap_mw <= model.idle_power_mw and not is_sure:
+        journal.warn(
+            0,
+            f"idle power was {format_power(model.idle_power_mw)} when others worked on this "
+            f"machine: a cap of {format_power(cap_mw)} mints nothing until it falls",
+        )
+    return model, is_sure, learns_idle
+
+
+def _key(*, counters: bool) -> str:
+    """Returns a cache key naming the readable energy counters, which affect the result."""
+    zones = find_zones(HostPaths()) if counters else ()
+    return " ".join(("counters", *(zone.domain for zone in zones)))
+
+
+class _Watch:
+    """Records whether background load disturbed a measurement."""
+
+    disturbed = False
+
+
+@contextmanager
+def _watched(host: HostPaths) -> Generator[_Watch]:
+    watch = _Watch()
+    start = time.monotonic_ns()
+    # Our own interval encloses the host's, so the cost of reading never counts as foreign load.
+    own, before = _own_ns(), host.busy_ns()
+    yield watch
+    after = host.busy_ns()
+    if before is not None and after is not None:
+        others_ns = after - before - (_own_ns() - own)
+        watch.disturbed = others_ns > DISTURBED * (time.monotonic_ns() - start)
+
+
+def _own_ns() -> int:
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
+
+
+@contextmanager
+def _notify_if_slow(tell: Callable[[], None] | None) -> Generator[None]:
+    if tell is None:
+        yield
+        return
+    timer = threading.Timer(PROGRESS_DELAY_S, tell)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
+
+
+def sample_bytes(name: str) -> bytes:
+    """Returns the bytes of a sample guest that comes with Maxwell."""
+    return files("maxwell.samples").joinpath(f"{name}.wasm").read_bytes()
+
+
+def measure_kernel(kernel: str, fuel_limit: int, /) -> Measurement:
+    """Runs a calibration kernel on this machine; see `maxwell.energy.calibrate`."""
+    from maxwell._native import measure
+
+    guest = {"hostcalls": "hello", "switch": "spin"}.get(kernel, kernel)
+    if kernel == "switch":
+        return _measure_switch(fuel_limit)
+    repeat = 1
+    if kernel == "hostcalls":
+        # The hello sample makes only a few host calls, so sum several runs.
+        repeat = max(1, min(200, fuel_limit // 100_000))
+    before_ns = time.process_time_ns()
+    runs = measure(
+        sample_bytes(guest),
+        args=[kernel, *_ARGUMENTS.get(kernel, ())],
+        fuel_max=fuel_limit,
+        repeat=repeat,
+    )
+    cpu_ns = sum(run.cpu_ns for run in runs)
+    return Measurement(
+        fuel=sum(run.fuel for run in runs),
+        wall_ns=sum(run.wall_ns for run in runs),
+        cpu_ns=cpu_ns,
+        around_ns=max(0, time.process_time_ns() - before_ns - cpu_ns),
+        bytes=sum(run.bytes for run in runs),
+        calls=sum(run.calls for run in runs),
+    )
+
+
+_ARGUMENTS: Final[dict[str, tuple[str, ...]]] = {"sieve": ("100000",)}
+
+
+def _measure_switch(fuel_limit: int) -> Measurement:
+    """Compares a loop in short quanta with the same loop in long ones."""
+    from maxwell._native import measure
+
+    fuel = min(fuel_limit, 20_000_000)
+    quantum = max(1_000, fuel // _SWITCH_CALLS)
+    wasm = sample_bytes("spin")
+    short = measure(wasm, args=["spin"], fuel_max=fuel, quantum_fuel=quantum)[0]
+    long = measure(wasm, args=["spin"], fuel_max=fuel, quantum_fuel=fuel)[0]
+    calls = max(1, short.fuel // quantum)
+    long_ns = long.cpu_ns * short.fuel // max(1, long.fuel)
+    return Measurement(
+        fuel=short.fuel,
+        wall_ns=max(1, short.cpu_ns - long_ns),
+        cpu_ns=max(1, short.cpu_ns - long_ns),
+        calls=calls,
+    )

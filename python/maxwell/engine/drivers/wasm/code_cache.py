@@ -1,0 +1,102 @@
+"""On-disk cache of compiled modules that lets later runs skip admission.
+
+Each file holds a module's metadata and compiled code. The cache key covers the module, the
+processor and the native extension that compiled it. A checksum turns corrupt code into a cache
+miss. As with the compiler's own cache, write access to the directory allows running code as its
+owner.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.measurement_cache import machine_id, write_atomic
+
+FOLDER: Final = "ready"
+CODE_BYTES_MAX: Final = 64 << 20
+"""Largest cached artifact. Larger modules use the compiler's cache, at about a second more."""
+FOLDER_BYTES_MAX: Final = 512 << 20
+"""Cache size limit. The least recently used files are evicted first."""
+
+
+class ModuleInfo(msgspec.Struct, frozen=True):
+    """Module metadata collected during admission; mirrors `maxwell._native.ModuleInfo`."""
+
+    module_bytes: int
+    functions: int
+    function_bytes_max: int
+    memory_bytes_min: int
+    memory_bytes_max: int | None
+    has_start: bool
+    imports: list[str]
+    counted: list[str]
+    """Names of the deallocation functions that are instrumented to count freed memory."""
+    artifact_bytes: int
+    cached: bool
+
+
+class _CacheEntry(msgspec.Struct, frozen=True, array_like=True):
+    info: ModuleInfo
+    sha256: bytes
+    code: bytes
+
+
+class CodeCache:
+    """Reads and writes cached compiled modules.
+
+    Args:
+        cache: the root cache directory.
+        timed: whether the code is compiled for CPU-time metering.
+    """
+
+    def __init__(self, cache: Path, *, timed: bool = False) -> None:
+        self._folder = cache / FOLDER
+        self._timed = timed
+
+    def load(self, digest: str, artifact: Path) -> ModuleInfo | None:
+        """Copies cached code to `artifact` and returns its metadata, or None on a miss."""
+        path = self._path(digest)
+        with suppress(OSError, msgspec.MsgspecError):
+            ready = msgspec.msgpack.decode(path.read_bytes(), type=_CacheEntry)
+            if hashlib.sha256(ready.code).digest() != ready.sha256:
+                return None
+            write_atomic(artifact, ready.code)  # atomic: a cell may be running the old file
+            with suppress(OSError):
+                os.utime(path)
+            return msgspec.structs.replace(ready.info, cached=True)
+        return None
+
+    def store(self, digest: str, artifact: Path, info: ModuleInfo) -> None:
+        """Caches a compiled module. I/O errors such as a full disk are ignored."""
+        if info.artifact_bytes > CODE_BYTES_MAX:
+            return
+        with suppress(OSError):
+            code = artifact.read_bytes()
+            data = msgspec.msgpack.encode(_CacheEntry(info, hashlib.sha256(code).digest(), code))
+            self._folder.mkdir(parents=True, exist_ok=True)
+            self._evict(len(data))
+            write_atomic(self._path(digest), data)
+
+    def _evict(self, needed: int) -> None:
+        files = [(entry.stat(), entry.path) for entry in os.scandir(self._folder)]
+        files.sort(key=lambda file: file[0].st_mtime_ns)
+        used = sum(stat.st_size for stat, _ in files)
+        for stat, path in files:
+            if used + needed <= FOLDER_BYTES_MAX:
+                return
+            Path(path).unlink(missing_ok=True)
+            used -= stat.st_size
+
+    def _path(self, digest: str) -> Path:
+        from maxwell import _native
+
+        native = os.stat(_native.__file__)
+        key = f"{digest} {machine_id()} {native.st_size} {native.st_mtime_ns}"
+        key += " timed" if self._timed else ""
+        return self._folder / hashlib.sha256(key.encode()).hexdigest()[:32]

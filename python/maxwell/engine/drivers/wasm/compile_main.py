@@ -1,0 +1,73 @@
+"""Subprocess that validates and compiles one Wasm module.
+
+Usage: `python -m maxwell.engine.drivers.wasm.compile_main PARENT MODULE ARTIFACT METERING [CACHE]`.
+
+Address-space and CPU limits confine resource exhaustion by a malicious module to this process. The
+output is one JSON object: `{"info": …}` or `{"error": [kind, message]}`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import resource
+import signal
+import sys
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.engine.drivers.wasm.admission import AdmissionReply
+from maxwell.engine.drivers.wasm.code_cache import ModuleInfo
+
+ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
+"""Compiling the largest known module (69 MB) takes about 4 GiB; reservations count as well."""
+CPU_S_MAX: Final = 1_200
+"""Compiling the largest known module takes 92 s of CPU time."""
+
+
+PR_SET_PDEATHSIG: Final = 1
+"""`prctl(2)`."""
+
+
+def die_with_parent(parent: int) -> bool:
+    """Requests SIGKILL when the parent exits; returns False if it already has.
+
+    This avoids minutes of orphaned compilation. If `prctl` fails, the CPU limit still applies.
+    """
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    return os.getppid() == parent
+
+
+def main(arguments: list[str]) -> int:
+    """Admits one module and returns the exit code, which is 0 even if it is rejected."""
+    if not die_with_parent(int(arguments[0])):
+        return 1
+    resource.setrlimit(resource.RLIMIT_AS, (ADDRESS_SPACE_BYTES_MAX, ADDRESS_SPACE_BYTES_MAX))
+    resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX))
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    from maxwell._native import KernelError, admit
+
+    module, artifact = Path(arguments[1]), Path(arguments[2])
+    timed = arguments[3] == "timed"
+    cache = Path(arguments[4]) if len(arguments) > 4 else None
+    try:
+        found = admit(module.read_bytes(), artifact, cache_dir=cache, timed=timed)
+    except KernelError as error:
+        kind, message = error.args
+        reply = AdmissionReply(error=(str(kind), str(message)))
+    except OSError as error:
+        reply = AdmissionReply(error=("io", f"cannot read {module}: {error.strerror}"))
+    except MemoryError:
+        reply = AdmissionReply(error=("over_limit", "compiling it needs too much memory"))
+    else:
+        fields = ModuleInfo.__struct_fields__
+        reply = AdmissionReply(info=ModuleInfo(**{name: getattr(found, name) for name in fields}))
+    sys.stdout.buffer.write(msgspec.json.encode(reply))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

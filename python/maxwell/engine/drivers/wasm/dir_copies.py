@@ -1,0 +1,143 @@
+"""Private directory copies for deterministic runs.
+
+A run is reproducible only if guests cannot see concurrent writes. Each process therefore gets a
+copy of its writable directories at placement. When it exits for any reason, its changes are written
+back and become visible to processes placed later.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shutil
+import stat
+from typing import TYPE_CHECKING
+
+from maxwell.engine.drivers.wasm.write_back import (
+    UNTOUCHED_NS,
+    Copy,
+    Pair,
+    WriteBack,
+    fingerprint,
+    listed,
+)
+from maxwell.errors import MaxwellError
+from maxwell.util.files import copy_content
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+_log = logging.getLogger(__name__)
+
+
+class DirectoryCopies:
+    """Creates private directory copies and writes their changes back.
+
+    Args:
+        place: the run's temporary directory.
+        base: the fleet directory. Warnings use paths relative to it, so they are reproducible.
+        warn: receives warnings for the run report.
+        give_up: returns whether the user has cancelled, to abort a copy.
+    """
+
+    def __init__(
+        self,
+        place: Path,
+        base: Path,
+        warn: Callable[[str], None],
+        *,
+        give_up: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._give_up = give_up
+        self._place = place.resolve()
+        self._base = base.resolve()
+        self._warn = warn
+        self._copies: dict[tuple[str, Path], Copy] = {}
+        self._made = 0
+        self._writers: dict[Path, str] = {}
+
+    def copy_of(self, process: str, host: Path) -> Path:
+        """Returns a process's copy of a directory, creating it on first use.
+
+        Raises:
+            MaxwellError: MX1902 if the disk is full or the directory cannot be read.
+        """
+        host = host.resolve()
+        known = self._copies.get((process, host))
+        if known is not None:
+            return known.folder
+        self._made += 1
+        folder = self._place / "dirs" / str(self._made)
+        shown = str(host.relative_to(self._base) if host.is_relative_to(self._base) else host)
+        try:
+            seen = self._copy(host, shown, folder)
+        except OSError as error:
+            raise MaxwellError(
+                f"cannot copy {host} for a guest to work on: {error.strerror or error}",
+                code="MX1902",
+                hint=f"free some space in {self._place.parent} or name another folder in TMPDIR; "
+                "a folder with `:ro` is not copied",
+            ) from error
+        self._copies[process, host] = Copy(process, shown, host, folder, seen)
+        return folder
+
+    def write_back(self, process: str) -> None:
+        """Writes an exited process's changes back to the original directories."""
+        for key in [key for key in self._copies if key[0] == process]:
+            copy = self._copies.pop(key)
+            for text in WriteBack(copy, self._place, self._writers).run():
+                self._warn(text)
+            shutil.rmtree(copy.folder, ignore_errors=True)
+
+    def close(self) -> None:
+        """Writes back the copies left by a failed run, logging warnings as there is no report."""
+        self._warn = _log.warning
+        for process in {process: None for process, _ in self._copies}:
+            self.write_back(process)
+
+    def _copy(self, host: Path, shown: str, copy: Path) -> dict[str, Pair]:
+        """Copies a directory, skipping special and unreadable files."""
+        seen: dict[str, Pair] = {}
+        left_out: list[str] = []
+        rights: list[tuple[Path, int]] = []
+        copy.mkdir(parents=True)
+        folders = [""]
+        while folders:
+            inside = folders.pop()
+            for name in sorted(os.listdir(host / inside)):
+                path = os.path.join(inside, name)
+                source, target = host / path, copy / path
+                before = fingerprint(source)
+                if before is None or source == self._place:
+                    continue  # The entry was deleted, or contains the copy itself.
+                try:
+                    if before[0] == stat.S_IFDIR:
+                        os.listdir(source)
+                        target.mkdir()
+                        rights.append((target, stat.S_IMODE(source.stat().st_mode)))
+                        folders.append(path)
+                    elif before[0] == stat.S_IFLNK:
+                        target.symlink_to(str(before[1]))
+                    elif before[0] == stat.S_IFREG:
+                        copy_content(source, target, give_up=self._give_up)
+                        shutil.copymode(source, target)
+                        os.utime(target, ns=(UNTOUCHED_NS, UNTOUCHED_NS))
+                    else:
+                        raise PermissionError(errno.EACCES, "neither file, folder nor link")
+                except (FileNotFoundError, PermissionError):
+                    left_out.append(path)
+                    continue
+                made = fingerprint(target)
+                assert made is not None, f"BUG: the copy of {path} vanished; please report"
+                seen[path] = Pair(before, made)
+        # Set modes last, deepest first, since a read-only directory cannot be populated.
+        for target, mode in reversed(rights):
+            target.chmod(mode)
+        if left_out:
+            self._warn(
+                f"{shown}: {listed(left_out)}: not seen by guests of this deterministic run, since "
+                "it cannot be copied: neither file, folder nor link, or closed to this user"
+            )
+        return seen

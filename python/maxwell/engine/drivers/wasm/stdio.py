@@ -1,0 +1,215 @@
+"""Relays the standard streams of a single-guest run on background threads.
+
+A terminal or pipe can block indefinitely, which must not delay rent, deadlines or Ctrl-C. Under
+backpressure, cells buffer the guest's output and eventually block the guest. Input is read only on
+demand, so unread input remains for the next program.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Final, TextIO
+
+from maxwell.util import fdio
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.protocol import Message
+    from maxwell.engine.core.workdir import WorkDir
+
+RELAY_BYTES: Final = 64 << 10
+"""Input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
+HIGH_WATERMARK_BYTES: Final = 1 << 20
+"""High watermark of pending output, at which cells stop forwarding it."""
+LOW_WATERMARK_BYTES: Final = 256 << 10
+"""Low watermark of pending output, below which cells resume forwarding it."""
+
+_STREAMS: Final = {"stdout": 1, "stderr": 2}
+
+
+class GuestStreams:
+    """Passes this program's standard input, output and error on to a guest.
+
+    Args:
+        stdout: where the guest's standard output goes; None drops it, as a closed one does.
+        stderr: where its standard error goes.
+        stdin: the descriptor that it reads.
+    """
+
+    def __init__(self, stdout: TextIO | None, stderr: TextIO | None, *, stdin: int = 0) -> None:
+        self._targets = {"stdout": _writer(stdout), "stderr": _writer(stderr)}
+        self._terminals = {
+            name
+            for name, stream in (("stdout", stdout), ("stderr", stderr))
+            if stream is not None and stream.isatty()
+        }
+        self._stdin = stdin
+        self._queue: SimpleQueue[tuple[str, bytes] | None] = SimpleQueue()
+        self._lock = threading.Lock()
+        self._waiting_bytes = 0
+        self._is_held = False
+        self._unread: list[str] = []
+        self._threads: dict[str, threading.Thread] = {}
+        self._awake, self._alarm = socket.socketpair()
+        self._awake.setblocking(False)
+        self._alarm.setblocking(False)
+        self._ours, self.relay = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        """`relay` becomes the standard input of the cells."""
+        self.failures: dict[str, OSError] = {}
+        """Write errors by stream name."""
+        self.read_failure: OSError | None = None
+        """The error that interrupted standard input, if any."""
+
+    def input(self) -> Message:
+        """Starts the input thread and returns the stdin settings for the spawn message."""
+        self._start("stdin", self._answer)
+        return {"relay": {"terminal": _is_terminal(self._stdin)}}
+
+    def write(self, stream: str, data: bytes) -> None:
+        """Queues guest output without blocking."""
+        self._start("output", self._write_all)
+        with self._lock:
+            self._waiting_bytes += len(data)
+        self._queue.put((stream, data))
+
+    # Interface for the event loop.
+
+    def fileno(self) -> int:
+        """Descriptor that wakes the node when there is `pending_messages`."""
+        return self._awake.fileno()
+
+    def pending_messages(self) -> list[Message]:
+        """Returns pending flow-control and closed-stream messages for the cells."""
+        with suppress(BlockingIOError):
+            self._awake.recv(4096)
+        with self._lock:
+            limit = LOW_WATERMARK_BYTES if self._is_held else HIGH_WATERMARK_BYTES
+            held, unread = self._waiting_bytes >= limit, self._unread
+            self._unread = []
+        messages: list[Message] = [{"op": "unread", "stream": _STREAMS[name]} for name in unread]
+        if held != self._is_held:
+            self._is_held = held
+            messages.append({"op": "hold", "on": held})
+        return messages
+
+    def await_reader(self, *, give_up: Callable[[], bool]) -> None:
+        """Blocks until pending output is below the high watermark. Virtual time is paused."""
+        while self._waiting_bytes >= HIGH_WATERMARK_BYTES and not give_up():
+            fdio.wait(self._awake.fileno(), select.POLLIN, timeout_ms=100)
+            with suppress(BlockingIOError):
+                self._awake.recv(4096)
+
+    def hang_up(self) -> None:
+        """Ends the guest's input."""
+        with suppress(OSError):
+            self._ours.shutdown(socket.SHUT_RDWR)
+
+    def close(self, *, patience_s: float | None = None) -> int:
+        """Drains pending output and returns the number of bytes left unwritten.
+
+        Args:
+            patience_s: the timeout; None waits indefinitely or until Ctrl-C.
+        """
+        self.hang_up()
+        self._queue.put(None)
+        end = None if patience_s is None else time.monotonic() + patience_s
+        writer = self._threads.get("output")
+        with suppress(KeyboardInterrupt):
+            while writer is not None and writer.is_alive():
+                if end is not None and time.monotonic() >= end:
+                    break
+                writer.join(0.05)
+        for end_of_pair in (self._ours, self.relay, self._awake, self._alarm):
+            end_of_pair.close()
+        return self._waiting_bytes
+
+    # I/O threads. They are daemon threads, so a blocked one does not prevent exit.
+
+    def _start(self, name: str, work: Callable[[], None]) -> None:
+        if name not in self._threads:
+            self._threads[name] = threading.Thread(target=work, name=name, daemon=True)
+            self._threads[name].start()
+
+    def _answer(self) -> None:
+        with suppress(OSError):
+            while self._ours.recv(1):
+                try:
+                    data = fdio.read(self._stdin, RELAY_BYTES)
+                except OSError as error:
+                    data = b""
+                    # Treat a closed stdin as empty.
+                    if error.errno != errno.EBADF:
+                        self.read_failure = error
+                if not data:
+                    self._ours.shutdown(socket.SHUT_RDWR)
+                    return
+                self._ours.send(data)
+
+    def _write_all(self) -> None:
+        unended = ""
+        while (item := self._queue.get()) is not None:
+            stream, data = item
+            if stream not in self.failures:
+                try:
+                    self._targets[stream](data)
+                    unended = "" if data.endswith(b"\n") else stream
+                except OSError as error:
+                    self.failures[stream] = error
+                    with self._lock:
+                        self._unread.append(stream)
+            with self._lock:
+                before = self._waiting_bytes
+                self._waiting_bytes -= len(data)
+                is_news = self._waiting_bytes < LOW_WATERMARK_BYTES <= before or bool(self._unread)
+            if is_news:
+                with suppress(OSError):  # The socket is full or closed.
+                    self._alarm.send(b"!")
+        if unended in self._terminals:
+            # Start subsequent terminal output on a new line.
+            with suppress(OSError):
+                self._targets[unended](b"\n")
+
+
+def standard_input(
+    process: ProcessConfig, streams: GuestStreams | None, place: WorkDir
+) -> Message | None:
+    """Returns the stdin settings for a spawn message, or None for no input.
+
+    Inline input data is written to a temporary file in `place`.
+    """
+    path = process.stdin
+    if process.stdin_data is not None:
+        path = place.folder / f"{process.name}.stdin"
+        path.write_bytes(process.stdin_data)
+    if path is not None:
+        return {"file": place.text_of(path)}
+    return None if streams is None else streams.input()
+
+
+def _is_terminal(descriptor: int) -> bool:
+    try:
+        return os.isatty(descriptor)
+    except OSError:
+        return False
+
+
+def _writer(stream: TextIO | None) -> Callable[[bytes], object]:
+    """Returns a write function that bypasses Python's buffer, which threads must not share."""
+    if stream is None:
+        return len
+    stream.flush()
+    try:
+        descriptor = stream.fileno()
+    except (OSError, ValueError):
+        return stream.buffer.write
+    return partial(fdio.write_all, descriptor)

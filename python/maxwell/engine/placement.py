@@ -1,0 +1,301 @@
+"""Places processes on cells, migrates them to idle cells and handles kill requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from maxwell.config.schema import HORIZON_DIVISOR
+from maxwell.engine.cells.pool import derived_key
+from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.job_limits import energy_exhausted
+from maxwell.engine.core.process import MOVED, ExitStatus
+from maxwell.engine.core.protocol import Revoked, Started
+from maxwell.engine.drivers.wasm.stdio import standard_input
+from maxwell.errors import InsufficientEnergy, InternalError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell._native import Slot
+    from maxwell.config import NodeConfig
+    from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.cells.pool import CellPool
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.protocol import CellEvent, Message
+    from maxwell.engine.core.workdir import WorkDir
+    from maxwell.engine.drivers.process.driver import ProcessDriver
+    from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.engine.subsystems.stdin import Inputs
+
+
+class SpawnResources(NamedTuple):
+    """The directories, streams and process driver needed to start a process."""
+
+    place: WorkDir
+    folders: DirectoryCopies | None
+    """Private copies of writable directories, in deterministic mode."""
+    streams: GuestStreams | None
+    """The caller's standard streams, in a single-process run."""
+    commands: ProcessDriver | None
+    """The process driver, or None for a fleet without commands."""
+    inputs: Inputs | None
+    """Standard input supplied by daemon clients."""
+
+
+class Placement(Subsystem):
+    """Assigns processes to cells.
+
+    `horizon_uj` is the default bidding horizon. If it is None, each process defaults to a quarter
+    of its own funds.
+    """
+
+    event_types = (Started, Revoked)
+
+    def __init__(
+        self,
+        host: EngineContext,
+        living: ProcessTable,
+        crew: CellPool,
+        *,
+        config: NodeConfig,
+        around: SpawnResources,
+        horizon_uj: int | None,
+    ) -> None:
+        self._host = host
+        self._living = living
+        self._crew = crew
+        self._config = config
+        self._around = around
+        self._horizon_uj = horizon_uj
+        self._kills: list[tuple[str, str]] = []
+        self._cell_of: dict[int, int] = {}
+        self._placed = [0] * config.cells
+
+    def kill(self, name: str, reason: str) -> None:
+        """Ends a process at the end of this epoch."""
+        self._kills.append((name, reason))
+
+    def on_epoch(self) -> None:
+        """Applies pending kill requests and places processes whose start time has come."""
+        self.apply_kills()
+        now_ns = self._host.clock.elapsed_ns
+        for entry in list(self._living.current.values()):
+            if entry.placed:
+                continue
+            entry.seen_ns = now_ns
+            if entry.config.start_after_ns <= now_ns:
+                self.place(entry)
+
+    def apply_kills(self) -> None:
+        """Applies pending kill requests, deferring those for migrating processes."""
+        later: list[tuple[str, str]] = []
+        for name, reason in self._kills:
+            entry = self._living.by_name.get(name)
+            if entry is None or entry.death is not None:
+                continue
+            if not entry.placed:
+                death = ExitStatus(outcome="killed", reason=reason)
+                self._host.end(entry, death, self._host.clock.elapsed_ns)
+            elif entry.config.command:
+                assert self._around.commands is not None
+                self._around.commands.end(entry, reason)
+            elif entry.revoking:
+                later.append((name, reason))
+            else:
+                end: Message = {"op": "kill", "pid": entry.pid, "outcome": "killed"}
+                self._host.send(entry, {**end, "reason": reason})
+        self._kills = later
+
+    def place(self, entry: ProcessEntry) -> None:
+        """Places a process on the least loaded cell, if its account can fund it."""
+        cells = self._crew.open
+        if not cells:
+            return
+        if reason := energy_exhausted(entry):
+            entry.limit_reached = True
+            self._host.end(
+                entry, ExitStatus(outcome="bankrupt", reason=reason), self._host.clock.elapsed_ns
+            )
+            return
+        economy = self._host.economy
+        try:
+            credits = economy.place(entry)
+        except InsufficientEnergy as error:
+            if economy.may_wait(entry):
+                return
+            limit_uj, needed_uj = entry.config.energy_max_uj, entry.admitted.admission_credits
+            entry.limit_reached = (
+                limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
+            )
+            death = ExitStatus(outcome="bankrupt", reason=f"it could not be placed: {error}")
+            self._host.end(entry, death, self._host.clock.elapsed_ns)
+            return
+        entry.placed = True
+        self.send(entry, credits, min(cells, key=self._load_of))
+        self._host.journal.event(
+            "spawned",
+            self._host.clock.elapsed_ns,
+            process=entry.name,
+            account=entry.config.account,
+            cell=entry.cell,
+            funds_credits=credits,
+        )
+
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
+        """Decrements the process count of the cell that the process has left."""
+        del slot, ending, t_ns
+        self._uncount(entry)
+
+    def _uncount(self, entry: ProcessEntry) -> None:
+        before = self._cell_of.pop(entry.pid, None)
+        if before is not None:
+            self._placed[before] -= 1
+
+    def _load_of(self, cell: Cell) -> tuple[int, int]:
+        placed, load = self._placed[cell.number], self._crew.loads[cell.number]
+        return (load, placed) if load else (0, placed)
+
+    def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
+        """Spawns a process on `cell` with an opening balance of `credits`."""
+        config, node = entry.config, self._config
+        self._uncount(entry)
+        entry.cell = self._cell_of[entry.pid] = cell.number
+        self._placed[cell.number] += 1
+        horizon = (
+            config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
+        )
+        # Add the expected auction rate, (bid/reserve)^(1/T), so later placements see the load.
+        bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
+        ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
+        self._crew.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        common: Message = {
+            "op": "spawn",
+            "pid": entry.pid,
+            "slot": entry.slot_index,
+            "account": self._host.economy.bidder_number(entry),
+            "artifact": str(entry.admitted.artifact),
+            "args": [entry.name, *config.args],
+            "credits": credits,
+            "urgency_millis": config.urgency_millis,
+            "bid_ppm": config.bid_ppm,
+            "horizon_uj": horizon,
+            "memory_bytes_max": config.memory_max_bytes,
+            "deadline_ns": config.deadline_ns,
+            **self._host.spawn_fields(entry),
+        }
+        if config.command:
+            self._start(entry, credits, cell, common)
+            return
+        seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
+        place = self._around.place
+        cell.queue(
+            {
+                **common,
+                "env": [list(pair) for pair in config.env],
+                "dirs": [
+                    {
+                        "guest": d.guest,
+                        "host": place.text_of(self.host_dir(entry, d.host, d.read_only)),
+                        "read_only": d.read_only,
+                    }
+                    for d in config.dirs
+                ],
+                "stdin": self._input(entry),
+                "random_seed": seed,
+                "rewards_open": entry.rewards_open,
+            }
+        )
+
+    def _input(self, entry: ProcessEntry) -> Message | None:
+        inputs, place = self._around.inputs, self._around.place
+        path = None if inputs is None else inputs.path_of(entry)
+        if path is not None:
+            return {"socket": str(path)}
+        return standard_input(entry.config, self._around.streams, place)
+
+    def _start(self, entry: ProcessEntry, credits: int, cell: Cell, common: Message) -> None:
+        """Starts a command asynchronously and registers it with its cell once it is ready."""
+        commands = self._around.commands
+        assert commands is not None, "a fleet with commands has what starts them"
+
+        def spawn(tree: Message) -> None:
+            purse, entry.withheld_credits = credits + entry.withheld_credits, 0
+            entry.is_held = True
+            rest: Message = {"env": [], "dirs": [], "random_seed": None, "rewards_open": False}
+            cell.queue({**common, **rest, "credits": purse, "tree": tree})
+
+        # Mark the command as started so that it is never migrated.
+        self._living.begin(entry)
+        entry.is_held = False
+        commands.start(entry, cell.core, spawn)
+
+    def host_dir(self, entry: ProcessEntry, host: Path, read_only: bool) -> Path:
+        """Returns the directory to mount; deterministic runs get a copy if it is writable."""
+        if self._around.folders is None or read_only:
+            return host.resolve()
+        return self._around.folders.copy_of(entry.name, host)
+
+    # Work stealing.
+
+    def steal_work(self, idle: Cell) -> None:
+        """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
+        if not self._living.has_room:
+            return
+        for entry in self._living:
+            if entry.started or entry.revoking or entry.cell in {None, idle.number}:
+                continue
+            assert entry.cell is not None
+            if self._is_busy(self._crew.cells[entry.cell]):
+                entry.revoking = True
+                self._host.send(entry, {"op": "revoke", "pid": entry.pid})
+                return
+
+    @staticmethod
+    def _is_busy(cell: Cell) -> bool:
+        return cell.is_open and cell.last is not None and cell.last.runnable > 1
+
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
+        """Handles a process starting, or being released by its cell for migration."""
+        match event:
+            case Started():
+                self._living.begin(entry)
+                self._cancel_migration(entry)
+                self._host.journal.event("started", event.t_ns, process=entry.name)
+            case Revoked():
+                self._move(entry)
+            case _:
+                raise InternalError(f"placing hears {event!r}")
+
+    def _cancel_migration(self, entry: ProcessEntry) -> None:
+        """Cancels the migration of a process that has started; delivers withheld credits."""
+        if not entry.revoking:
+            return
+        entry.revoking = False
+        credits, entry.withheld_credits = entry.withheld_credits, 0
+        if credits:
+            self._host.fund(entry, credits)
+
+    def _move(self, entry: ProcessEntry) -> None:
+        """Places a released process again, with a new pid and the same balance."""
+        economy, now_ns = self._host.economy, self._host.clock.elapsed_ns
+        credits = self._host.close_lease(entry, MOVED, now_ns)
+        entry.revoking = False
+        entry.withheld_credits = 0
+        cells, reason = self._crew.open, self._host.stopping
+        if reason is not None or not cells:
+            entry.placed = False
+            entry.returned_credits = credits
+            why = reason if reason is not None else "no cell is left"
+            death = ExitStatus(outcome="deadline", reason=f"it had not started: {why}")
+            self._host.end(entry, death, now_ns)
+            return
+        self._living.move(entry)
+        credits, entry.parked_credits = credits - entry.parked_credits, 0
+        self.send(entry, economy.lease_again(entry, credits), min(cells, key=_runnable))
+
+
+def _runnable(cell: Cell) -> int:
+    return cell.last.runnable if cell.last is not None else 0

@@ -1,0 +1,1 @@
+"""Optional engine features, called through the hooks in `maxwell.engine.core.hooks`."""

@@ -1,0 +1,197 @@
+"""Billing for the inferences and proofs that the host runs for processes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.protocol import Inferred
+from maxwell.inference.costs import REJECTION_NS
+from maxwell.inference.model_loader import RunModel
+from maxwell.inference.orders import IssuedOrder
+from maxwell.proofs.claims import Claim, SignedClaim
+from maxwell.proofs.tiers import Tier
+
+if TYPE_CHECKING:
+    from maxwell.energy import EnergyModel
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.inference.prover_protocol import JobResult
+
+
+class Call(msgspec.Struct, kw_only=True):
+    """The state of a pending inference call."""
+
+    entry: ProcessEntry
+    event: Inferred
+    slice_id: int
+    nonce: bytes
+    model: RunModel
+    tier: Tier
+    batch: int
+    issued: IssuedOrder | None = None
+    stage: str = "run"
+    epoch: int = 0
+    """The epoch in which the call was made."""
+    cpu_ns: int = 0
+    run_uj: int = 0
+    proof_uj: int = 0
+    fee_credits: int = 0
+    """Fee paid to the commons for a delivery rejected without involving the prover."""
+    output: bytes = b""
+    signed: SignedClaim | None = None
+    claim: Claim | None = None
+
+
+class _UnknownDeliveries(msgspec.Struct, kw_only=True):
+    """Counts a process's deliveries for unknown orders."""
+
+    count: int = 0
+    untold: int = 0
+    """Deliveries not yet logged. An event is written when the count reaches a power of two."""
+    untold_credits: int = 0
+
+
+class InferenceBill:
+    """Meters, charges and logs inference calls.
+
+    Attributes:
+        charged_uj: the prover energy attributed to processes.
+    """
+
+    def __init__(self, host: EngineContext, energy: EnergyModel) -> None:
+        self._host = host
+        self._energy = energy
+        self._strangers: dict[int, _UnknownDeliveries] = {}
+        self.charged_uj = 0
+
+    def meter(self, call: Call, done: JobResult) -> int:
+        """Counts the time and the joules of a job; returns the joules."""
+        cpu_ns = self.cpu_ns(call, done.code) if self._host.clock.is_virtual else done.cpu_ns
+        energy_uj = self._energy.cpu_energy_uj(cpu_ns)
+        call.cpu_ns += cpu_ns
+        if call.stage == "run":
+            call.run_uj += energy_uj
+        else:
+            call.proof_uj += energy_uj
+        return energy_uj
+
+    def cpu_ns(self, call: Call, code: str = "") -> int:
+        """Estimates the CPU time of a call's current stage from the model's tensor shapes.
+
+        `code` is the rejection code, if any. Incorrect sums consume the audit secret; correct ones
+        do not.
+        """
+        shapes, batch = call.model.shapes, call.batch
+        is_refused = code == "MX1706"
+        return {
+            "run": shapes.run_ns(batch),
+            "prove": shapes.prove_ns(batch),
+            "check": shapes.check_ns(call.tier, batch),
+            "audit": shapes.check_ns(call.tier, batch, is_refused=is_refused),
+        }[call.stage]
+
+    def fee(self, event: Inferred) -> int:
+        """Returns the fee for a delivery rejected without involving the prover.
+
+        The work counts as system energy, so the fee goes to the commons.
+        """
+        energy_uj = self._energy.cpu_energy_uj(REJECTION_NS)
+        fee = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
+        return min(fee, event.credits)
+
+    def reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> int:
+        """Counts a delivery for an order that the process does not have; returns its fee."""
+        fee = self.fee(event)
+        entry.claims_refused += 1
+        entry.inference_premium += fee
+        strangers = self._strangers.setdefault(entry.pid, _UnknownDeliveries())
+        strangers.count += 1
+        strangers.untold += 1
+        strangers.untold_credits += fee
+        if strangers.count.bit_count() == 1:
+            self._log_unknown_orders(entry, strangers, event.number)
+        return fee
+
+    def let_go(self, entry: ProcessEntry) -> None:
+        """Logs an exiting process's remaining rejected deliveries."""
+        strangers = self._strangers.pop(entry.pid, None)
+        if strangers is not None and strangers.untold:
+            self._log_unknown_orders(entry, strangers, -1)
+
+    def _log_unknown_orders(
+        self, entry: ProcessEntry, strangers: _UnknownDeliveries, number: int
+    ) -> None:
+        self.note_refused(
+            entry,
+            "",
+            number,
+            "MX1712",
+            "the process has no such order",
+            count=strangers.untold,
+            charged=strangers.untold_credits,
+        )
+        strangers.untold = strangers.untold_credits = 0
+
+    def note_refused(
+        self,
+        entry: ProcessEntry,
+        reward: str,
+        number: int,
+        code: str,
+        why: str,
+        *,
+        count: int = 1,
+        charged: int = 0,
+    ) -> None:
+        """Logs a `refused_claim` event."""
+        self._host.journal.event(
+            "refused_claim",
+            self._host.clock.elapsed_ns,
+            process=entry.name,
+            reward=reward,
+            order=number,
+            code=code,
+            why=why,
+            count=count,
+            charged_credits=charged,
+        )
+
+    def charge(self, call: Call) -> tuple[int, int]:
+        """Settles a call and returns the credits charged and the uncollected energy in µJ."""
+        entry, event = call.entry, call.event
+        energy_uj = call.run_uj + call.proof_uj
+        charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
+        charged = min(charge + call.fee_credits, event.credits)
+        burned = min(energy_uj, charged)
+        self._host.economy.ledger.settle_inference(
+            entry.pid, event.credits, burned=burned, premium=charged - burned
+        )
+        self.charged_uj += energy_uj
+        entry.inference_uj += call.run_uj
+        entry.proof_uj += call.proof_uj
+        entry.inference_uncollected_uj += energy_uj - burned
+        entry.inference_premium += charged - burned
+        return charged, energy_uj - burned
+
+    def note(self, call: Call, errno: int, why: str, charged: int, uncollected_uj: int) -> None:
+        """Logs a completed inference call."""
+        self._host.journal.event(
+            "inference",
+            self._host.clock.elapsed_ns,
+            process=call.entry.name,
+            call=call.event.call,
+            model=call.model.name,
+            tier=call.tier.value,
+            order=call.event.number,
+            batch=call.batch,
+            macs=call.model.shapes.macs * call.batch,
+            cpu_ns=call.cpu_ns,
+            run_uj=call.run_uj,
+            proof_uj=call.proof_uj,
+            uncollected_uj=uncollected_uj,
+            charged_credits=charged,
+            errno=errno,
+            why=why,
+        )

@@ -1,0 +1,379 @@
+"""Produces signed usage receipts for the processes of a run.
+
+This module connects the engine to `maxwell.receipts`. Values come from the ledger statement and the
+meter slot, never from the report.
+"""
+
+from __future__ import annotations
+
+import os
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
+from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.workdir import encode_names
+from maxwell.receipts.fields import (
+    CREDITS,
+    ENERGY,
+    ERASURE,
+    INFERENCE,
+    INFORMATION,
+    METERS,
+    OUTBOUND,
+    PRICES,
+)
+from maxwell.receipts.key import run_signer
+from maxwell.receipts.receipt import Identity
+from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
+from maxwell.receipts.statements import NONCE_BYTES, Opening
+from maxwell.receipts.store import ReceiptFile
+from maxwell.util.files import write_file
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell._native import Slot
+    from maxwell.config import FleetConfig
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.protocol import Message
+    from maxwell.market.ledger import Ledger
+    from maxwell.receipts.run_writer import Totals
+    from maxwell.records.credits import ProcessStatement
+    from maxwell.records.run_directory import RunDirectory
+
+LATER_KEYS: Final = (
+    "command",
+    "confine",
+    "folder",
+    "env_only",
+    "spend_max_microusd",
+    "restart",
+    "energy_max_uj",
+    "default_budget_uj",
+    "has_unpaid_calls",
+)
+"""Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
+LATER_NODE_KEYS: Final = {"metering": "counted", "slice_ns": None}
+"""Newer node keys and their legacy values, which are omitted from the fleet hash."""
+_NS: Final = 1_000_000_000
+
+
+class Accounting:
+    """Hooks through which the engine reports leases and settlements to a receipt writer."""
+
+    def open(self, fleet: FleetConfig) -> None:
+        """Starts recording, after the run has passed validation."""
+
+    def placed(self, entry: ProcessEntry) -> None:
+        """Records a newly opened lease."""
+
+    def turn(self) -> None:
+        """Performs pending work between epochs."""
+
+    def epoch(
+        self,
+        t_ns: int,
+        entries: list[ProcessEntry],
+        slots: Mapping[int, Slot],
+        ledger: Ledger,
+        reading: NodeReading,
+    ) -> None:
+        """Issues receipts for the live processes if they are due. Call after settlement."""
+
+    def end(
+        self,
+        t_ns: int,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str,
+    ) -> None:
+        """Makes the last receipt of a process, after its lease was closed."""
+
+    def finish(self, totals: Totals) -> None:
+        """Signs the last batch."""
+
+    def close(self) -> str | None:
+        """Closes the file; returns a warning when it is incomplete."""
+
+    def write_summary(self, report: bytes) -> str | None:
+        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
+
+
+class Receipts(Accounting):
+    """Writes a run's receipts to its output directory.
+
+    Attributes:
+        warning: a warning about the signing key, or None if the node's own key is used.
+
+    Raises:
+        ConfigError: MX1601 if the node's key is unavailable.
+    """
+
+    def __init__(self, folder: RunDirectory) -> None:
+        self._folder = folder
+        self._signer, self.warning = run_signer()
+        self._file: ReceiptFile | None = None
+        self._book: RunReceiptWriter | None = None
+        self._totals: Totals | None = None
+
+    def open(self, fleet: FleetConfig) -> None:
+        """Makes the file and signs the opening; call when the run begins.
+
+        Raises:
+            ConfigError: MX1000 when the file cannot be made.
+        """
+        deterministic = fleet.node.deterministic
+        opening = Opening(
+            public_key=self._signer.public_key,
+            seed=fleet.node.seed,
+            fleet_hash=fleet_hash(fleet),
+            engine=ENGINE_VERSION,
+            price_table=PRICE_TABLE_VERSION,
+            maxwell=__version__,
+            deterministic=deterministic,
+            epoch_ns=EPOCH_NS,
+            nonce=bytes(NONCE_BYTES) if deterministic else os.urandom(NONCE_BYTES),
+        )
+        self._file = ReceiptFile(self._folder.receipts)
+        self._book = RunReceiptWriter(self._file, self._signer, opening)
+
+    def epoch(
+        self,
+        t_ns: int,
+        entries: list[ProcessEntry],
+        slots: Mapping[int, Slot],
+        ledger: Ledger,
+        reading: NodeReading,
+    ) -> None:
+        """Issues and signs receipts for the live processes if they are due."""
+        book = self._book
+        if book is None or not book.is_due(t_ns, len(entries)):
+            return
+        for entry in entries:
+            self._add(entry, t_ns, slots[entry.pid], ledger, reading, None)
+        book.seal(t_ns)
+
+    def end(
+        self,
+        t_ns: int,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str,
+    ) -> None:
+        """Makes the last receipt of a process, after its lease was closed."""
+        self._add(entry, t_ns, slot, ledger, reading, ending)
+
+    def finish(self, totals: Totals) -> None:
+        """Signs the last batch."""
+        if self._book is not None:
+            self._book.seal(totals.ended_ns)
+        self._totals = totals
+
+    def close(self) -> str | None:
+        """Closes the file; returns a warning when it is incomplete."""
+        if self._file is None:
+            return None
+        self._file.close()
+        return self._file.warning()
+
+    def write_summary(self, report: bytes) -> str | None:
+        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
+        if self._book is None or self._totals is None:
+            return None
+        summary = self._book.summary(
+            self._totals,
+            report_hash=sha256(report).digest(),
+            events_hash=file_hash(self._folder),
+        )
+        path = self._folder.summary
+        try:
+            write_file(path, summary)
+        except OSError as error:
+            return f"{path.name} was not written: {error.strerror}"
+        return None
+
+    def _add(
+        self,
+        entry: ProcessEntry,
+        t_ns: int,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str | None,
+    ) -> None:
+        book = self._book
+        if book is None:
+            return
+        if not book.has_chain(entry.pid):
+            book.start_chain(identity_of(entry), min(t_ns, slot.born_ns))
+        figures = figures_of(slot, ledger.statement(entry.pid), reading, entry)
+        book.add(entry.pid, t_ns, figures, ending=ending)
+
+
+class Signing(Subsystem):
+    """Forwards placement, settlement and exit events to the receipt writer."""
+
+    def __init__(self, host: EngineContext, living: ProcessTable, receipts: Accounting) -> None:
+        self._host = host
+        self._living = living
+        self._receipts = receipts
+
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
+        """Records a placement. Adds no fields to the spawn message."""
+        self._receipts.placed(entry)
+        return {}
+
+    def poll(self) -> None:
+        """Lets the receipt writer sign pending receipts."""
+        self._receipts.turn()
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        """Makes the receipts of an epoch, when they are due."""
+        host = self._host
+        now_ns, ledger = host.clock.elapsed_ns, host.economy.ledger
+        self._receipts.epoch(now_ns, list(self._living), slots, ledger, host.reading)
+
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
+        """Makes the last receipt of a lease."""
+        ledger, reading = self._host.economy.ledger, self._host.reading
+        self._receipts.end(t_ns, entry, slot, ledger, reading, ending)
+
+
+def identity_of(entry: ProcessEntry) -> Identity:
+    """Returns the immutable fields that identify a process in receipts."""
+    return Identity(
+        engine=ENGINE_VERSION,
+        price_table=PRICE_TABLE_VERSION,
+        process=entry.pid,
+        name=entry.name,
+        account=entry.config.account,
+        module_digest=bytes.fromhex(entry.admitted.digest.removeprefix("sha256:")),
+    )
+
+
+def figures_of(
+    slot: Slot, books: ProcessStatement, reading: NodeReading, entry: ProcessEntry
+) -> dict[int, dict[int, int | str]]:
+    """Returns a receipt's values, keyed and ordered as in `maxwell.receipts.fields`."""
+    metered = reading.metered_uj
+    interval = (
+        -(-(slot.energy_uj + entry.host_uj) * reading.interval_uj // metered) if metered else 0
+    )
+    return {
+        METERS.key: meters_of(slot, entry.results),
+        CREDITS.key: credits_of(slot, books),
+        ENERGY.key: {
+            1: slot.energy_uj + entry.host_uj,
+            2: slot.uncollected_uj + entry.inference_uncollected_uj,
+            3: interval,
+            4: reading.provenance,
+        },
+        PRICES.key: {1: slot.bid_ppm, 2: slot.price_ppm},
+        ERASURE.key: erasure_of(slot),
+        INFORMATION.key: {
+            1: max(0, entry.bits_q32),
+            2: max(0, -entry.bits_q32),
+            3: entry.beliefs,
+            4: entry.beliefs_refused,
+            5: entry.information_credits,
+        },
+        OUTBOUND.key: {1: entry.requests},
+        INFERENCE.key: {
+            1: entry.inferences,
+            2: entry.macs,
+            3: entry.inference_uj,
+            4: entry.proof_uj,
+            5: entry.claims_paid,
+            6: entry.claims_refused,
+        },
+    }
+
+
+def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
+    """Returns the resource usage section of a receipt."""
+    return {
+        1: slot.fuel,
+        2: slot.cpu_ns,
+        3: slot.bytes,
+        4: slot.calls,
+        5: slot.slices,
+        6: slot.memory_byte_ns // _NS,
+        7: slot.memory_bytes,
+        8: slot.memory_bytes_max,
+        9: results,
+    }
+
+
+def credits_of(slot: Slot | None, books: ProcessStatement) -> dict[int, int | str]:
+    """Returns the credits section of a receipt. Without a slot, holds and debts are zero."""
+    return {
+        1: books.leased,
+        2: books.rewards,
+        3: books.received,
+        4: books.admission,
+        5: books.burned,
+        6: books.premium,
+        7: books.rent,
+        8: books.tax,
+        9: books.sent,
+        10: books.returned,
+        11: books.balance,
+        12: slot.escrow if slot is not None and books.balance else 0,
+        13: slot.bond if slot is not None and books.balance else 0,
+        14: 0 if slot is None else slot.rent_unpaid,
+        15: books.requests,
+        16: books.stakes_lost,
+        17: 0 if slot is None else slot.tax_unpaid,
+    }
+
+
+def erasure_of(slot: Slot) -> dict[int, int | str]:
+    """Returns the erased-bits section of a receipt."""
+    return {0: slot.erased_bits, 1: 8 * slot.freed_bytes, 2: 8 * slot.discarded_bytes}
+
+
+def fleet_hash(fleet: FleetConfig) -> bytes:
+    """Returns a location-independent SHA-256 of a validated fleet configuration.
+
+    The input is JSON with sorted keys, excluding `base_dir` and the host paths of mounts.
+    """
+    plain = msgspec.to_builtins(fleet, enc_hook=str)
+    del plain["base_dir"]
+    for key, before in LATER_NODE_KEYS.items():
+        if plain["node"][key] == before:
+            del plain["node"][key]
+    for process in plain["processes"]:
+        for folder in process["dirs"]:
+            del folder["host"]
+        del process["env_files"]
+        data = process.pop("stdin_data")
+        process["stdin"] = process["stdin"] if data is None else data
+        for key in LATER_KEYS:
+            if not process[key] or process[key] == "never":
+                del process[key]
+    return sha256(encode_names(plain)).digest()
+
+
+def file_hash(folder: RunDirectory) -> bytes | None:
+    """Returns the SHA-256 of the events file; None when there is no regular file to read."""
+    if not folder.events.is_file():
+        return None
+    digest = sha256()
+    try:
+        with folder.events.open("rb") as file:
+            while chunk := file.read(1 << 20):
+                digest.update(chunk)
+    except OSError:
+        return None
+    return digest.digest()

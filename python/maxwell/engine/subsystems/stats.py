@@ -1,0 +1,124 @@
+"""Samples the node's price, power, energy, credit and process metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.energy import NO_ENERGY
+from maxwell.engine.core.hooks import Subsystem
+from maxwell.records.view import NodeView
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell._native import Slot
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.power import NodeEnergy
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.records.view import HeatView
+
+
+IDLE_POLL_NS: Final = 5_000_000_000
+"""Meter polling interval on an idle node. Some hardware counters wrap around in 40 s."""
+
+
+class StatsSampler(Subsystem):
+    """Publishes the node's metrics after each settlement.
+
+    Args:
+        host: the engine.
+        living: the process table.
+        energy: the node's energy meter.
+        reserve_ppm: the price to report before the first slice.
+        duration_ns: the run's time limit, if any.
+        heat: returns the thermal metrics; None without a sensor.
+
+    Attributes:
+        price_ppm: the mean price of recent slices.
+        power_mw: the mean power over the last epoch.
+        is_shown: whether a sample has been published.
+        setup: the energy used during startup.
+        setup_ns: the duration of startup.
+    """
+
+    def __init__(
+        self,
+        host: EngineContext,
+        living: ProcessTable,
+        energy: NodeEnergy,
+        *,
+        reserve_ppm: int,
+        duration_ns: int | None,
+        heat: Callable[[], HeatView] | None,
+    ) -> None:
+        self._host = host
+        self._living = living
+        self._energy = energy
+        self._duration_ns = duration_ns
+        self._heat = heat
+        self._last_power = (0, 0)
+        self.price_ppm = reserve_ppm
+        self.power_mw = 0
+        self.is_shown = False
+        self.setup = NO_ENERGY
+        self.setup_ns = 0
+
+    def begin(self, reading: NodeReading) -> None:
+        """Records the baseline meter reading at the end of startup.
+
+        Startup energy counts toward the run's total, but not toward the first epoch's power.
+        """
+        self._last_power = (reading.metered_uj, 0)
+        if not self._host.clock.is_virtual:
+            self.setup = self._energy.split(reading, 0)
+            self.setup_ns = reading.elapsed_ns
+
+    def poll(self) -> None:
+        """Keeps polling the energy meter while the node is idle and no epochs run."""
+        clock = self._host.clock
+        if self._living.current or clock.is_virtual:
+            return
+        if clock.elapsed_ns - self._last_power[1] >= IDLE_POLL_NS:
+            self._note_power(self._energy.read().metered_uj)
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        """Publishes a metrics snapshot and logs a `sample` event."""
+        host, clock = self._host, self._host.clock
+        split = self._energy.split(self._energy.read(), self._living.processes_uj)
+        self._note_power(split.metered)
+        views = tuple(entry.view() for entry in self._living.by_name.values())
+        host.journal.view(
+            NodeView(
+                elapsed_ns=clock.run_ns,
+                duration_ns=self._duration_ns,
+                price_ppm=self.price_ppm,
+                power_mw=self.power_mw,
+                energy=split,
+                setup=self.setup,
+                setup_ns=self.setup_ns,
+                credits=host.economy.totals(slots),
+                processes=views,
+                heat=None if self._heat is None else self._heat(),
+            )
+        )
+        self.is_shown = True
+        host.journal.event(
+            "sample",
+            clock.elapsed_ns,
+            price_ppm=self.price_ppm,
+            power_mw=self.power_mw,
+            processes=[
+                [v.name, v.state, v.bid_ppm, v.price_ppm, v.balance_credits, v.energy_uj]
+                for v in views
+                if v.state not in {"dead", "pending"}
+            ],
+        )
+
+    def _note_power(self, metered_uj: int) -> None:
+        before_uj, before_ns = self._last_power
+        now_ns = self._host.clock.elapsed_ns
+        passed = now_ns - before_ns
+        if passed > 0:
+            self.power_mw = (metered_uj - before_uj) * 1_000_000 // passed
+            self._last_power = (metered_uj, now_ns)

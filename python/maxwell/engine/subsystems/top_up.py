@@ -1,0 +1,91 @@
+"""Refills purses from their accounts without starving the accounts' other processes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.job_limits import refill_max
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.market.ledger import Ledger
+
+RUNWAY_EPOCHS: Final = 20
+"""A busy purse may hold this many epochs of spending, so that small funds do not throttle it."""
+
+
+class TopUps:
+    """Refills the processes that have `top_up` or a default budget, once per epoch.
+
+    A purse is refilled to its opening funds. The exception is an account of a run that nothing
+    else can draw on: its processes with `top_up` share its whole balance.
+
+    Args:
+        ledger: the node's ledger.
+        accepts_jobs: whether more processes can be submitted later.
+    """
+
+    def __init__(self, ledger: Ledger, *, accepts_jobs: bool) -> None:
+        self._ledger = ledger
+        self._accepts_jobs = accepts_jobs
+        self._spent_uj: dict[int, int] = {}
+        """Each refilled process's charges at the previous epoch, by pid."""
+
+    def refill(
+        self, entries: Collection[ProcessEntry], income: Mapping[str, int], now_ns: int
+    ) -> dict[int, int]:
+        """Moves credits from accounts to leases; returns them by pid.
+
+        Args:
+            entries: the running and pending processes.
+            income: what each account received in this epoch.
+            now_ns: the node's clock.
+        """
+        takers: dict[str, list[ProcessEntry]] = {}
+        for entry in entries:
+            if (entry.config.top_up or entry.config.default_budget_uj) and entry.is_alive:
+                takers.setdefault(entry.config.account, []).append(entry)
+        shared: set[str] = set()
+        pending = dict.fromkeys(takers, 0)
+        for entry in entries if takers else ():
+            account = entry.config.account
+            if self._accepts_jobs or _needs_account(entry):
+                shared.add(account)
+            # A fleet file has set funds aside for its later processes; a node has not.
+            is_due = not self._accepts_jobs or entry.config.start_after_ns <= now_ns
+            if account in takers and not entry.placed and is_due:
+                pending[account] += entry.funds_credits
+        topped: dict[int, int] = {}
+        for account, group in takers.items():
+            balance = self._ledger.balance(account)
+            # While the account saves up for pending processes, purses get half of its income.
+            available = max(balance - pending[account], min(balance, income.get(account, 0) // 2))
+            for entry in group:
+                credits = self._wanted(entry, available // len(group), is_shared=account in shared)
+                if credits > 0:
+                    self._ledger.lease(entry.pid, account, credits)
+                    topped[entry.pid] = credits
+        self._spent_uj = {entry.pid: entry.local_uj for group in takers.values() for entry in group}
+        return topped
+
+    def _wanted(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
+        """Returns how much of its share a process takes."""
+        if is_shared:
+            level = entry.config.funds_uj
+            if entry.config.top_up:
+                spent_uj = entry.local_uj - self._spent_uj.get(entry.pid, entry.local_uj)
+                level = max(level, RUNWAY_EPOCHS * spent_uj)
+            bond = 0 if entry.slot is None else entry.slot.bond
+            share = min(share, level + bond - self._ledger.lease_balance(entry.pid))
+        most = refill_max(self._ledger, entry)
+        return share if most is None else min(share, most)
+
+
+def _needs_account(entry: ProcessEntry) -> bool:
+    """Returns whether a process may draw on its account other than through `top_up`."""
+    config = entry.config
+    return not entry.placed or (
+        not config.top_up and bool(config.command or config.default_budget_uj)
+    )

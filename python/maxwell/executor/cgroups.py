@@ -1,0 +1,253 @@
+"""Meters and controls a command's process tree with cgroups.
+
+Each command gets a child of Maxwell's cgroup, on v2 or else v1. If root owns that cgroup, a systemd
+user scope is used (`scope`). No other cgroup is modified. CPU accounting includes exited processes
+and any nested cgroups that the command creates.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.kernel_files import read_whole, write_whole
+from maxwell.executor.process_tree import is_alive, kill_each
+from maxwell.executor.scope import join_scope
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+METERS: Final = ("cgroup-v2", "cgroup-v1", "process-group")
+"""CPU accounting backends in order of preference; `MAXWELL_METER` selects one."""
+PREFIX: Final = "maxwell-"
+STALE_S: Final = 60.0
+"""An empty Maxwell cgroup older than this was leaked by a killed run."""
+REMOVE_S_MAX: Final = 2.0
+"""Timeout for removing a cgroup, which is busy until its killed processes exit."""
+_US: Final = 1_000
+_LINKS_ALONE: Final = 2
+
+
+class Hierarchy:
+    """This process's cgroup directory in one hierarchy, and its version (1 or 2)."""
+
+    def __init__(self, folder: str, version: int) -> None:
+        self.folder = folder
+        self.version = version
+
+
+def own_cgroups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[str, Hierarchy]:
+    """Returns this process's cgroups by v1 controller, with v2 under the empty string.
+
+    Tests can pass the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
+    """
+    try:
+        mounts = mountinfo or os.fsdecode(read_whole("/proc/self/mountinfo"))
+        places = cgroup or os.fsdecode(read_whole("/proc/self/cgroup"))
+    except OSError:
+        return {}
+    paths = {
+        name: line.split(":", 2)[2]
+        for line in places.splitlines()
+        for name in line.split(":", 2)[1].split(",")
+    }
+    found: dict[str, Hierarchy] = {}
+    for line in mounts.splitlines():
+        head, _, tail = line.partition(" - ")
+        fields, kind = head.split(), tail.split(" ")[0]
+        if kind not in {"cgroup", "cgroup2"}:
+            continue
+        root, mount = (_unescape(field) for field in fields[3:5])
+        names = [""] if kind == "cgroup2" else tail.split(" ")[-1].split(",")
+        for name in names:
+            path = paths.get(name)
+            # A container's cgroup may be the mount root, or lie outside the mounted subtree.
+            if path is None or ".." in path.split("/") or not _is_below(path, root):
+                continue
+            below = path.removeprefix(root.rstrip("/")).strip("/")
+            version = 2 if kind == "cgroup2" else 1
+            found.setdefault(name, Hierarchy(os.path.join(mount, below), version))
+    return found
+
+
+def _is_below(path: str, root: str) -> bool:
+    return f"{path.rstrip('/')}/".startswith(f"{root.rstrip('/')}/")
+
+
+def _unescape(text: str) -> str:
+    for code, character in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):
+        text = text.replace(code, character)
+    return text
+
+
+class Cgroup:
+    """The cgroups of one command.
+
+    Args:
+        version: 1 or 2.
+        account: the CPU accounting cgroup.
+        freezer: the freezer cgroup, if any.
+        limits: the cgroup that limits the process count, if any.
+    """
+
+    def __init__(self, version: int, account: str, freezer: str | None, limits: str | None) -> None:
+        self._version = version
+        self._account = account
+        self._freezer = freezer
+        self._limits = limits
+        self.label: Final = f"control group v{version}"
+        self.limits_processes: Final = limits is not None
+
+    @property
+    def _folders(self) -> list[str]:
+        """The distinct cgroup paths, with accounting last to minimize billed setup time."""
+        folders = [self._limits, self._freezer, self._account]
+        return list(dict.fromkeys(folder for folder in folders if folder is not None))
+
+    def enter(self) -> None:
+        """Moves this process into the cgroups.
+
+        Raises:
+            OSError: the kernel rejects the move.
+        """
+        for folder in self._folders:
+            write_whole(f"{folder}/cgroup.procs", "0")
+
+    @property
+    def address(self) -> tuple[int, str, str | None, str | None]:
+        """The constructor arguments that recreate this object in another process."""
+        return self._version, self._account, self._freezer, self._limits
+
+    def pids(self) -> list[int]:
+        """Returns the PIDs in this cgroup and its nested cgroups."""
+        pids: list[int] = []
+        for folder in _walk(self._account):
+            with suppress(OSError):
+                pids += map(int, read_whole(f"{folder}/cgroup.procs").split())
+        return pids
+
+    def cpu_ns(self) -> int:
+        """Returns the cgroup's total CPU time, including exited processes.
+
+        Raises:
+            OSError: the cgroup has been removed.
+        """
+        if self._version == 1:
+            return int(read_whole(f"{self._account}/cpuacct.usage"))
+        text = read_whole(f"{self._account}/cpu.stat")
+        return int(text.partition(b"usage_usec ")[2].split()[0]) * _US
+
+    def reaped(self, cpu_ns: int) -> None:
+        """Does nothing, because the cgroup already counts reaped children."""
+
+    def freeze(self, frozen: bool) -> None:
+        """Freezes or thaws the cgroup, if a freezer is available."""
+        if self._freezer is None:
+            return
+        if self._version == 2:
+            write_whole(f"{self._freezer}/cgroup.freeze", str(int(frozen)))
+        else:
+            write_whole(f"{self._freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
+
+    def kill(self) -> tuple[int, int]:
+        """Kills all members; returns the counts of killed and permission-denied processes."""
+        try:
+            write_whole(f"{self._account}/cgroup.kill", "1")
+        except OSError:
+            pass  # `cgroup.kill` needs cgroup v2 and Linux 5.14.
+        else:
+            return sum(map(is_alive, self.pids())), 0
+        with suppress(OSError):
+            self.freeze(True)  # Prevent forks during the kill.
+        killed = kill_each(self.pids())
+        with suppress(OSError):
+            self.freeze(False)
+        return killed
+
+    def remove(self) -> None:
+        """Removes the empty cgroups, including nested ones."""
+        deadline = time.monotonic() + REMOVE_S_MAX
+        for top in self._folders:
+            for folder in reversed(list(_walk(top))):
+                while not _removed(folder) and time.monotonic() < deadline:
+                    time.sleep(0.002)  # A later run removes any that remain.
+
+
+def _walk(folder: str) -> Iterator[str]:
+    """Yields a group and all groups below it, parents first."""
+    yield folder
+    with suppress(OSError):
+        # A directory without subdirectories has exactly two links.
+        if os.stat(folder).st_nlink == _LINKS_ALONE:
+            return
+        for entry in os.scandir(folder):
+            if entry.is_dir(follow_symlinks=False):
+                yield from _walk(entry.path)
+
+
+def _removed(folder: str) -> bool:
+    try:
+        os.rmdir(folder)
+    except FileNotFoundError:
+        return True
+    except OSError:
+        return False
+    return True
+
+
+def create_cgroup(processes_max: int, meter: str = "") -> Cgroup | None:
+    """Creates cgroups for a command; returns None if they are unavailable.
+
+    Args:
+        processes_max: the process limit, applied if the pids controller is available.
+        meter: one of `METERS`, or empty for the first available.
+    """
+    if meter == METERS[2]:
+        return None
+    places = own_cgroups()
+    if meter != METERS[1] and join_scope(places.get("")):
+        places = own_cgroups()
+    if meter == METERS[1]:
+        places.pop("", None)
+    elif meter == METERS[0]:
+        places.pop("cpuacct", None)
+    name = f"{PREFIX}{os.getpid()}-{time.monotonic_ns() % 1_000_000}"
+    account, version = _make(places.get(""), name), 2
+    freezer = account
+    if account is None:
+        account, version = _make(places.get("cpuacct"), name), 1
+        if account is None:
+            return None
+        freezer = _make(places.get("freezer"), name)
+    limits = account if version == 2 and os.path.exists(f"{account}/pids.max") else None
+    if limits is None:
+        limits = _make(places.get("pids"), name)
+    if limits is not None:
+        with suppress(OSError):
+            write_whole(f"{limits}/pids.max", str(processes_max))
+    return Cgroup(version, account, freezer, limits)
+
+
+def _make(place: Hierarchy | None, name: str) -> str | None:
+    """Creates one cgroup; returns None if that is not permitted."""
+    if place is None:
+        return None
+    _remove_stale(place.folder)
+    folder = f"{place.folder}/{name}"
+    try:
+        os.mkdir(folder)
+    except OSError:
+        return None
+    return folder
+
+
+def _remove_stale(parent: str) -> None:
+    """Removes empty cgroups leaked by runs that were killed along with their supervisor."""
+    with suppress(OSError):
+        for entry in os.scandir(parent):
+            if entry.name.startswith(PREFIX) and entry.name[len(PREFIX) :][:1].isdigit():
+                with suppress(OSError):
+                    if time.time() - entry.stat().st_mtime > STALE_S:
+                        os.rmdir(entry.path)

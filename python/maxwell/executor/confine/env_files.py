@@ -1,0 +1,180 @@
+"""Masks provider keys in the `.env` files that a confined command can read.
+
+Each such file is covered by a read-only copy inside the sandbox. The real file is not modified.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.env_file import find_assignments
+from maxwell.errors import ConfigError
+from maxwell.gateway.bypass import (
+    COMMON_ENV_FILES,
+    ENV_FILE_NAME,
+    detect_encoding,
+    is_provider_key,
+    provider_variables,
+    read_regular_file,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from maxwell.config.env_file import Assignment
+    from maxwell.executor.confine.mounts import MountPlan
+
+ENTRIES_MAX: Final = 50_000
+"""Directory entries searched below the working directory, breadth first."""
+DIRECTORY_ENTRIES_MAX: Final = 10_000
+"""Entries searched in one directory, so that a data set does not use up `ENTRIES_MAX`."""
+DIRECTORIES_MAX: Final = 2_000
+FILES_MAX: Final = 2_000
+SCAN_BYTES_MAX: Final = 256 << 10
+"""Total size of the files that are parsed, on a daemon's event loop. Further files are hidden."""
+MASKED_FILES_MAX: Final = 256
+"""Each masked file takes a mount and, at startup, two file descriptors."""
+_SKIPPED: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
+_UNCHECKED: Final = b"# Hidden by maxwell --confine: too large, or not a readable text file.\n"
+_ADDRESS: Final = re.compile(r"_(?:URL|BASE|ENDPOINT|HOST)$")
+_ROLE: Final = re.compile(r"(?:_(?:API|AUTH|BASE))?_(?:KEY|TOKEN|URL|BASE|ENDPOINT|HOST)$")
+_REFERENCE: Final = re.compile(r"\$\{?(\w+)")
+_EMBEDDED_SECRETS_MAX: Final = 100
+"""Keys searched for inside other values; each search scans the whole file."""
+_SECRET_LENGTH_MIN: Final = 16
+"""A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
+
+
+def mask_env_files(view: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
+    """Covers every visible `.env` file that sets a provider variable with a masked copy.
+
+    Args:
+        view: the sandbox's file system, with all other rules already added.
+        explicit: further files to mask, whatever their names.
+        gateway: the gateway's variables; empty when there is no gateway.
+
+    Raises:
+        ConfigError: MX1060 when there are too many files to mask.
+    """
+    named = [Path(os.path.realpath(path)) for path in explicit]
+    targets = dict.fromkeys(filter(view.is_visible, named))
+    found = list(islice(_find_env_files(view.cwd), FILES_MAX + 1))
+    if len(found) > FILES_MAX:
+        raise _too_many(view.cwd, f"{FILES_MAX:,} .env files")
+    for path in found:
+        real = Path(os.path.realpath(path))
+        if view.is_visible(real):
+            targets[real] = None
+        elif real in named and view.is_visible(path):
+            # Other links out of the sandbox stay dangling: an earlier run may have created them.
+            targets[view.follow(path)] = None
+    remaining_bytes = SCAN_BYTES_MAX
+    for path in targets:
+        if not os.path.exists(path) or os.path.isdir(path):
+            continue
+        try:
+            data = read_regular_file(path, remaining_bytes)
+        except OSError:
+            data = None  # the command could make it readable with chmod
+        remaining_bytes -= len(data or b"")
+        masked = _UNCHECKED if data is None else mask(data, gateway)
+        if masked != data or not view.is_visible(path):
+            view.replace(path, masked)
+        if len(view.files) > MASKED_FILES_MAX:
+            raise _too_many(view.cwd, f"{MASKED_FILES_MAX} .env files to mask")
+
+
+def _too_many(cwd: Path, files: str) -> ConfigError:
+    return ConfigError(
+        f"cannot confine code to {cwd}: it contains more than {files}",
+        code="MX1060",
+        hint="run the command from the subdirectory that it needs",
+    )
+
+
+def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
+    """Replaces provider variables with the gateway's values, or blanks them.
+
+    All other bytes are preserved, including the encoding and the line endings.
+    """
+    encoding = detect_encoding(data)
+    errors = "surrogateescape" if encoding == "utf-8" else "replace"
+    text = data.decode(encoding, errors)
+    if "\0" in text:
+        return _UNCHECKED
+    lines = list(find_assignments(text))
+    replacements, secrets = _replacements(lines, gateway)
+    parts: list[str] = []
+    position = 0
+    for line in lines:
+        start, end = line.span
+        if line.name not in replacements or (line.is_comment and _ADDRESS.search(line.name)):
+            continue
+        if start >= position:
+            value = "" if line.is_comment else replacements[line.name]
+            parts += text[position:start], value, " " if text.startswith("#", end) else ""
+        position = max(position, end)
+    masked = "".join([*parts, text[position:]])
+    # A key may also be part of another value, such as a header or a URL.
+    for secret in sorted(secrets, key=len, reverse=True)[:_EMBEDDED_SECRETS_MAX]:
+        masked = masked.replace(secret, secrets[secret])
+    return masked.encode(encoding, errors)
+
+
+def _replacements(
+    lines: Sequence[Assignment], gateway: Mapping[str, str]
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Returns new values by variable name (provider variables and copies of keys), and by key."""
+    values: dict[str, list[str]] = {}
+    for line in lines:
+        values.setdefault(line.name, []).append(line.value)
+    aliases = {_purpose(name): value for name, value in gateway.items()}
+    replacements = {
+        name: gateway.get(name.upper()) or aliases.get(_purpose(name), "")
+        for name in sorted(provider_variables(values))
+    }
+    secrets: dict[str, str] = {}
+    keys = list(filter(is_provider_key, replacements))
+    for name in keys:  # grows as references are followed
+        for value in values[name]:
+            if len(value) >= _SECRET_LENGTH_MIN:
+                secrets[value] = replacements[name]
+            for source in _REFERENCE.findall(value):
+                if source in values and source not in replacements:
+                    replacements[source] = replacements[name]
+                    keys.append(source)
+    copies = {line.name: secrets[line.value] for line in lines if line.value in secrets}
+    return copies | replacements, secrets
+
+
+def _purpose(name: str) -> tuple[str, bool]:
+    """Returns the same value for synonyms such as `OPENAI_API_BASE` and `OPENAI_BASE_URL`."""
+    return _ROLE.sub("", name.upper()), bool(_ADDRESS.search(name.upper()))
+
+
+def _find_env_files(cwd: Path) -> Iterator[Path]:
+    """Yields `.env` files in a directory, its parents and its subdirectories, nearest first."""
+    for directory in (cwd, *cwd.parents):
+        yield from _common_env_files(directory)
+    remaining = ENTRIES_MAX
+    queue = [str(cwd)]
+    for directory in islice(queue, DIRECTORIES_MAX):  # grows as subdirectories are found
+        with suppress(OSError), os.scandir(directory) as entries:
+            for entry in islice(entries, min(remaining, DIRECTORY_ENTRIES_MAX)):
+                remaining -= 1
+                if entry.is_dir(follow_symlinks=False):
+                    if entry.name not in _SKIPPED:
+                        queue.append(entry.path)
+                elif ENV_FILE_NAME.fullmatch(entry.name):
+                    yield Path(entry.path)
+            if next(entries, None) is not None:
+                yield from _common_env_files(Path(directory))
+
+
+def _common_env_files(directory: Path) -> Iterator[Path]:
+    return filter(os.path.exists, (directory / name for name in COMMON_ENV_FILES))

@@ -1,0 +1,230 @@
+"""Builds the sandbox's file system layout as bubblewrap arguments.
+
+The root contains only world-readable system files, the working directory and required interpreters.
+The most specific rule for a path wins.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ConfigError
+from maxwell.executor.confine.interpreter import own_home, trace
+from maxwell.executor.confine.signal_proxy import FIRST_FILE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+_SYSTEM: Final = (
+    "/usr", "/bin", "/etc", "/gnu", "/home/linuxbrew/.linuxbrew", "/lib", "/lib32", "/lib64",
+    "/libx32", "/nix", "/opt", "/run/current-system", "/sbin", "/sys/devices/system/cpu",
+)  # fmt: skip
+"""System programs, libraries and configuration. Other paths may hold private data."""
+_PLACEHOLDER_HOMES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
+"""Placeholder home directories of system accounts, which must not be hidden."""
+_OWN: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
+"""The working directory may not be inside these, except under `_FREE`."""
+_FREE: Final = ("/dev/shm", "/run/media")  # noqa: S108 - it is not written to
+_SHARED: Final = ("/home", "/media", "/mnt", "/srv", "/tmp", "/var", "/var/tmp", *_FREE)  # noqa: S108
+"""The working directory may not be one of these or an ancestor of one."""
+_SECRETS_IN: Final = ("/etc", "/opt", "/usr/local")
+"""Scanned for files that are not world-readable; packages install none elsewhere."""
+_ENTRIES_MAX: Final = 50_000
+"""The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
+_SCRATCH: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 - confined code gets its own
+SCRATCH_BYTES: Final = 1 << 30
+"""The size limit of each scratch tmpfs, whose memory is not charged rent."""
+_SOCKETS: Final = Path("/proc/net/unix")
+"""Lists the Unix sockets of all users."""
+
+
+class MountPlan:
+    """Collects and orders the sandbox's mount rules.
+
+    Args:
+        cwd: the writable working directory.
+        environ: the caller's environment.
+
+    Attributes:
+        files: the contents given to `replace`, in the order of their descriptors.
+
+    Raises:
+        ConfigError: MX1060 if the directory would expose home or system files.
+    """
+
+    def __init__(self, cwd: Path, environ: Mapping[str, str]) -> None:
+        self.cwd = cwd
+        self.files: list[bytes] = []
+        check_folder(cwd, environ)
+        self._rules: dict[Path, tuple[str, ...]] = {}
+        self._closed = [Path("/dev"), Path("/proc")]
+        for name in _SYSTEM:
+            self.expose(Path(name))
+        self._rules[Path("/proc")] = ("--proc", "/proc")
+        self._rules[Path("/dev")] = ("--dev", "/dev")
+        for scratch in _SCRATCH:
+            self._rules[scratch] = ("--size", str(SCRATCH_BYTES), "--tmpfs", str(scratch))
+        self._rules[Path("/var/tmp")] = ("--symlink", "/tmp", "/var/tmp")  # noqa: S108
+        for secret in (*_secrets(), *_homes(environ)):
+            if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
+                self._hide(secret)
+        self._rules[cwd] = ("--bind", str(cwd), str(cwd))
+        # Users can review other output before running it, but git runs hooks automatically.
+        self.protect(cwd / ".git")
+
+    def expose(self, path: Path) -> None:
+        """Mounts a path read-only, along with the symlinks leading to it."""
+        real = self.follow(path)
+        if real.exists() and not (self.is_visible(real) and not self._may_write(real)):
+            self._pin(real)
+            self._rules[real] = ("--ro-bind", str(real), str(real))
+
+    def follow(self, path: Path) -> Path:
+        """Recreates a path's symlinks in the sandbox and returns the resolved path."""
+        real, links = trace(path)
+        for link, target in links.items():
+            if not self.is_visible(link):
+                self._rules[link] = ("--symlink", target, str(link))
+        return real
+
+    def protect(self, path: Path) -> None:
+        """Makes a path read-only if it is inside the working directory."""
+        real = Path(os.path.realpath(path))
+        if self.cwd in real.parents and real.exists():
+            self.expose(real)
+
+    def mount(self, source: Path, target: Path) -> None:
+        """Mounts a file read-only at a different path."""
+        self._rules[target] = ("--ro-bind", str(source), str(target))
+
+    def replace(self, path: Path, content: bytes) -> None:
+        """Covers a path without symbolic links with a read-only file that cannot be moved."""
+        if self._may_write(path):
+            self._pin(path)
+        self._rules[path] = ("--ro-bind-data", str(FIRST_FILE + len(self.files)), str(path))
+        self.files.append(content)
+
+    def is_visible(self, path: Path) -> bool:
+        """Returns whether a resolved path is visible in the sandbox."""
+        rule = self._rule(path)
+        return rule is not None and rule[0] in {"--bind", "--ro-bind"} and rule[1] == rule[2]
+
+    def arguments(self) -> list[str]:
+        """Returns the bubblewrap arguments, with parent mounts first."""
+        for socket in _sockets():
+            if self.is_visible(socket):
+                self._hide(socket)
+        for scratch in _SCRATCH:
+            self._close_in(scratch)
+        words: list[str] = []
+        for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].parts):
+            words += rule
+        for folder in (*self._closed, Path("/")):
+            words += ("--remount-ro", str(folder))
+        return [*words, "--chdir", str(self.cwd)]
+
+    def _rule(self, path: Path) -> tuple[str, ...] | None:
+        for folder in (path, *path.parents):
+            if folder in self._rules:
+                return self._rules[folder]
+        return None
+
+    def _may_write(self, path: Path) -> bool:
+        rule = self._rule(path)
+        return rule is not None and rule[0] == "--bind"
+
+    def _pin(self, path: Path) -> None:
+        """Bind-mounts a path's parents below the working directory to prevent renames."""
+        for folder in path.parents:
+            if folder in self._rules or self.cwd not in folder.parents:
+                return
+            self._rules[folder] = ("--bind", str(folder), str(folder))
+
+    def _close_in(self, scratch: Path) -> None:
+        """Makes parents of mounts in a tmpfs read-only, since writes there would be lost."""
+        for path in list(self._rules):
+            if scratch in path.parents:
+                top = scratch / path.relative_to(scratch).parts[0]
+                if top not in self._rules:
+                    self._hide(top)
+
+    def _hide(self, path: Path) -> None:
+        if path.is_dir():  # Cover it with an empty directory.
+            self._rules[path] = ("--tmpfs", str(path))
+            self._closed.append(path)
+        else:
+            self._rules[path] = ("--ro-bind", os.devnull, str(path))
+
+
+def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
+    """Rejects a resolved working directory that would expose home or system files.
+
+    Raises:
+        ConfigError: MX1060.
+    """
+    homes = _homes(environ)
+    system = {Path(name) for name in (*_SYSTEM, *_OWN, *_SHARED)}
+    if any(cwd == folder or cwd in folder.parents for folder in homes):
+        why = "it holds your home folder"
+    elif any(cwd == folder or cwd in folder.parents for folder in system):
+        why = "it holds what belongs to the system"
+    elif _is_in(cwd, _OWN) and not _is_in(cwd, _FREE):
+        why = "it belongs to the system"
+    else:
+        return
+    raise ConfigError(
+        f"cannot confine code to {cwd}: {why}",
+        code="MX1060",
+        hint="its folder is open to confined code: make one for it, and run it from there",
+    )
+
+
+def _homes(environ: Mapping[str, str]) -> set[Path]:
+    """Returns the passwd and HOME directories; a service's may be under a system path."""
+    return {Path(os.path.realpath(home)) for home in (own_home(), environ.get("HOME") or "/")}
+
+
+def _secrets() -> Iterator[Path]:
+    """Yields system paths that this user can read but that are not world-readable."""
+    seen = 0
+    waiting: list[str] = list(_SECRETS_IN)
+    for folder in waiting:  # Grows as subdirectories are found.
+        if seen > _ENTRIES_MAX:
+            if os.getuid() == 0:
+                yield Path(folder)
+            continue
+        # Skip directories that have disappeared.
+        with suppress(OSError), os.scandir(folder) as entries:
+            for entry in entries:
+                seen += 1
+                if entry.is_symlink():
+                    continue
+                mode = entry.stat(follow_symlinks=False).st_mode
+                is_folder = stat.S_ISDIR(mode)
+                needed = 0o005 if is_folder else 0o004
+                if mode & needed != needed:
+                    if os.access(entry.path, os.R_OK):
+                        yield Path(entry.path)
+                elif is_folder:
+                    waiting.append(entry.path)
+
+
+def _sockets() -> Iterable[Path]:
+    """Returns the host's Unix socket paths, each of which could bypass the sandbox."""
+    found: set[Path] = set()
+    with suppress(OSError):
+        for line in _SOCKETS.read_bytes().splitlines()[1:]:
+            words = line.split(None, 7)
+            if len(words) == 8 and not words[7].startswith(b"@"):
+                path = Path(os.path.realpath(os.fsdecode(words[7])))
+                if path.is_socket():
+                    found.add(path)
+    return found
+
+
+def _is_in(path: Path, folders: Iterable[str]) -> bool:
+    return any(Path(folder) in path.parents for folder in folders)

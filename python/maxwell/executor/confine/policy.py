@@ -1,0 +1,142 @@
+"""Builds the bubblewrap sandbox for an untrusted command.
+
+The command runs in its own namespaces and sees only system files, its working directory and its
+interpreter. Its network reaches only the model gateway.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.errors import ConfigError, ModuleError
+from maxwell.executor.confine.env_files import mask_env_files
+from maxwell.executor.confine.interpreter import find_program
+from maxwell.executor.confine.mounts import MountPlan
+from maxwell.executor.confine.probe import SandboxProbe
+from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, FILTER
+from maxwell.executor.protocol import CONFINED
+from maxwell.gateway.bypass import gateway_variables, is_provider_key, retained_keys
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+VARIABLES: Final = ("PATH", "LANG", "TERM")
+"""Environment variables passed by default, in addition to the gateway's."""
+_INSIDE: Final = Path("/run/maxwell/inside.py")
+_SOCKET: Final = Path("/run/maxwell/gateway")
+
+
+class GatewayAddress(NamedTuple):
+    """The model gateway's address."""
+
+    port: int
+    """The port on 127.0.0.1, both inside and outside the sandbox."""
+    socket: Path
+    """The gateway's Unix socket."""
+
+
+class Confinement(msgspec.Struct, frozen=True, kw_only=True):
+    """Per-command sandbox options.
+
+    Attributes:
+        env: names of additional environment variables to pass.
+        kept: paths in the working directory to make read-only, such as the run's output.
+        env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
+    """
+
+    env: tuple[str, ...] = ()
+    kept: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+
+    def wrap(
+        self,
+        argv: Sequence[str],
+        *,
+        environ: Mapping[str, str],
+        cwd: str | os.PathLike[str] | None,
+        door: GatewayAddress | None,
+    ) -> tuple[tuple[str, ...], dict[str, str]]:
+        """Returns the arguments and environment that run a command in the sandbox.
+
+        Args:
+            argv: the command.
+            environ: the environment, including the gateway's variables.
+            cwd: the working directory; defaults to the current one.
+            door: the gateway's address, or None for no network access.
+
+        Raises:
+            ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
+                system lacks sandbox support.
+            ModuleError: MX1105 if the program is not found.
+        """
+        folder = Path(os.path.realpath(cwd or Path.cwd()))
+        gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
+        with SandboxProbe() as attempt:
+            view = MountPlan(folder, environ)
+            program = find_program(argv[0], environ, folder)
+            if program is None:
+                raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
+            python = find_program("python3", environ, folder)
+            own = find_program(_own_python(), environ, folder)
+            assert own is not None, "BUG: this Python is gone; please report"
+            for found in filter(None, (own, python, program)):
+                for path in found.needs:
+                    view.expose(path)
+                view.follow(found.path)
+            for path in (sys.prefix, *self.kept):
+                view.protect(folder / path)
+            if not view.is_visible(view.follow(program.path)):
+                raise ConfigError(
+                    f"a confined command does not see its program: {program.path}",
+                    code="MX1060",
+                    hint="put it into the working folder, or install it into a virtual environment",
+                )
+            view.mount(Path(__file__).with_name("init.py"), _INSIDE)
+            if door is not None:
+                view.mount(door.socket, _SOCKET)
+            mask_env_files(view, self.env_files, gateway)
+            attempt.check()
+        filtered = ("--seccomp", str(FILTER)) if seccomp_filter() else ()
+        words = (
+            CONFINED, *attempt.bubblewrap, *filtered, *view.arguments(), "--",
+            str(own.path), "-I", "-S", str(_INSIDE), str(door.port if door else 0), str(_SOCKET),
+            str(program.path), *argv[1:],
+        )  # fmt: skip
+        variables = self._variables(environ, gateway, program.path, python and python.path)
+        if view.files:
+            variables[FILES_VARIABLE] = ",".join(content.hex() for content in view.files)
+        return words, variables
+
+    def _variables(
+        self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
+    ) -> dict[str, str]:
+        names = {*VARIABLES, *self.env} - {FILES_VARIABLE}
+        found = {name: value for name, value in environ.items() if name in names}
+        if self.env_files:
+            # A key that is masked in the file must not arrive through the environment instead.
+            found |= dict.fromkeys(filter(is_provider_key, found), "")
+        found |= gateway
+        folders = found.get("PATH", os.defpath).split(":")
+        for program in programs:
+            # Shims are unavailable in the sandbox, so put the real interpreter on PATH.
+            if program is None or not program.name.startswith("python"):
+                continue
+            if str(program.parent) not in folders:
+                folders.insert(0, str(program.parent))
+        return found | {"PATH": ":".join(folders)}
+
+
+def _own_python() -> str:
+    """Returns the base Python interpreter, outside any virtual environment.
+
+    The sandbox's init process needs no packages, so it should not expose any.
+    """
+    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    base = Path(sys.base_exec_prefix, "bin", version)
+    return str(base) if base.exists() else sys.executable

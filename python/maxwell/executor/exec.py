@@ -1,0 +1,135 @@
+"""Sets up signals and limits in the supervisor's child, then execs the command."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import resource
+import signal
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NoReturn, cast
+
+from maxwell.executor.protocol import CONFINED
+from maxwell.executor.watchdog import COMMAND_SIGNALS
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from maxwell.executor.cgroups import Cgroup
+    from maxwell.executor.process_tree import ProcessTree
+
+_PR_SET_PDEATHSIG: Final = 1
+_NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
+"""SIGTERM announces a limit. With SIGCHLD ignored, children exit without reporting CPU time."""
+
+
+def exec_command(
+    order: Mapping[str, object],
+    tree: Cgroup | ProcessTree,
+    mask: Collection[int],
+    pipes: tuple[int, int, int],
+) -> NoReturn:
+    """Prepares this process and execs the command.
+
+    Args:
+        order: the launch settings sent by `SupervisorHandle.prepare`.
+        tree: the cgroup or process tree that meters the command.
+        mask: signals that were blocked when the supervisor started.
+        pipes: descriptors to report joining the cgroup, await the start and report an errno.
+    """
+    entered, go, failed = pipes
+    code = errno.EIO
+    try:
+        # Keep incoming signals pending until the command starts.
+        signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
+        # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
+        reset = signal.valid_signals() if order["is_held"] else _NEVER_INHERITED
+        for number in {*COMMAND_SIGNALS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
+            if number in reset or signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, signal.SIG_DFL)
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        with suppress(OSError):
+            os.setpgid(0, cast("int", order["group"]))
+        cores = cast("list[int]", order["cores"])
+        if cores:
+            os.sched_setaffinity(0, cores)
+        _limit(cast("int | None", order["memory_max"]), cast("int", order["processes_max"]), tree)
+        word = b"+"
+        try:
+            tree.enter()
+        except OSError:
+            word = b"-"
+        os.write(entered, word)
+        if not os.read(go, 1):
+            os._exit(1)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
+            signal.signal(number, signal.SIG_DFL)  # Python ignores these two
+        given = cast("dict[str, str] | None", order["environ"])
+        argv, environ = cast("list[str]", order["argv"]), os.environ if given is None else given
+        if argv[0] == CONFINED:
+            from maxwell.executor.confine.signal_proxy import run_signal_proxy
+
+            run_signal_proxy(argv[1:], environ, failed)
+        signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(reset))
+        execute(argv, environ)
+    except OSError as error:
+        code = error.errno or code
+    finally:
+        os.write(failed, str(code).encode())
+        os._exit(127)
+
+
+def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
+    """Execs a command, searching PATH as a shell does.
+
+    Raises:
+        OSError: the program is missing (ENOENT) or cannot be executed.
+    """
+    name = argv[0]
+    folders = [""] if "/" in name else environ.get("PATH", os.defpath).split(":")
+    refused: OSError = FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+    for folder in folders:
+        path = os.path.join(folder, name)
+        try:
+            os.execve(path, argv, environ)  # noqa: S606 - runs the user's command
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            if error.errno == errno.ENOEXEC:
+                # Run a script without a shebang as a shell would.
+                os.execve("/bin/sh", ["sh", path, *argv[1:]], environ)  # noqa: S606
+            refused = error
+    raise refused
+
+
+def prctl(option: int, value: int) -> None:
+    """Calls `prctl(2)` with one argument."""
+    ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+
+
+def _limit(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:
+    """Sets resource limits to catch growth that polling would detect too late."""
+    if memory_max is not None:
+        # Allow for untouched allocations; resident memory is polled separately.
+        _lower_limit(resource.RLIMIT_DATA, 4 * memory_max + (1 << 30))
+    if not tree.limits_processes and os.getuid() != 0:
+        _lower_limit(resource.RLIMIT_NPROC, _own_tasks() + processes_max)
+
+
+def _lower_limit(which: int, value: int) -> None:
+    soft, hard = resource.getrlimit(which)
+    for limit in (soft, hard):
+        if limit != resource.RLIM_INFINITY:
+            value = min(value, limit)
+    resource.setrlimit(which, (value, hard))
+
+
+def _own_tasks() -> int:
+    """Returns how many threads this user has."""
+    user, count = os.getuid(), 0
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):
+            tasks = os.stat(f"/proc/{name}/task")
+            count += tasks.st_nlink - 2 if tasks.st_uid == user else 0
+    return count

@@ -1,0 +1,279 @@
+"""Starts a command's supervisor process and communicates with it over pipes."""
+
+from __future__ import annotations
+
+import os
+import resource
+import select
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias, cast
+
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.executor.cgroups import METERS, Cgroup
+from maxwell.executor.kill import kill_all
+from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
+from maxwell.executor.protocol import MessageReader, send
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from maxwell.executor.protocol import Message
+
+_BOOT: Final = "import sys; sys.path.insert(0, sys.argv[1]); "
+    "from maxwell.executor.supervisor import main; main()"
+_FILES_MAX: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+"""The open-file limit for commands, captured before the daemon raises its own."""
+Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
+"""Standard input, output and error, as `subprocess.Popen` takes them."""
+PROCESSES_MAX: Final = 4_096
+"""Maximum concurrent processes per command, to contain fork bombs."""
+
+
+class SupervisorHandle:
+    """A handle to a command's supervisor, which starts on construction.
+
+    Args:
+        environ: the command's environment; inherited by default.
+        cwd: the working directory; inherited by default.
+        streams: the standard streams, as for `subprocess.Popen`.
+        inherits: whether to pass all other inheritable descriptors.
+
+    Attributes:
+        argv: the supervisor's command line.
+        process: the watchdog, which is the supervisor's parent.
+
+    Raises:
+        OSError: the supervisor cannot be started, or `cwd` is not a directory.
+    """
+
+    def __init__(
+        self,
+        *,
+        environ: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        streams: Streams = (None, None, None),
+        inherits: bool = False,
+    ) -> None:
+        orders, self._orders = os.pipe()
+        reports, report_writer = os.pipe()
+        self._inbox = MessageReader(reports)
+        self.cpu_ns = 0
+        self._is_gone = False
+        try:
+            for descriptor in (orders, report_writer):
+                os.set_inheritable(descriptor, True)
+            self._group: Cgroup | None = None
+            root = str(Path(__file__).resolve().parents[2])
+            self.argv = [
+                sys.executable,
+                "-I",
+                "-S",
+                "-c",
+                _BOOT,
+                root,
+                str(orders),
+                str(report_writer),
+            ]
+            self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
+                self.argv,
+                stdin=streams[0],
+                stdout=streams[1],
+                stderr=streams[2],
+                env=environ,
+                cwd=cwd,
+                close_fds=not inherits,
+                pass_fds=() if inherits else (orders, report_writer),
+                process_group=0,
+            )
+        except OSError:
+            os.close(self._orders)
+            os.close(reports)
+            raise
+        finally:
+            os.close(orders)
+            os.close(report_writer)
+
+    def prepare(
+        self,
+        argv: Sequence[str],
+        *,
+        environ: Mapping[str, str] | None = None,
+        cores: int | None = None,
+        memory_max: int | None = None,
+        processes_max: int = PROCESSES_MAX,
+        meter: str = "",
+        cell_core: int | None = None,
+        is_held: bool = False,
+    ) -> None:
+        """Prepares the command, which starts on the first call to `allow`.
+
+        Args:
+            argv: the command.
+            environ: the environment; defaults to the supervisor's.
+            cores: the number of cores to use; all available by default.
+            memory_max: the tree's memory limit in bytes.
+            processes_max: the tree's process limit.
+            meter: one of `groups.METERS`, or empty for the first available.
+            cell_core: the core of the cell that hosts the command.
+            is_held: whether a cell schedules the command instead of the supervisor.
+        """
+        order = {
+            "argv": list(argv),
+            "environ": None if environ is None else dict(environ),
+            # Only a standalone command receives terminal signals.
+            "group": 0 if is_held else os.getpgrp(),
+            "cores": _choose_cores(cores) if cell_core is None else [cell_core],
+            "is_held": is_held,
+            "memory_max": memory_max,
+            "processes_max": processes_max,
+            "files_max": _FILES_MAX,
+            "meter": meter,
+        }
+        self._send(order)
+
+    def fileno(self) -> int:
+        """Returns the report pipe's descriptor, for `select`."""
+        return self._inbox.fileno()
+
+    @property
+    def closed(self) -> bool:
+        """Whether the supervisor has closed the report pipe."""
+        return self._inbox.closed
+
+    def read(self) -> list[Message]:
+        """Blocks until the supervisor sends reports, and returns them."""
+        reports: list[Message] = []
+        for report in self._inbox.read():
+            match report:
+                case ("group", int(version), str(account), freezer, limits):
+                    others = cast("tuple[str | None, str | None]", (freezer, limits))
+                    self._group = Cgroup(version, account, *others)
+                case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
+                    # If the supervisor was killed, the watchdog may report a lower total.
+                    self.cpu_ns = max(self.cpu_ns, cpu_ns)
+                    reports.append(report)
+                case _:
+                    reports.append(report)
+        if self.closed and self._group is not None and self._may_have_been_killed():
+            # The watchdog was killed, possibly along with the supervisor.
+            kill_all(self._group)
+            self._group.remove()
+            self._group = None
+        return reports
+
+    def _may_have_been_killed(self) -> bool:
+        """Waits for the watchdog; its exit status is lost if this process ignores SIGCHLD."""
+        return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
+
+    def tree_settings(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
+        """Returns a cell's settings for freezing and metering the tree; None if unsupported.
+
+        Args:
+            main: the command's PID.
+            core_pj_per_ns: the power draw of a busy core.
+        """
+        hold = _signals(main) if self._group is None else _freezer(self._group)
+        return None if hold is None else {"hold": hold, "core_pj_per_ns": core_pj_per_ns}
+
+    def allow(self, ceiling_ns: int, notice_ns: int) -> None:
+        """Sets the tree's cumulative CPU time limits.
+
+        Args:
+            ceiling_ns: the CPU time at which the tree is frozen.
+            notice_ns: the CPU time at which the supervisor sends SIGTERM and reports immediately.
+                Disabled if 0 or equal to the ceiling.
+        """
+        self._send("allow", ceiling_ns, notice_ns)
+
+    def signal(self, number: int, *, everybody: bool = False) -> None:
+        """Sends a signal to the command, or to its whole tree."""
+        self._send("signal", int(number), everybody)
+
+    def kill(self) -> None:
+        """Kills the whole tree."""
+        self._send("kill")
+
+    def close(self, patience_s: float | None = None) -> bool:
+        """Closes the request pipe, which kills the tree, and waits for the supervisor.
+
+        Args:
+            patience_s: the timeout, or None to wait indefinitely.
+
+        Returns:
+            Whether the supervisor has exited. If not, call this again.
+        """
+        if self._is_gone:
+            return True
+        if self._orders >= 0:
+            os.close(self._orders)
+            self._orders = -1
+        end = None if patience_s is None else time.monotonic() + patience_s
+        while not self.closed:
+            if end is not None:
+                poller = select.poll()
+                poller.register(self._inbox, select.POLLIN)
+                if not poller.poll(max(0, end - time.monotonic()) * 1_000):
+                    return False
+            self.read()
+        os.close(self._inbox.fileno())
+        self.process.wait()
+        self._is_gone = True
+        return True
+
+    def _send(self, *message: object) -> None:
+        with suppress(BrokenPipeError):  # The supervisor's last report explains its exit.
+            send(self._orders, *message)
+
+
+def chosen_meter() -> str:
+    """Returns the CPU accounting backend selected by `MAXWELL_METER`.
+
+    Raises:
+        ConfigError: MX1001 if the value is unknown.
+    """
+    meter = os.environ.get("MAXWELL_METER", "")
+    if meter and meter not in METERS:
+        raise ConfigError(
+            f"MAXWELL_METER: no such meter: {meter!r}",
+            code="MX1001",
+            hint=choices_hint(meter, METERS),
+        )
+    return meter
+
+
+def _freezer(group: Cgroup) -> dict[str, object] | None:
+    """Returns the files and values used to freeze and meter a cgroup."""
+    version, account, freezer, _ = group.address
+    if freezer is None:
+        return None
+    first = version == 1
+    return {
+        "by": "group",
+        "freezer": f"{freezer}/{'freezer.state' if first else 'cgroup.freeze'}",
+        "frozen": "FROZEN" if first else "1",
+        "thawed": "THAWED" if first else "0",
+        "usage": f"{account}/{'cpuacct.usage' if first else 'cpu.stat'}",
+        "usage_key": "" if first else "usage_usec",
+        "threads": f"{account}/{'tasks' if first else 'cgroup.threads'}",
+    }
+
+
+def _signals(main: int) -> dict[str, object] | None:
+    """Returns settings for pausing a tree with signals, if `/proc` lists children."""
+    if not HAS_CHILDREN:
+        return None
+    return {"by": "signals", "main": main, "tick_ns": TICK_NS}
+
+
+def _choose_cores(count: int | None) -> list[int]:
+    """Chooses cores from a PID-based offset, so that concurrent runs spread out."""
+    cores = sorted(os.sched_getaffinity(0))
+    if count is None or count >= len(cores):
+        return []
+    first = os.getpid() % len(cores)
+    return [cores[(first + offset) % len(cores)] for offset in range(count)]

@@ -1,0 +1,203 @@
+"""Tracks a command's process tree through `/proc` when cgroups are unavailable.
+
+The supervisor is a child subreaper, so orphans stay in its tree. An exited process's CPU time
+passes to the parent that reaps it, and eventually to the supervisor. If a parent ignores SIGCHLD,
+its children are counted only up to their last sample.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.kernel_files import read_whole
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+TICK_NS: Final = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+_CPUCLOCK_SCHED: Final = 2
+_IGNORES_CHILDREN: Final = 1 << (signal.SIGCHLD - 1)
+_LINKS_OF_ONE_THREAD: Final = 3
+
+
+class ProcessTree:
+    """The descendants of this process."""
+
+    label: Final = "process group"
+    limits_processes: Final = False
+
+    def __init__(self) -> None:
+        self._reaped_ns = 0
+        self._lost_ns = 0
+        self._counted_ns = 0
+        self._unheard: dict[int, int] = {}
+        self._stopped: set[int] = set()
+        self._seen: list[int] | None = None
+
+    def enter(self) -> None:
+        """Does nothing, because descendants join the tree automatically."""
+
+    def reaped(self, cpu_ns: int) -> None:
+        """Adds the CPU time of a reaped child, including its children."""
+        self._reaped_ns += cpu_ns
+
+    def pids(self) -> list[int]:
+        """Returns the tree's PIDs, parents first, reusing a preceding `cpu_ns` scan."""
+        seen, self._seen = self._seen, None
+        return list(descendants()) if seen is None else seen
+
+    def cpu_ns(self) -> int:
+        """Returns the tree's total CPU time, including exited processes.
+
+        Parents are read first, so a child that exits mid-scan is missed once, never counted twice.
+        """
+        living_ns = 0
+        unheard: dict[int, int] = {}
+        listens = {os.getpid(): True}
+        pids: list[int] = []
+        for pid in descendants():
+            pids.append(pid)
+            fields = stat_fields(pid)
+            if not fields:
+                continue
+            children_ns = (int(fields[13]) + int(fields[14])) * TICK_NS
+            used_ns = own_cpu_ns(pid, fields) + children_ns
+            living_ns += used_ns
+            parent = int(fields[1])
+            if parent not in listens:
+                listens[parent] = _receives_sigchld(parent)
+            if not listens[parent]:
+                unheard[pid] = used_ns
+        alive = set(pids)
+        self._lost_ns += sum(ns for pid, ns in self._unheard.items() if pid not in alive)
+        self._unheard = unheard
+        self._counted_ns = max(self._counted_ns, self._reaped_ns + self._lost_ns + living_ns)
+        self._seen = pids
+        return self._counted_ns
+
+    def freeze(self, frozen: bool) -> None:
+        """Stops all descendants, or resumes those that this method stopped."""
+        if not frozen:
+            for pid in self._stopped:
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGCONT)
+            self._stopped = set()
+            return
+        known: set[int] = set()
+        while new := self._stop_others(known):
+            known |= new
+
+    def _stop_others(self, known: set[int]) -> set[int]:
+        new: set[int] = set()
+        for pid in descendants():
+            if pid in known:
+                continue
+            new.add(pid)
+            if stat_fields(pid)[:1] != [b"T"]:  # Already stopped processes must stay stopped.
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGSTOP)
+                    self._stopped.add(pid)
+        return new
+
+    def kill(self) -> tuple[int, int]:
+        """Kills descendants; returns the counts of killed and permission-denied processes."""
+        return kill_each(descendants())
+
+    def remove(self) -> None:
+        """Does nothing, because there is no cgroup to remove."""
+
+
+def descendants() -> Iterator[int]:
+    """Yields the descendants of this process, parents first.
+
+    Children are listed after their parent is yielded, so a caller that stops or kills each process
+    cannot miss a fork.
+    """
+    children = _children if HAS_CHILDREN else _scan_children()
+    seen: set[int] = set()
+    waiting = [os.getpid()]
+    for parent in waiting:
+        if parent != waiting[0]:
+            yield parent
+        for pid in children(parent):
+            if pid not in seen:
+                seen.add(pid)
+                waiting.append(pid)
+
+
+def kill_each(pids: Iterable[int]) -> tuple[int, int]:
+    """Sends SIGKILL; returns the counts of killed and permission-denied processes."""
+    killed = refused = 0
+    for pid in pids:
+        if is_alive(pid):
+            try:
+                os.kill(pid, signal.SIGKILL)
+                killed += 1
+            except PermissionError:
+                refused += 1
+            except ProcessLookupError:
+                pass
+    return killed, refused
+
+
+def _children(pid: int) -> list[int]:
+    """Returns the children of all threads of a process."""
+    children: list[int] = []
+    with suppress(OSError):
+        threads: list[str] | list[int] = [pid]
+        if os.stat(f"/proc/{pid}/task").st_nlink != _LINKS_OF_ONE_THREAD:
+            threads = os.listdir(f"/proc/{pid}/task")
+        for thread in threads:
+            with suppress(OSError):
+                children += map(int, read_whole(f"/proc/{pid}/task/{thread}/children").split())
+    return children
+
+
+HAS_CHILDREN: Final = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+"""Whether the kernel provides `/proc/PID/task/TID/children`."""
+
+
+def _scan_children() -> Callable[[int], list[int]]:
+    """Returns a replacement for `_children`, built from one scan of `/proc`."""
+    family: dict[int, list[int]] = {}
+    for name in os.listdir("/proc"):
+        if name.isdigit():
+            fields = stat_fields(int(name))
+            if fields:
+                family.setdefault(int(fields[1]), []).append(int(name))
+    return lambda pid: list(family.get(pid, ()))
+
+
+def stat_fields(pid: int) -> list[bytes]:
+    """Returns the fields of `/proc/PID/stat` after the name, which may hold anything."""
+    try:
+        text = read_whole(f"/proc/{pid}/stat")
+    except OSError:
+        return []
+    return text[text.rfind(b")") + 1 :].split()
+
+
+def is_alive(pid: int) -> bool:
+    """Returns whether a process exists and is not a zombie."""
+    return stat_fields(pid)[:1] not in ([], [b"Z"], [b"X"])
+
+
+def own_cpu_ns(pid: int, fields: list[bytes]) -> int:
+    """Returns a process's CPU time, excluding children. `fields` is from `stat_fields`."""
+    try:
+        return time.clock_gettime_ns((~pid << 3) | _CPUCLOCK_SCHED)
+    except OSError:
+        return (int(fields[11]) + int(fields[12])) * TICK_NS if fields else 0
+
+
+def _receives_sigchld(pid: int) -> bool:
+    """Returns False if a process ignores SIGCHLD."""
+    try:
+        ignored = int(read_whole(f"/proc/{pid}/status").partition(b"SigIgn:")[2].split()[0], 16)
+    except (OSError, IndexError, ValueError):
+        return True
+    return not ignored & _IGNORES_CHILDREN

@@ -1,0 +1,431 @@
+"""The supervisor process, which starts, monitors and terminates a command's tree.
+
+`maxwell.executor.handle` starts it with two pipes and the command's streams, environment and
+working directory. It needs no third-party packages. It has its own process group to avoid terminal
+signals, while a foreground command joins Maxwell's group, as under a shell.
+
+The tree never outlives Maxwell: the supervisor kills it when the pipe closes, or when Maxwell or
+the watchdog (`run_watchdog`) exits. The watchdog kills it if the supervisor dies. The tree is
+frozen at its CPU time ceiling even if Maxwell is unresponsive.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import select
+import signal
+import sys
+import time
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NoReturn, cast
+
+from maxwell.executor.cgroups import create_cgroup
+from maxwell.executor.exec import exec_command, prctl
+from maxwell.executor.kill import kill_all
+from maxwell.executor.memory import is_host_overloaded, proportional_bytes, resident_bytes
+from maxwell.executor.priority import lower_oom_score, raise_priority
+from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
+from maxwell.executor.protocol import CONFINED, MessageReader, send
+from maxwell.executor.watchdog import (
+    COMMAND_SIGNALS,
+    GroupSignalProbe,
+    close_files_except,
+    cpu_ns_of,
+    open_pid,
+    run_watchdog,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from maxwell.executor.cgroups import Cgroup
+    from maxwell.executor.protocol import Message
+
+POLL_NS: Final = 100_000_000
+"""The polling interval when the tree is far from its CPU time ceiling."""
+POLL_NS_MAX: Final = 1_000_000_000
+"""The longest polling interval, for very large or idle trees."""
+POLL_SHARE: Final = 100
+"""Polling uses at most 1/N of the time, or 1/4 near the CPU time ceiling."""
+POLL_NS_MIN: Final = 1_000_000
+"""The shortest polling interval, which bounds the overshoot per core."""
+POLL_NS_IDLE: Final = 16_000_000
+"""The shortest polling interval while the tree is idle."""
+MEMORY_SHARE: Final = 200
+"""Memory sampling uses at most 1/N of the time."""
+TERM_DELAY_NS: Final = 100_000_000
+"""Delay between the command's exit and SIGTERM to its remaining descendants."""
+KILL_DELAY_NS: Final = 5_000_000_000
+"""Delay between SIGTERM and SIGKILL for remaining descendants."""
+_PR_SET_CHILD_SUBREAPER: Final = 36
+
+
+class Supervisor:
+    """Supervises one command.
+
+    Args:
+        order: the launch settings sent by `SupervisorHandle.prepare`.
+        group: the command's cgroup, if any.
+        orders: the pipe for requests from Maxwell.
+        reports: the pipe for reports to Maxwell.
+        others: pidfds of Maxwell and the watchdog.
+        witness: checks whether the command has already received a signal.
+        mask: signals that were blocked at startup.
+        spent_ns: CPU time used by the supervisor's startup.
+    """
+
+    def __init__(
+        self,
+        order: Mapping[str, object],
+        group: Cgroup | None,
+        orders: MessageReader,
+        reports: int,
+        *,
+        others: Sequence[int],
+        witness: GroupSignalProbe,
+        mask: Collection[int],
+        spent_ns: int,
+    ) -> None:
+        self._order = order
+        self._orders = orders
+        self._reports = reports
+        self._others = [descriptor for descriptor in others if descriptor >= 0]
+        self._witness = witness
+        self._mask = mask
+        self._spent_ns = spent_ns
+        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (cast("int", order["files_max"]), files_max))
+        self._memory_max = cast("int | None", order["memory_max"])
+        self._processes_max = cast("int", order["processes_max"])
+        self._is_held = bool(order["is_held"])
+        self._tree: Cgroup | ProcessTree = group or ProcessTree()
+        self._main = 0
+        self._sandbox_pids: frozenset[int] = frozenset()
+        self._status: int | None = None
+        self._is_alone = False
+        self._ceiling_ns = 0
+        self._notice_ns = 0
+        self._frozen = False
+        self._cpu_ns = 0
+        self._memory_bytes = 0
+        self._memory_due_ns = 0
+        self._processes = 0
+        self._is_realtime = False
+        self._left = 0
+        self._ask_at_ns = 0
+        self._kill_at_ns = 0
+        self._is_ending = False
+        self._survivors = 0
+        self._answered = True
+        self._reported_ns = 0
+        self._next_ns = 0
+        self._took_ns = 0
+        self._quiet_ns = POLL_NS_MIN
+        self._rest_ns = POLL_NS
+        self._cores = len(os.sched_getaffinity(0))
+
+    def run(self) -> None:
+        """Runs the command until it and all of its descendants have exited."""
+        self._wake, self._heard = _catch_signals()
+        if not self._start():
+            self._tree.remove()
+            return
+        poller = select.poll()
+        answers = self._witness.fileno()
+        for descriptor in (self._orders.fileno(), self._wake, answers, *self._others):
+            poller.register(descriptor, select.POLLIN)
+        while not self._is_over():
+            wait_ns = max(0, self._next_ns - time.monotonic_ns())
+            ready = {descriptor for descriptor, _ in poller.poll(-(-wait_ns // 1_000_000))}
+            if self._orders.fileno() in ready:
+                for order in self._orders.read():
+                    self._handle_request(order)
+            if answers in ready:
+                number, has_it = self._witness.read()
+                if self._status is None and not has_it:
+                    self._signal(number, [self._main])
+            if self._wake in ready:
+                with suppress(BlockingIOError):
+                    os.read(self._wake, 4_096)
+            if self._orders.closed or not ready.isdisjoint(self._others):
+                self._is_alone = True  # Maxwell or the watchdog has exited.
+                self._kill()
+            self._reap()
+            if time.monotonic_ns() >= self._next_ns or self._kill_at_ns:
+                self._sample()
+        self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
+        self._tree.remove()
+        if self._survivors:
+            self._report("survivors", self._survivors)
+        if self._is_alone:
+            self._report_usage()
+        else:
+            status = -signal.SIGKILL if self._status is None else self._status
+            self._report("gone", int(status), self._cpu_ns, self._left, self._own_ns())
+
+    def _start(self) -> bool:
+        """Starts the command on Maxwell's first request; returns whether it started."""
+        entered, go, failed = os.pipe(), os.pipe(), os.pipe()
+        pid = os.fork()
+        if pid == 0:
+            exec_command(self._order, self._tree, self._mask, (entered[1], go[0], failed[1]))
+        for descriptor in (entered[1], go[0], failed[1]):
+            os.close(descriptor)
+        if os.read(entered[0], 1) != b"+":
+            self._tree.remove()
+            self._tree = ProcessTree()
+        kept = {self._orders.fileno(), self._reports, self._wake, self._heard, *self._others}
+        close_files_except({*kept, *self._witness.files, go[1], failed[0]})
+        self._is_realtime = raise_priority()
+        lower_oom_score()
+        self._main = pid
+        self._report("ready", pid, self._tree.label)
+        order = self._orders.read_one()
+        if order is None:
+            self._kill()
+            return False
+        self._handle_request(order)
+        os.write(go[1], b"+")
+        os.close(go[1])
+        code = os.read(failed[0], 16)
+        os.close(failed[0])
+        if code:
+            os.waitpid(pid, 0)
+            self._report("failed", int(code))
+            return False
+        if cast("list[str]", self._order["argv"])[0] == CONFINED:
+            # The signal proxy, bubblewrap and sandbox init are not part of the command.
+            self._sandbox_pids = frozenset(islice(descendants(), 3))
+        self._report("started")
+        return True
+
+    # Monitoring.
+
+    def _handle_request(self, order: Message) -> None:
+        match order:
+            case ("allow", int(ceiling_ns), int(notice_ns)):
+                self._ceiling_ns, self._notice_ns = ceiling_ns, notice_ns
+                self._answered = True
+                if self._frozen and self._cpu_ns < ceiling_ns:
+                    self._freeze(False)
+                self._next_ns = min(self._next_ns, time.monotonic_ns() + self._pause_ns())
+            case ("signal", int(number), bool(everybody)):
+                if everybody and number == signal.SIGTERM:
+                    self._terminate_all()
+                elif everybody:
+                    self._signal(number, self._live_pids())
+                elif self._others:
+                    self._witness.ask(number)
+                elif self._status is None:
+                    self._signal(number, [self._main])
+            case ("kill",):
+                self._kill()
+            case _:
+                raise AssertionError(f"BUG: order {order!r}; please report")
+
+    def _live_pids(self) -> list[int]:
+        """Returns the command's live PIDs, including those that left its cgroup."""
+        pids = dict.fromkeys([*self._tree.pids(), *descendants()])
+        return [pid for pid in pids if pid not in self._sandbox_pids and is_alive(pid)]
+
+    def _terminate_all(self) -> None:
+        """Sends SIGTERM to the tree once; many programs treat a second one as a forced exit."""
+        if not self._is_ending:
+            self._is_ending = True
+            self._signal(signal.SIGTERM, self._live_pids())
+
+    def _signal(self, number: int, pids: Sequence[int]) -> None:
+        for pid in pids:
+            with suppress(OSError):
+                os.kill(pid, number)
+
+    def _reap(self) -> None:
+        """Reaps exited children, including adopted orphans, and reports command stops."""
+        while True:
+            try:
+                pid, status, usage = os.wait4(-1, os.WNOHANG | os.WUNTRACED)
+            except ChildProcessError:
+                return
+            if pid == 0:
+                return
+            if os.WIFSTOPPED(status):
+                if pid == self._main and not self._frozen:
+                    self._report("stopped")
+                continue
+            self._tree.reaped(cpu_ns_of(usage))
+            if pid == self._main:
+                self._status = os.waitstatus_to_exitcode(status)
+                self._on_command_exit()
+
+    def _on_command_exit(self) -> None:
+        """Reports the command's exit and schedules termination of its descendants."""
+        self._report("ended", self._status)
+        self._ask_at_ns = time.monotonic_ns() + TERM_DELAY_NS
+        self._kill_at_ns = self._ask_at_ns + KILL_DELAY_NS
+
+    def _terminate_orphans(self) -> None:
+        left = self._live_pids()
+        if not self._is_ending:  # Otherwise the whole tree was already being terminated.
+            self._left = len(left)
+        self._signal(signal.SIGTERM, left)
+        self._signal(signal.SIGCONT, left)
+
+    def _is_over(self) -> bool:
+        if self._survivors:
+            return True
+        return self._status is not None and not self._tree.pids() and not any(descendants())
+
+    def _sample(self) -> None:
+        """Samples the tree's usage, enforces limits and reports to Maxwell."""
+        now_ns, spent_ns = time.monotonic_ns(), time.process_time_ns()
+        if self._kill_at_ns and now_ns > self._kill_at_ns:
+            self._kill()
+        elif self._ask_at_ns and now_ns > self._ask_at_ns:
+            self._ask_at_ns = 0
+            self._terminate_orphans()
+        before_ns = self._cpu_ns
+        # Check the ceiling first. Under heavy load, extra work delays our next time slice.
+        self._cpu_ns = max(before_ns, self._tree.cpu_ns())
+        if self._cpu_ns >= self._ceiling_ns and not self._frozen:
+            self._freeze(True)
+        is_overloaded = is_host_overloaded(self._cores)
+        if self._is_realtime or not is_overloaded or self._memory_max is not None:
+            self._check_limits(now_ns, is_crowd=is_overloaded)
+            is_noticed = 0 < self._notice_ns <= self._cpu_ns
+            if is_noticed and self._notice_ns < self._ceiling_ns and not self._is_ending:
+                # Signal now; waiting for Maxwell would use up the shutdown budget.
+                self._answered, self._reported_ns = True, 0
+                self._terminate_all()
+        marks = (self._notice_ns, self._ceiling_ns)
+        has_passed = any(before_ns < mark <= self._cpu_ns for mark in marks)
+        # Allow one unacknowledged report, so that a stopped Maxwell is not flooded.
+        if self._answered and (has_passed or now_ns - self._reported_ns >= POLL_NS):
+            self._answered = False
+            self._reported_ns = now_ns
+            self._report_usage()
+        is_quiet = before_ns == self._cpu_ns
+        self._quiet_ns = min(POLL_NS_IDLE, 2 * self._quiet_ns) if is_quiet else POLL_NS_MIN
+        # Back off for an idle tree if a cell meters its CPU, the kernel limits its process count,
+        # and it has no memory limit to enforce.
+        may_rest = self._is_held and self._memory_max is None and self._tree.limits_processes
+        is_resting = is_quiet and may_rest
+        self._rest_ns = min(POLL_NS_MAX, 2 * self._rest_ns) if is_resting else POLL_NS
+        self._took_ns = time.process_time_ns() - spent_ns
+        self._next_ns = time.monotonic_ns() + self._pause_ns()
+
+    def _pause_ns(self) -> int:
+        """Returns the delay until the next sample."""
+        if self._kill_at_ns:
+            return POLL_NS_MIN * 5
+        usual_ns = min(POLL_NS_MAX, max(self._rest_ns, POLL_SHARE * self._took_ns))
+        if self._frozen:
+            return usual_ns
+        marks = (self._notice_ns, self._ceiling_ns)
+        rest_ns = min((mark - self._cpu_ns for mark in marks if mark > self._cpu_ns), default=0)
+        return min(usual_ns, max(self._quiet_ns, 4 * self._took_ns, rest_ns // self._cores))
+
+    def _check_limits(self, now_ns: int, *, is_crowd: bool) -> None:
+        """Samples the process count and memory use, and enforces both limits."""
+        pids = self._tree.pids()
+        self._processes = len(pids)
+        if len(pids) > self._processes_max and not self._tree.limits_processes:
+            self._report("limit", "processes", len(pids))
+            self._kill()
+            return
+        limit = self._memory_max
+        is_near = limit is not None and sum(map(resident_bytes, pids)) > limit
+        # Under load, reading memory can block on a descheduled process's mmap lock.
+        is_held = is_crowd and not self._frozen and not self._is_held
+        if not is_near and (is_held or now_ns < self._memory_due_ns):
+            return
+        if is_held:
+            self._freeze(True)
+        started_ns = time.monotonic_ns()
+        self._memory_bytes = sum(map(proportional_bytes, pids))
+        took_ns = time.monotonic_ns() - started_ns
+        self._memory_due_ns = now_ns + max(POLL_NS, MEMORY_SHARE * took_ns)
+        if limit is not None and self._memory_bytes > limit:
+            self._report("limit", "memory", self._memory_bytes)
+            self._kill()
+        elif is_held:
+            self._freeze(False)
+
+    def _freeze(self, frozen: bool) -> None:
+        with suppress(OSError):
+            self._tree.freeze(frozen)
+        self._frozen = frozen
+
+    def _kill(self) -> None:
+        """Kills the whole process tree."""
+        self._is_ending = True
+        self._survivors = kill_all(self._tree, ProcessTree(), reap=self._reap)
+        self._frozen = False
+
+    def _own_ns(self) -> int:
+        return self._spent_ns + time.process_time_ns()
+
+    def _report_usage(self) -> None:
+        self._report("used", self._cpu_ns, self._memory_bytes, self._processes, self._own_ns())
+
+    def _report(self, *report: object) -> None:
+        with suppress(OSError):
+            send(self._reports, *report)
+
+
+def _catch_signals() -> tuple[int, int]:
+    """Handles SIGCHLD and signals intended for the command; returns the wakeup pipe."""
+    wake, heard = os.pipe()
+    os.set_blocking(wake, False)
+    os.set_blocking(heard, False)
+    signal.set_wakeup_fd(heard, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda number, frame: None)
+    for number in COMMAND_SIGNALS:
+        # Ignored signals must stay ignored for the command; exec resets handlers.
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda number, frame: None)
+    return wake, heard
+
+
+def main() -> NoReturn:
+    """Reads the launch settings, forks the supervisor and becomes its watchdog.
+
+    The last two arguments are the request and report descriptors.
+    """
+    orders, reports = MessageReader(int(sys.argv[-2])), int(sys.argv[-1])
+    for descriptor in (orders.fileno(), reports):
+        os.set_inheritable(descriptor, False)
+    others = [open_pid(os.getppid()), open_pid(os.getpid())]
+    message = orders.read_one()
+    if message is None:
+        os._exit(0)
+    order = cast("Mapping[str, object]", message[0])
+    mask = signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    # If SIGCHLD stayed ignored, the watchdog could not wait for the supervisor.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    group = create_cgroup(cast("int", order["processes_max"]), cast("str", order["meter"]))
+    if group is not None:
+        send(reports, "group", *group.address)
+    spent_ns = time.process_time_ns()
+    witness = GroupSignalProbe()
+    keeper = os.fork()
+    if keeper:
+        run_watchdog(keeper, group, reports, witness=witness, beside=cast("int", order["group"]))
+    prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    code = 1
+    try:
+        Supervisor(
+            order,
+            group,
+            orders,
+            reports,
+            others=others,
+            witness=witness,
+            mask=mask,
+            spent_ns=spent_ns,
+        ).run()
+        code = 0
+    finally:
+        os._exit(code)

@@ -1,0 +1,110 @@
+"""Terminal handling, signal forwarding and job control for a foreground command.
+
+The command shares Maxwell's process group and receives terminal signals directly. Maxwell forwards
+only signals sent to it alone. When the command stops, Maxwell stops too, so the shell shows a
+stopped job and `fg` resumes both.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import termios
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Self
+
+if TYPE_CHECKING:
+    from maxwell.executor.handle import SupervisorHandle
+
+_SIGNALS: Final = (
+    signal.SIGHUP,
+    signal.SIGINT,
+    signal.SIGQUIT,
+    signal.SIGTERM,
+    signal.SIGTSTP,
+    signal.SIGTTIN,
+    signal.SIGTTOU,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGWINCH,
+)
+_LEAVE_SCREEN: Final = "\x1b[?1047l\x1b[?25h\x1b[?1000l\x1b[?1002l\x1b[?1006l\x1b[?2004l\x1b[0m"
+"""Leaves the alternate screen, shows the cursor, and disables mouse and paste reporting."""
+
+
+class Foreground:
+    """Forwards signals to a running command and restores the terminal afterwards."""
+
+    def __init__(self, supervisor: SupervisorHandle, pid: int) -> None:
+        self._supervisor = supervisor
+        self._pid = pid
+        self._terminal = next((fd for fd in range(3) if os.isatty(fd)), None)
+        self._settings = None
+        self._owner = -1
+        self._handled: list[signal.Signals] = []
+        self._mask: set[signal.Signals | int] = set()
+
+    def __enter__(self) -> Self:
+        """Saves the terminal settings and starts forwarding signals."""
+        if self._terminal is not None:
+            with suppress(termios.error, OSError):
+                self._settings = termios.tcgetattr(self._terminal)
+                self._owner = os.tcgetpgrp(self._terminal)
+        # What was ignored when Maxwell was started is ignored by the command too.
+        self._handled = [
+            number for number in _SIGNALS if signal.getsignal(number) != signal.SIG_IGN
+        ]
+        self._mask = set(signal.pthread_sigmask(signal.SIG_BLOCK, self._handled))
+        threading.Thread(target=self._forward_signals, daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Restores the terminal, in case the command was killed before it could."""
+        if self._terminal is not None and self._settings is not None:
+            self._restore(self._terminal, self._settings)
+        # Discard pending terminal signals, which were intended for the command.
+        late: list[int] = []
+        while self._handled and (sent := signal.sigtimedwait(self._handled, 0)):
+            if sent.si_code <= 0:
+                late.append(sent.si_signo)
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
+        for number in late:
+            signal.raise_signal(number)
+
+    def stop(self) -> None:
+        """Suspends Maxwell along with the command; returns when resumed."""
+        if _is_stopped(self._pid):
+            os.kill(os.getpid(), signal.SIGSTOP)
+            # A shell resumes the whole group, but another sender may resume only Maxwell.
+            if _is_stopped(self._pid):
+                self._supervisor.signal(signal.SIGCONT)
+
+    def _forward_signals(self) -> None:
+        while True:
+            sent = signal.sigwaitinfo(self._handled)
+            # Signals from the kernel have already reached the whole group.
+            if sent.si_code <= 0:
+                self._supervisor.signal(sent.si_signo)
+
+    def _restore(self, terminal: int, settings: list[object]) -> None:
+        ours = os.getpgrp()
+        with suppress(termios.error, OSError):
+            if self._owner == ours and os.tcgetpgrp(terminal) != ours:
+                os.tcsetpgrp(terminal, ours)  # A nested shell took the foreground.
+            if os.tcgetpgrp(terminal) != ours or termios.tcgetattr(terminal) == settings:
+                return
+            termios.tcsetattr(terminal, termios.TCSADRAIN, settings)  # type: ignore[arg-type]
+            if sys.stderr.isatty():
+                sys.stderr.write(_LEAVE_SCREEN)
+                sys.stderr.flush()
+
+
+def _is_stopped(pid: int) -> bool:
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            text = file.read()
+    except OSError:
+        return False
+    return text[text.rfind(b")") + 2 : text.rfind(b")") + 3] == b"T"

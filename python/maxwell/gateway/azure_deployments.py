@@ -1,0 +1,65 @@
+"""Finds the model behind an Azure OpenAI deployment.
+
+An API key cannot read a deployment's settings, but responses name the model. The gateway therefore
+makes one minimal, billed call before it reserves funds for a deployment that it cannot price.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+from maxwell.gateway.calls import Call
+from maxwell.gateway.control_protocol import TariffEntry
+from maxwell.gateway.model_request import ModelRequest
+from maxwell.gateway.prices import own_prices
+from maxwell.gateway.published_rates import Joules
+from maxwell.gateway.routes import CHAT, EMBEDDINGS, Route
+from maxwell.gateway.tariff import Terms
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.json_values import Json
+    from maxwell.gateway.upstream import Upstream
+
+_INPUT_TOKENS: Final = 64
+_OUTPUT_TOKENS: Final = 16
+_HIGHEST: Final = TariffEntry(
+    input_microusd=75_000_000, output_microusd=150_000_000, source="upper bound"
+)
+"""The highest list prices of a chat model, GPT-4.5's."""
+_TERMS: Final = Terms(own_prices("probe", _HIGHEST, {}), Joules(0, 50_000_000, _HIGHEST.source))
+
+
+async def identify_deployment(
+    request: web.BaseRequest,
+    route: Route,
+    name: str,
+    upstream: Upstream,
+    till: BudgetClient,
+    purse: int,
+) -> web.StreamResponse | None:
+    """Probes an unknown deployment once; returns a provider error that the client should see."""
+    async with upstream.lock(f"deployment {name}"):
+        facts = upstream.facts(name)
+        if facts.is_probed or upstream.terms(name).prices is not None:
+            return None
+        body: Json = {"model": name, "input": "."}
+        if route.api is not EMBEDDINGS:
+            # On Azure, the Responses API reports the deployment's name instead of the model's.
+            prefix = route.prefix
+            if prefix == "/openai":
+                prefix += f"/deployments/{quote(name, safe='').lstrip('.')}"
+            route = route._replace(api=CHAT, path=f"{prefix}/chat/completions")
+            body = {"model": name, "messages": [{"role": "user", "content": "."}]}
+        asked = ModelRequest(
+            body=body, model=name, input_tokens=_INPUT_TOKENS, output_tokens=_OUTPUT_TOKENS
+        )
+        response = await Call(request, route, asked, upstream, till, probe_terms=_TERMS).run(purse)
+        if response.status > 400:
+            return response
+        # Nothing was sent if the client had already disconnected.
+        facts.is_probed = request.transport is not None
+        return None

@@ -1,0 +1,94 @@
+"""The gateway's client for reserving and settling funds with the purse owner."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.control_protocol import (
+    LINE_BYTES_MAX,
+    Granted,
+    Join,
+    Refused,
+    Reserve,
+    ReserveMode,
+    Settle,
+    Setup,
+    Split,
+    ToOwner,
+    read_by_gateway,
+    write,
+)
+
+if TYPE_CHECKING:
+    import socket
+
+    from maxwell.gateway.bill import CallRecord
+    from maxwell.gateway.purse import Amount
+
+
+class BudgetClient:
+    """Sends budget requests to the purse owner over the control socket."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._numbers = count(1)
+        self._pending: dict[int, asyncio.Future[Granted]] = {}
+
+    @classmethod
+    async def open(cls, control: socket.socket) -> tuple[BudgetClient, Setup]:
+        """Returns a connected client and the owner's initial `Setup` message."""
+        reader, writer = await asyncio.open_unix_connection(sock=control, limit=LINE_BYTES_MAX)
+        setup = read_by_gateway(await reader.readline())
+        assert isinstance(setup, Setup)
+        return cls(reader, writer), setup
+
+    async def run(self) -> None:
+        """Dispatches replies to pending requests until the owner disconnects."""
+        while line := await self._reader.readline():
+            granted = read_by_gateway(line)
+            assert isinstance(granted, Granted)
+            asked = self._pending.pop(granted.id)
+            if not asked.done():
+                asked.set_result(granted)
+
+    async def reserve(
+        self, purse: int, most: Amount, least: Amount, call: CallRecord, mode: ReserveMode
+    ) -> Granted:
+        """Requests a reservation, possibly waiting for other calls to release funds."""
+        number = next(self._numbers)
+        return await self._request(Reserve(number, purse, most, least, call, mode), number)
+
+    async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
+        """Requests a sub-budget."""
+        number = next(self._numbers)
+        return await self._request(Split(number, purse, energy_uj, cost_microusd), number)
+
+    def settle(self, number: int, call: CallRecord) -> None:
+        """Reports a reserved call's actual cost."""
+        self._send(Settle(number, call))
+
+    def refused(self, call: CallRecord) -> None:
+        """Reports a call that was rejected before it was forwarded."""
+        self._send(Refused(call))
+
+    def join(self, purse: int) -> None:
+        """Releases a sub-budget."""
+        self._send(Join(purse))
+
+    async def close(self) -> None:
+        """Flushes pending messages and closes the connection."""
+        await self._writer.drain()
+        self._writer.close()
+        await self._writer.wait_closed()
+
+    async def _request(self, message: ToOwner, number: int) -> Granted:
+        answer = asyncio.get_running_loop().create_future()
+        self._pending[number] = answer
+        self._send(message)
+        return await answer
+
+    def _send(self, message: ToOwner) -> None:
+        self._writer.write(write(message))

@@ -1,0 +1,99 @@
+"""The most that a call can cost, as a function of its output maximum."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from decimal import Decimal
+from math import ceil
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.gateway.model_request import Attempt, ModelRequest
+from maxwell.gateway.purse import Amount
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from datetime import datetime
+
+    from maxwell.gateway.tariff import Terms
+
+SHORTEST_TOKENS: Final = 256
+"""A call is refused rather than limited to fewer tokens than this, beyond its thinking budget."""
+DEFAULT_OUTPUT_MAX: Final = 128_000
+"""For a request without a maximum, if the model's own maximum is unknown."""
+
+
+class _Pass(NamedTuple):
+    terms: Terms
+    input_tokens: int
+    output_floor: int
+    output_max: int
+    input_microusd: Decimal
+    token_microusd: Decimal
+
+
+class CostBound:
+    """An upper bound on the cost of a request, including every pass that may be billed.
+
+    Args:
+        asked: the request.
+        terms_of: looks up a model; None stands for one that the provider chooses.
+        input_tokens: an upper bound on the input.
+        contexts: the price settings that may apply; the most expensive one counts.
+        at: the time of the request.
+        has_limit: whether the endpoint takes an output maximum.
+
+    Attributes:
+        longest: the output maximum that cuts nothing short.
+        shortest: the lowest output maximum with which the call is served.
+    """
+
+    def __init__(
+        self,
+        asked: ModelRequest,
+        terms_of: Callable[[str | None], Terms],
+        input_tokens: int,
+        contexts: Sequence[dict[str, str]],
+        at: datetime,
+        *,
+        has_limit: bool,
+    ) -> None:
+        self._choices = asked.choices
+        self._passes: list[_Pass] = []
+        stated = asked.output_tokens if has_limit else 0
+        if stated is None:
+            stated = terms_of(asked.model).output_max or DEFAULT_OUTPUT_MAX
+        kinds = asked.input_kinds, asked.output_kinds
+        for attempt in (Attempt(asked.model, output_floor=asked.output_floor), *asked.attempts):
+            terms = terms_of(attempt.model)
+            # Providers reject input beyond the context window free of charge.
+            window = None if asked.is_batch else terms.context_window
+            read = min(input_tokens, window or input_tokens)
+            rates = [(Decimal(0), Decimal(0))]
+            if terms.prices is not None:
+                speed = {"speed": attempt.speed} if attempt.speed else {}
+                rates = [terms.prices.rates_microusd(kinds, read, c | speed, at) for c in contexts]
+            output = attempt.output_floor, attempt.output_tokens or stated
+            highest = max(rate[0] for rate in rates), max(rate[1] for rate in rates)
+            self._passes.append(_Pass(terms, read, *output, *highest))
+        self.longest = max(entry.output_max for entry in self._passes)
+        self.shortest = min(self.longest, asked.thinking_tokens + SHORTEST_TOKENS)
+
+    def amount(self, output_tokens: int) -> Amount:
+        """Returns the most that the call costs with this output maximum."""
+        energy_uj, cost = 0, Decimal(0)
+        for entry in self._passes:
+            written = max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
+            energy_uj += entry.terms.energy_uj(entry.input_tokens, written, self._choices)
+            cost += entry.input_microusd + written * entry.token_microusd
+        return Amount(energy_uj, ceil(cost))
+
+    def affordable(self, funds: Amount) -> int:
+        """Returns the highest output maximum that `funds` cover, but at least `shortest`."""
+
+        def exceeds(tokens: int) -> bool:
+            needed = self.amount(tokens)
+            return needed.energy_uj > funds.energy_uj or needed.cost_microusd > funds.cost_microusd
+
+        if not exceeds(self.longest):
+            return self.longest
+        return max(self.shortest, bisect_right(range(self.longest), False, key=exceeds) - 1)

@@ -1,0 +1,469 @@
+"""The gateway as its run sees it: an address for the program, and the owner of the purse.
+
+    gateway = Gateway(purse)
+    environment = without_keys(os.environ) | gateway.start(os.environ)
+    ...                          # in a selector: `gateway.poll()` when `fileno()` is readable
+    for bill in gateway.close(): ...
+
+`start` only binds sockets. The process that serves them is started by the first program that
+connects, or by `launch` for a command that is known to call; it never delays the command.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import astuple
+
+from maxwell.gateway.bill import Bill, CallRecord, CallStep
+from maxwell.gateway.control_protocol import (
+    LINE_BYTES_MAX,
+    Granted,
+    Join,
+    Refused,
+    Reserve,
+    Settle,
+    Setup,
+    Split,
+    ToGateway,
+    read_by_owner,
+    write,
+)
+from maxwell.gateway.environment import key_variables, new_key, providers, variables
+from maxwell.gateway.purse import NOTHING, Amount, Purse, Reservation
+from maxwell.gateway.purse_owner import PurseOwner
+from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.gateway.bill import ModelBill
+
+PARTS_MAX: Final = 1_000
+"""Maximum number of open sub-budgets; each uses a few hundred bytes."""
+SILENCE_S_MAX: Final = 600.0
+"""Provider read timeout, matching the official SDKs."""
+_BACKLOG: Final = 128
+_READ_BYTES: Final = 1 << 16
+_SEND_S_MAX: Final = 5.0
+"""Control socket send timeout; reached only if the gateway was stopped externally."""
+_CLOSE_S_MAX: Final = 2.0
+
+
+class Gateway:
+    """Supervises a run's gateway process and pays for its calls from one purse.
+
+    Args:
+        purse: Pays for calls. Charge other costs to it only from the thread that calls `poll`.
+        tariff: Tariff file path; defaults to `tariff_file`.
+        silence_s_max: Provider read timeout.
+        on_step: Called from `poll` for each reservation, settlement and refusal.
+        has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
+        owner: Hooks for a shared or persisted purse.
+
+    Attributes:
+        port: TCP port on 127.0.0.1.
+        socket_path: Unix socket for programs without network access.
+        key: API key that is valid only for this purse.
+        providers: Names of the configured providers.
+        failure: The error from spawning the process, after which the listeners are closed.
+    """
+
+    def __init__(
+        self,
+        purse: Purse,
+        *,
+        tariff: Path | None = None,
+        silence_s_max: float = SILENCE_S_MAX,
+        on_step: Callable[[CallStep], None] | None = None,
+        has_socket: bool = True,
+        owner: PurseOwner | None = None,
+    ) -> None:
+        self._purses: dict[int, Purse] = {0: purse}
+        self._tariff = tariff
+        self._silence_s_max = silence_s_max
+        self._on_step = on_step
+        self._has_socket = has_socket
+        self._owner = owner or PurseOwner()
+        self._epoll = select.epoll()
+        self._listeners: list[socket.socket] = []
+        self._folder: Path | None = None
+        self._control: socket.socket | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._buffer = bytearray()
+        self._held: dict[int, _Held] = {}
+        self._waiting: dict[int, Reserve] = {}
+        self._uncommitted: dict[int, Granted] = {}
+        """Replies that are held back until the owner has committed their reservations."""
+        self._bill = Bill()
+        self._parts = 0
+        self._ended_cpu_ns = 0
+        self.port = 0
+        self.socket_path = Path()
+        self.key = new_key()
+        self.providers: tuple[str, ...] = ()
+        self.failure: OSError | None = None
+
+    def start(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Binds the listeners and returns the variables that point SDKs at them.
+
+        The variables contain no real keys; use `without_keys` to remove inherited ones.
+
+        Raises:
+            ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file.
+        """
+        path = tariff_file(environ) if self._tariff is None else self._tariff
+        own = read_tariff_file(path, wanted=self._tariff is not None)
+        granted = self._purses[0]
+        known = providers(environ)
+        limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
+        requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
+        tcp = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self._listeners.append(tcp)
+        tcp.bind(("127.0.0.1", 0))
+        self.port = tcp.getsockname()[1]
+        if self._has_socket:
+            self._folder = Path(tempfile.mkdtemp(prefix="maxwell-gateway-"))
+            self.socket_path = self._folder / "socket"
+            unix = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            self._listeners.append(unix)
+            unix.bind(str(self.socket_path))
+        for listener in self._listeners:
+            listener.listen(_BACKLOG)
+        self._await_first()
+        self.providers = tuple(name for name, provider in known.items() if provider.ready)
+        found = variables(self.port, self.key, environ, self.providers)
+        if self._has_socket:
+            found |= key_variables(self.key, environ, self.providers)
+        self._setup = Setup(
+            key=self.key,
+            variables={name: value for name, value in found.items() if self.key in value},
+            is_confined=self._has_socket,
+            requires=(requires_energy, limits_cost),
+            providers=known,
+            own=own,
+            tariff_file=str(path),
+            silence_s_max=self._silence_s_max,
+        )
+        return found
+
+    def launch(self) -> None:
+        """Starts the process that serves, so that the first call does not wait for it."""
+        if self._control is None:
+            self._launch()
+
+    def fileno(self) -> int:
+        """Readable when `poll` has something to do."""
+        return self._epoll.fileno()
+
+    @property
+    def cpu_ns(self) -> int:
+        """CPU time of the gateway's process: the run's own cost, not the program's."""
+        if self._process is None:
+            return self._ended_cpu_ns
+        # The kernel's number of a process's CPU clock, see clock_getcpuclockid(3).
+        with suppress(OSError):
+            return self._ended_cpu_ns + time.clock_gettime_ns((~self._process.pid << 3) | 2)
+        return self._ended_cpu_ns
+
+    @property
+    def in_flight(self) -> int:
+        """Number of reserved calls that are not yet settled."""
+        return len(self._held)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a call waits for funds or for a commit, which `fileno` does not signal."""
+        return bool(self._waiting or self._uncommitted)
+
+    def poll(self) -> None:
+        """Handles pending requests from the gateway process without blocking."""
+        for descriptor, _ in self._epoll.poll(0):
+            if self._control is None:
+                self._launch()
+            elif descriptor == self._control.fileno():
+                self._read()
+        self._serve_waiting()
+
+    def close(self) -> list[ModelBill]:
+        """Shuts down the gateway and returns per-model bills.
+
+        Calls in flight are aborted and charged their full reservation, since their usage is
+        unknown.
+        """
+        self._close_listeners()
+        self._drop_waiting()
+        if self._control is not None:
+            with suppress(OSError):
+                # The gateway settles what is in flight, and ends.
+                self._control.shutdown(socket.SHUT_WR)
+        deadline = time.monotonic() + _CLOSE_S_MAX
+        while (control := self._control) is not None:
+            left = max(0.0, deadline - time.monotonic()) if self._held else 0.0
+            if not select.select([control], [], [], left)[0]:
+                self._reap_process()
+            else:
+                self._read()
+        self._epoll.close()
+        for number in [number for number in self._purses if number]:
+            # Return unspent sub-budgets to the run.
+            self._purses.pop(number).close()
+        if self._folder is not None:
+            shutil.rmtree(self._folder, ignore_errors=True)
+            self._folder = None
+        return self._bill.models()
+
+    def _close_listeners(self) -> None:
+        for listener in self._listeners:
+            listener.close()
+        self._listeners.clear()
+
+    def bill(self) -> list[ModelBill]:
+        """Returns the per-model bills so far."""
+        return self._bill.models()
+
+    # Process lifecycle.
+
+    def _await_first(self) -> None:
+        for listener in self._listeners:
+            self._epoll.register(listener, select.EPOLLIN)
+
+    def _launch(self) -> None:
+        if not self._listeners:
+            return
+        for listener in self._listeners:
+            with suppress(OSError):
+                self._epoll.unregister(listener)
+        control, theirs = socket.socketpair()
+        control.settimeout(_SEND_S_MAX)
+        descriptors = [theirs.fileno(), *(listener.fileno() for listener in self._listeners)]
+        try:
+            with theirs:
+                self._process = self._spawn(descriptors)
+        except OSError as error:
+            control.close()
+            self.failure = error
+            self._close_listeners()
+            return
+        self._control = control
+        self._epoll.register(control, select.EPOLLIN)
+        self._send(self._setup)
+
+    def _spawn(self, descriptors: list[int]) -> subprocess.Popen[bytes]:
+        # -P stops files in the working directory from shadowing modules. A new session shields the
+        # gateway from Ctrl-C so that it can settle the program's last calls.
+        return subprocess.Popen(  # noqa: S603 - the arguments are ours
+            [sys.executable, "-P", "-m", "maxwell.gateway.main", *map(str, descriptors)],
+            pass_fds=descriptors,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=None if os.environ.get("MAXWELL_DEBUG") else subprocess.DEVNULL,
+            start_new_session=True,
+        )
+
+    def _reap_process(self) -> None:
+        """Kills and reaps the gateway process, charging calls in flight in full."""
+        assert self._control is not None
+        assert self._process is not None
+        with suppress(OSError):
+            self._epoll.unregister(self._control)
+        self._control.close()
+        self._control = None
+        with suppress(OSError):
+            self._ended_cpu_ns = self.cpu_ns
+        self._process.kill()
+        self._process.wait()
+        self._process = None
+        self._buffer.clear()
+        self._drop_waiting()
+        for number, held in list(self._held.items()):
+            used = held.funds.amount
+            call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
+            self._settle(number, call)
+
+    def _drop_waiting(self) -> None:
+        """Cancels, free of charge, the calls that were never sent to a provider."""
+        self._waiting.clear()
+        while self._uncommitted:
+            number, _ = self._uncommitted.popitem()
+            self._settle(number, msgspec.structs.replace(self._held[number].call, failed=True))
+
+    def _settle(self, number: int, call: CallRecord) -> None:
+        held = self._held.pop(number)
+        overrun = held.purse.pay(held.funds, call.used)
+        self._book(CallStep("settled", number, held.number, call, call.used, overrun=overrun))
+
+    # Control messages.
+
+    def _send(self, message: ToGateway) -> None:
+        assert self._control is not None
+        # A process that has ended is noticed when it is read from.
+        with suppress(OSError):
+            self._control.sendall(write(message))
+
+    def _read(self) -> None:
+        assert self._control is not None
+        try:
+            data = self._control.recv(_READ_BYTES)
+        except OSError:
+            data = b""
+        if not data or len(self._buffer) > LINE_BYTES_MAX:
+            self._reap_process()
+            if self._listeners:
+                self._await_first()
+            return
+        self._buffer += data
+        *lines, rest = self._buffer.split(b"\n")
+        self._buffer = rest
+        for line in lines:
+            self._handle_message(bytes(line))
+        self._serve_waiting()
+
+    def _handle_message(self, line: bytes) -> None:
+        match read_by_owner(line):
+            case Reserve() as asked:
+                self._waiting[asked.id] = asked
+            case Settle(id=number, call=call):
+                self._settle(number, call)
+            case Refused(call=call):
+                self._book(CallStep("refused", 0, 0, call, NOTHING))
+            case Split() as asked:
+                self._split(asked)
+            case Join(purse=number):
+                # Its calls in flight can still be settled.
+                self._purses.pop(number).close()
+
+    def _split(self, asked: Split) -> None:
+        whole = self._purses.get(asked.purse)
+        part = None
+        if whole is not None and len(self._purses) <= PARTS_MAX:
+            part = whole.part(asked.energy_uj, asked.cost_microusd)
+        if whole is None or part is None:
+            self._send(Granted(asked.id, None, _left(whole)))
+            return
+        self._parts += 1
+        self._purses[self._parts] = part
+        self._send(Granted(asked.id, NOTHING, _left(part), self._parts))
+
+    def _serve_waiting(self) -> None:
+        """Grants pending reservations in FIFO order and rejects unaffordable ones."""
+        if not self._listeners or not self._release_committed():
+            return
+        blocked: set[int] = set()
+        for asked in list(self._waiting.values()):
+            purse = self._purses.get(asked.purse)
+            # Small requests do not overtake a waiting one, which could otherwise starve.
+            must_wait, funds = asked.purse in blocked, None
+            if purse is not None and not must_wait:
+                funds = purse.reserve(asked.most)
+                # Output is only lowered when no other call holds funds that may come back.
+                must_wait = funds is None and self._will_fit(purse, asked)
+                if funds is None and not must_wait:
+                    funds = purse.reserve(_scaled_down(asked, purse), least=asked.least)
+            if must_wait and asked.mode != "immediate":
+                blocked.add(asked.purse)
+                continue
+            del self._waiting[asked.id]
+            left = _left(purse)
+            if purse is not None and funds is not None:
+                self._held[asked.id] = _Held(asked.purse, purse, funds, asked.call)
+                self._book(CallStep("reserved", asked.id, asked.purse, asked.call, funds.amount))
+                self._uncommitted[asked.id] = Granted(asked.id, funds.amount, left)
+            elif asked.mode != "final":
+                self._send(Granted(asked.id, None, left))
+            else:
+                call = msgspec.structs.replace(asked.call, refused=True)
+                step = CallStep("refused", asked.id, asked.purse, call, asked.least, left)
+                self._book(step)
+                self._send(Granted(asked.id, None, left, reason=self._owner.explain(step)))
+        self._release_committed()
+
+    def _release_committed(self) -> bool:
+        """Lets reserved calls proceed once they are committed; returns whether all could."""
+        if self._uncommitted and self._owner.is_committed():
+            for granted in self._uncommitted.values():
+                self._send(granted)
+            self._uncommitted.clear()
+        return not self._uncommitted
+
+    def _book(self, step: CallStep) -> None:
+        """Updates the bill and invokes the `on_step` callback."""
+        if step.step != "reserved":
+            cost = NOTHING if step.step == "refused" else step.amount
+            self._bill.add(step.call, cost, step.overrun)
+        if self._on_step is not None:
+            self._on_step(step)
+
+    def _will_fit(self, purse: Purse, asked: Reserve) -> bool:
+        """Returns whether calls in flight hold funds that, set free, would be enough."""
+        others, least = self._held.values(), asked.least
+        elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), asked, purse)
+        energy_uj = elsewhere.energy_uj + sum(
+            held.funds.amount.energy_uj
+            for held in others
+            if held.purse.energy.source is purse.energy.source
+        )
+        cost_microusd = elsewhere.cost_microusd + sum(
+            held.funds.amount.cost_microusd
+            for held in others
+            if held.purse.cost.source is purse.cost.source
+        )
+        energy, cost = _left(purse)
+        return (energy_uj > 0 or cost_microusd > 0) and (
+            (energy is None or least.energy_uj <= energy + energy_uj)
+            and (cost is None or least.cost_microusd <= cost + cost_microusd)
+        )
+
+
+class _Held(NamedTuple):
+    """A call in flight."""
+
+    number: int
+    """Purse ID."""
+    purse: Purse
+    funds: Reservation
+    call: CallRecord
+
+
+def _worth_waiting_for(elsewhere: Amount, asked: Reserve, purse: Purse) -> Amount:
+    """Selects the other processes' reservations that a call should wait for.
+
+    Busy neighbours may never all be idle at once. A call therefore waits only if it cannot run
+    without their funds, or if it is short and they hold most of the funds.
+    """
+    columns = astuple(elsewhere), _left(purse), astuple(asked.least), astuple(asked.most)
+    return Amount(
+        *(
+            held if room is not None and room < max(least, min(most, held)) else 0
+            for held, room, least, most in zip(*columns, strict=True)
+        )
+    )
+
+
+def _scaled_down(asked: Reserve, purse: Purse) -> Amount:
+    """Shrinks energy and money together, so that a shortened call holds no more than it can use."""
+    least, spans = astuple(asked.least), astuple(asked.most - asked.least)
+    energy_uj, cost_microusd = _left(purse)
+    # The program needs some CPU time to handle an answer that used the whole reservation.
+    rooms = energy_uj and energy_uj * 99 // 100, cost_microusd
+    fits, whole = 1, 1
+    for room, floor, span in zip(rooms, least, spans, strict=True):
+        if room is not None and span and (room - floor) * whole < fits * span:
+            fits, whole = max(0, room - floor), span
+    # The extra units make up for rounding in both bounds.
+    return asked.least + Amount(*(min(span, span * fits // whole + 2) for span in spans))
+
+
+def _left(purse: Purse | None) -> tuple[int | None, int | None]:
+    return (0, 0) if purse is None else (purse.energy.room, purse.cost.room)

@@ -1,0 +1,120 @@
+"""A parsed model request, independent of its wire protocol.
+
+A token is at least one byte of text, so the length of a request bounds its input tokens. Images,
+files and input stored at the provider are bounded separately.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.json_values import Json
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX
+
+if TYPE_CHECKING:
+    from maxwell.gateway.protocols.base import Api
+
+HIDDEN_TOKENS: Final = 1_000
+"""Allowance for what providers add: a chat template, and instructions for tools and formats."""
+UNBOUNDED_TOKENS: Final = 2_000_000
+"""Stands for input of unknown size; the model's context window caps it."""
+_ATTEMPTS_MAX: Final = 16
+
+
+class Attempt(NamedTuple):
+    """A further pass over the input that the provider may bill: a fallback or a compaction.
+
+    Attributes:
+        model: None if the provider chooses it.
+        output_tokens: its own output maximum, if it has one.
+        output_floor: tokens that it may write regardless of the request's maximum.
+        speed: its speed mode, if it overrides the request's.
+    """
+
+    model: str | None
+    output_tokens: int | None = None
+    output_floor: int = 0
+    speed: str = ""
+
+
+class ModelRequest(msgspec.Struct, kw_only=True):
+    """A request for a paid endpoint. The protocol's adapter fills in the fields.
+
+    Attributes:
+        body: the JSON that is forwarded.
+        model: the requested model or deployment.
+        input_tokens: an upper bound on the input, excluding `references`.
+        references: IDs of stored input, each with the tokens to assume if its size is unknown.
+        conversation: the ID of a stored conversation that this call extends.
+        is_batch: whether the context window applies to each input rather than to their total.
+        output_tokens: the client's output maximum.
+        output_floor: tokens that the model may write regardless of any maximum.
+        thinking_tokens: the client's thinking budget, which is part of the output.
+        choices: the number of answers.
+        attempts: further passes that may be billed.
+        context: settings that change the price, such as `service_tier`.
+        open_setting: a key of `context` that the request leaves to the account's default.
+        input_kinds: `genai-prices` rates that may apply to the input.
+        output_kinds: the same for the output.
+        hides_usage: whether the gateway, not the client, asked for usage in the stream.
+        added: optional keys that the gateway added to `body`.
+    """
+
+    body: Json
+    model: str
+    input_tokens: int
+    references: list[tuple[str, int]] = []
+    conversation: str = ""
+    is_batch: bool = False
+    output_tokens: int | None = None
+    output_floor: int = 0
+    thinking_tokens: int = 0
+    choices: int = 1
+    attempts: list[Attempt] = []
+    context: dict[str, str] = {}
+    open_setting: str = ""
+    input_kinds: tuple[str, ...] = ("input_mtok",)
+    output_kinds: tuple[str, ...] = ("output_mtok", "output_reasoning_mtok")
+    hides_usage: bool = False
+    added: list[str] = []
+
+    @property
+    def models(self) -> list[str]:
+        """Every model that the request names."""
+        return [self.model, *(a.model for a in self.attempts if a.model is not None)]
+
+    @property
+    def has_fallbacks(self) -> bool:
+        """Whether a different model may answer."""
+        return any(attempt.model != self.model for attempt in self.attempts)
+
+
+def parse_request(api: Api, data: bytes, model: str | None = None) -> ModelRequest:
+    """Parses a request body; `model` is the name in the URL, if there is one.
+
+    Raises:
+        Refusal: the request is invalid, or its cost has no upper bound.
+    """
+    try:
+        body = msgspec.json.decode(data, type=Json)
+        text = msgspec.json.encode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Refusal("request", f"the request is not a JSON object: {error}") from error
+    name = model or body.get("model")
+    if not isinstance(name, str) or not name or not name.isprintable():
+        raise Refusal("request", "the request names no model")
+    asked = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
+        asked.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
+        for ttl in ("1h", "12h"):
+            if f'"ttl":"{ttl}"'.encode() in text:
+                asked.input_kinds += (f"cache_write_{ttl}_mtok",)
+    api.inspect(asked)
+    if len(asked.attempts) > _ATTEMPTS_MAX:
+        raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
+    if any(len(name) > NAME_LENGTH_MAX for name in asked.models):
+        raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
+    return asked

@@ -1,0 +1,119 @@
+"""Header filtering and size-limited body reads for proxied requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
+
+from aiohttp import web
+from multidict import CIMultiDict
+
+from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.error_responses import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from aiohttp import ClientResponse
+
+BODY_BYTES_MAX: Final = 64 << 20
+"""Body size limit. Providers accept 32 to 50 MB."""
+_HOP: Final = frozenset(
+    {
+        "connection",
+        "content-encoding",
+        "content-length",
+        "host",
+        "keep-alive",
+        "proxy-authenticate",
+        "proxy-authorization",
+        "proxy-connection",
+        "te",
+        "trailer",
+        "transfer-encoding",
+        "upgrade",
+    }
+)
+"""Headers that are hop-by-hop or that the gateway regenerates."""
+KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
+_OURS: Final = frozenset({"accept-encoding", "cookie", "expect"})
+_THEIRS: Final = frozenset({"alt-svc", "date", "server", "set-cookie", "strict-transport-security"})
+
+
+def find_proxy(address: str) -> str | None:
+    """Returns the proxy that this process's environment names for an address."""
+    parts = urlsplit(address)
+    if proxy_bypass(parts.netloc):
+        return None
+    proxies = getproxies()
+    return proxies.get(parts.scheme) or proxies.get("all")
+
+
+def to_provider(
+    headers: Mapping[str, str], own: Mapping[str, str], *, forwards_credentials: bool
+) -> CIMultiDict[str]:
+    """Returns a client's headers with the provider's key in place of the gateway's.
+
+    With `forwards_credentials`, a credential that the client obtained itself is forwarded.
+    """
+    left_out = _HOP | _OURS | {name.lower() for name in own}
+    if not forwards_credentials:
+        left_out |= set(KEY_HEADERS)
+    kept = CIMultiDict(
+        (name, value)
+        for name, value in headers.items()
+        if name.lower() not in left_out and KEY_PREFIX not in value
+    )
+    kept.update(own)
+    # Disable compression so that usage can be parsed directly.
+    kept["Accept-Encoding"] = "identity"
+    return kept
+
+
+def to_client(answer: ClientResponse) -> CIMultiDict[str]:
+    """Returns a provider's response headers without connection-specific ones."""
+    left_out = _HOP | _THEIRS
+    return CIMultiDict(
+        (name, value) for name, value in answer.headers.items() if name.lower() not in left_out
+    )
+
+
+async def read_request(request: web.BaseRequest) -> bytes:
+    """Returns a client's whole body.
+
+    Raises:
+        Refusal: it is longer than 64 MiB.
+    """
+    body = bytearray()
+    async for chunk in request.content.iter_any():
+        body += chunk
+        if len(body) > BODY_BYTES_MAX:
+            raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
+    return bytes(body)
+
+
+async def read_answer(answer: ClientResponse) -> bytes:
+    """Returns a provider's whole body.
+
+    Raises:
+        Refusal: it is longer than 64 MiB.
+    """
+    body = bytearray()
+    async for chunk in answer.content.iter_any():
+        body += chunk
+        if len(body) > BODY_BYTES_MAX:
+            raise Refusal(
+                "unreachable", f"the provider's answer is larger than {BODY_BYTES_MAX >> 20} MiB"
+            )
+    return bytes(body)
+
+
+def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
+    """Builds an SDK-compatible error response, disabling retries if it is permanent."""
+    return web.Response(
+        status=refusal.status,
+        body=refusal.body(protocol),
+        content_type="application/json",
+        headers=None if refusal.may_retry else {"x-should-retry": "false"},
+    )

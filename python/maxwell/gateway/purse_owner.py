@@ -1,0 +1,45 @@
+"""The hooks through which the owner of a purse controls its gateway."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.purse import NOTHING
+from maxwell.gateway.shortfall import lacking
+
+if TYPE_CHECKING:
+    from maxwell.gateway.bill import CallStep
+    from maxwell.gateway.purse import Amount
+
+
+class PurseOwner:
+    """Default hooks, for a purse that is neither shared nor persisted.
+
+    The gateway calls them from the thread that calls `Gateway.poll`.
+    """
+
+    def requires_energy(self) -> bool:
+        """Returns whether a model without an energy figure is rejected despite a dollar limit."""
+        return False
+
+    def held_elsewhere(self) -> Amount:
+        """Returns what other processes' calls have reserved from the same funds.
+
+        A call waits for these reservations as it does for those of its own process.
+        """
+        return NOTHING
+
+    def is_committed(self) -> bool:
+        """Returns whether all reservations so far would survive a crash.
+
+        Reserved calls are held back until they would; the owner then calls `Gateway.poll`.
+        """
+        return True
+
+    def explain(self, refused: CallStep) -> str:
+        """Returns the message for a call that the purse cannot pay."""
+        text = (
+            f"the run's budget does not allow this call: {refused.call.model} may need "
+            f"{lacking(refused.amount, refused.left)}"
+        )
+        return f"{text}; give this helper a larger part" if refused.purse else text

@@ -1,0 +1,90 @@
+"""Sub-budgets: gateway keys limited to a share of a run's purse.
+
+    POST /parts {"budget": "10 kJ", "spend_max": "0.10 USD"}
+
+The response holds environment variables for a subprocess. Unspent funds are returned on `DELETE
+/parts` with the sub-budget's key, or when the run ends.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.errors import ConfigError
+from maxwell.gateway.environment import new_key
+from maxwell.gateway.error_responses import Refusal
+from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
+
+if TYPE_CHECKING:
+    from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.control_protocol import Setup
+
+PATH: Final = "/parts"
+
+
+class Account(NamedTuple):
+    """A purse's number, and whether its limits require an energy figure and a price."""
+
+    purse: int
+    requires: tuple[bool, bool]
+
+
+class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Requested sub-budget limits. An omitted limit is shared with the parent."""
+
+    budget: str | None = None
+    spend_max: str | None = None
+
+
+class SubBudgets:
+    """Maps gateway keys to purses."""
+
+    def __init__(self, setup: Setup, till: BudgetClient) -> None:
+        self._till = till
+        self._variables = setup.variables
+        self._root_key = setup.key
+        self._accounts = {setup.key: Account(0, setup.requires)}
+
+    def find(self, key: str) -> Account | None:
+        """Returns the account for a key, or None if the key is unknown."""
+        return self._accounts.get(key)
+
+    async def split(self, key: str, data: bytes) -> dict[str, str]:
+        """Creates a sub-budget and returns the environment variables that select it.
+
+        Raises:
+            Refusal: The request is invalid or funds are insufficient.
+        """
+        try:
+            wish = msgspec.json.decode(data or b"{}", type=SubBudgetRequest)
+            energy = wish.budget and parse_energy_uj(wish.budget, what="budget")
+            cost = wish.spend_max and parse_cost_microusd(wish.spend_max, what="spend_max")
+        except msgspec.DecodeError as error:
+            form = '{"budget": "10 kJ", "spend_max": "0.10 USD"}'
+            raise Refusal("request", f"a part is asked for as {form}: {error}") from error
+        except ConfigError as error:
+            raise Refusal("request", f"{error.message}; {error.hint}") from error
+        number, (needs_energy, needs_price) = self._accounts[key]
+        ceilings = (energy or None, cost or None)
+        answer = await self._till.split(number, *ceilings)
+        if answer.amount is None:
+            left = zip((format_energy, format_cost), answer.left, strict=True)
+            texts = [write(units) for write, units in left if units is not None]
+            raise Refusal("purse", f"a part of that size is not there: {', '.join(texts)} are left")
+        part = new_key()
+        needs_price |= bool(cost)
+        needs_energy |= bool(energy) and not needs_price
+        self._accounts[part] = Account(answer.purse, (needs_energy, needs_price))
+        return {name: text.replace(self._root_key, part) for name, text in self._variables.items()}
+
+    def join(self, key: str) -> None:
+        """Releases a sub-budget and revokes its key.
+
+        Raises:
+            Refusal: The key is the run's root key.
+        """
+        if key == self._root_key:
+            raise Refusal("request", "this is the key of the whole run, not of a part")
+        self._till.join(self._accounts.pop(key).purse)

@@ -1,0 +1,125 @@
+"""Parses the user's TOML tariff file, which overrides published model costs.
+
+    "llama3.2" = { input = "0 USD", output = "0 USD", output_energy = "0.5 J" }
+
+Prices are per million tokens. Energy is per token or per call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, cast
+
+import platformdirs
+
+from maxwell.config.error_collector import ErrorCollector
+from maxwell.config.table import Source, Table
+from maxwell.config.toml_file import read_toml
+from maxwell.errors import ConfigError
+from maxwell.gateway.control_protocol import TariffEntry
+from maxwell.units import parse_cost_microusd
+
+VARIABLE: Final = "MAXWELL_TARIFF"
+MODELS_MAX: Final = 4_096
+_PRICE_KEYS: Final = ("input", "cached_input", "cache_write", "cache_write_long", "output")
+_KEYS: Final = (
+    *_PRICE_KEYS,
+    "model",
+    "output_tokens_max",
+    "input_energy",
+    "output_energy",
+    "call_energy",
+    "source",
+)
+MONEY_EXAMPLE: Final = 'input = "… USD", output = "… USD"'
+ENERGY_EXAMPLE: Final = 'output_energy = "… J"'
+
+
+def tariff_file(environ: Mapping[str, str]) -> Path:
+    """Returns `MAXWELL_TARIFF`, or the default path in the user's config directory."""
+    given = environ.get(VARIABLE)
+    return Path(given) if given else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
+
+
+def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
+    """Loads tariff entries by lower-case model name. The file must exist if `wanted`.
+
+    Raises:
+        ConfigError: MX1001 to MX1006, naming the file, model and key.
+    """
+    if not wanted and not file.exists():
+        return {}
+    data, text = read_toml(
+        file,
+        what="tariff",
+        such_as="tariff.toml",
+        too_long=f"it may name {MODELS_MAX:,} models",
+        form=f'a model is one line: "its-name" = {{ {MONEY_EXAMPLE}, {ENERGY_EXAMPLE} }}',
+    )
+    if len(data) > MODELS_MAX:
+        raise ConfigError(f"{file}: more than {MODELS_MAX:,} models", code="MX1006")
+    source = Source(str(file), text)
+    mistakes = ErrorCollector(str(file))
+    models: dict[str, TariffEntry] = {}
+    for name, value in data.items():
+        with mistakes.collecting():
+            if not isinstance(value, Mapping):
+                raise ConfigError(
+                    f"{source.locate(name, None, None)}: {name[:80]!r}: expected a table, got "
+                    f"{type(value).__name__}",
+                    code="MX1004",
+                    hint=f'a model is one line: "its-name" = {{ {MONEY_EXAMPLE}, '
+                    f"{ENERGY_EXAMPLE} }}; a name with a point in it needs its quotes",
+                )
+            given = cast(Mapping[str, object], value)
+            models[name.lower()] = _read_model(name, given, source, mistakes)
+    mistakes.raise_if_any()
+    return models
+
+
+def _read_model(
+    name: str, data: Mapping[str, object], source: Source, mistakes: ErrorCollector
+) -> TariffEntry:
+    for key, value in data.items():
+        if isinstance(value, Mapping) and key not in _KEYS:
+            raise ConfigError(
+                f"{source.locate(name, None, key)}: {name[:80]!r} has a table {key[:80]!r} in it",
+                code="MX1001",
+                hint=f'a name with a point in it needs quotes: "{name[:80]}.{key[:80]}" = {{ … }}',
+            )
+    table = Table(data, source=source, path=name, known=_KEYS, mistakes=mistakes)
+
+    def money(key: str) -> int | None:
+        if table.has(key):
+            with table.collecting():
+                return parse_cost_microusd(cast(str, table.raw(key)), what=table.what(key))
+        return None
+
+    prices = {key: money(key) for key in _PRICE_KEYS}
+    energies = {
+        key: table.energy_uj(key, default=None)
+        for key in ("input_energy", "output_energy", "call_energy")
+    }
+    for key in ("input", "output"):
+        if any(map(table.has, prices)):
+            table.required(key, example='"0 USD"')
+    has_energy = any(energy is not None for energy in energies.values())
+    if not data.keys() - {"source"}:
+        table.report_error(
+            None, "it says nothing", code="MX1003", hint=f"add {MONEY_EXAMPLE} or {ENERGY_EXAMPLE}"
+        )
+    said = table.text("source", default="")
+    return TariffEntry(
+        input_microusd=prices["input"],
+        cached_microusd=prices["cached_input"],
+        cache_write_microusd=prices["cache_write"],
+        cache_write_long_microusd=prices["cache_write_long"],
+        model=table.text("model", default=""),
+        output_tokens_max=table.integer("output_tokens_max", default=0, least=0, most=10**9),
+        output_microusd=prices["output"] or 0,
+        input_uj=(energies["input_energy"] or 0) if has_energy else None,
+        output_uj=energies["output_energy"] or 0,
+        call_uj=energies["call_energy"] or 0,
+        source=f"own table: {said[:200]}" if said else "own table",
+    )

@@ -1,0 +1,58 @@
+"""Token counts that a provider has reported, remembered to bound later requests."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.gateway.json_values import as_list
+
+if TYPE_CHECKING:
+    from maxwell.gateway.model_request import ModelRequest
+
+ENTRIES_MAX: Final = 20_000
+_RECENT_MESSAGES: Final = 64
+"""How many messages a request may add to an earlier one and still be recognized."""
+
+
+class TokenHistory:
+    """Sizes in tokens, by ID or by digest. The oldest entries are evicted first."""
+
+    def __init__(self) -> None:
+        self._sizes: OrderedDict[str, int] = OrderedDict()
+
+    def get(self, key: str) -> int | None:
+        """Returns a remembered size."""
+        return self._sizes.get(key)
+
+    def add(self, key: str, tokens: int) -> None:
+        """Remembers a size; the larger one wins if a server reuses an ID."""
+        if key:
+            self._sizes[key] = max(tokens, self._sizes.pop(key, 0))
+        if len(self._sizes) > ENTRIES_MAX:
+            self._sizes.popitem(last=False)
+
+    def forget(self, key: str) -> int | None:
+        """Removes a size that is no longer valid, and returns it."""
+        return self._sizes.pop(key, None)
+
+
+def prefix_digests(asked: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
+    """Returns digests of a request and of the earlier turns that it may extend, longest first.
+
+    Each digest comes with the messages that it does not cover.
+    """
+    messages = as_list(asked.body.get(history_key))
+    if not history_key or not messages:
+        return []
+    settings = {k: v for k, v in asked.body.items() if k != history_key and k not in asked.added}
+    digest = sha256(msgspec.json.encode([asked.model, settings]))
+    found: list[tuple[str, list[object]]] = []
+    for covered, message in enumerate(messages, 1):
+        digest.update(msgspec.json.encode(message) + b",")
+        if len(messages) - covered <= _RECENT_MESSAGES:
+            found.append((digest.hexdigest(), messages[covered:]))
+    return found[::-1]

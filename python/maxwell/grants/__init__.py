@@ -1,0 +1,1 @@
+"""Grants: signed Biscuit tokens that delegate an energy and dollar limit."""

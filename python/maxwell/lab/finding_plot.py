@@ -1,0 +1,46 @@
+"""Plots a `Finding` with one bar chart per selected column.
+
+The output is reproducible for a given matplotlib version.
+"""
+
+# pyright: reportUnknownMemberType=false
+# The keyword arguments of matplotlib's drawing methods have no types.
+
+from __future__ import annotations
+
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from maxwell.observe.price_plot import COLOURS, GRID, STYLE
+
+if TYPE_CHECKING:
+    from maxwell.lab.finding import Finding
+
+WIDTH_IN: Final = 9.6
+ROW_IN: Final = 0.3
+
+
+def figure_svg(finding: Finding) -> bytes:
+    """Renders a finding as SVG."""
+    import matplotlib as mpl
+    from matplotlib.backends.backend_svg import FigureCanvasSVG
+    from matplotlib.figure import Figure
+
+    drawn = [number for number, column in enumerate(finding.columns) if column.drawn]
+    names = [row.name for row in finding.rows]
+    with mpl.rc_context(cast(dict[Any, Any], STYLE)):
+        figure = Figure(figsize=(WIDTH_IN, 0.9 + ROW_IN * len(names)), layout="constrained")
+        FigureCanvasSVG(figure)
+        panels = figure.subplots(1, len(drawn), sharey=True, squeeze=False)[0]
+        for place, (axes, number) in enumerate(zip(panels, drawn, strict=True)):
+            values = [row.figures[number] or 0.0 for row in finding.rows]
+            bars = axes.barh(names, values, color=COLOURS[place % len(COLOURS)], height=0.6)
+            axes.bar_label(bars, [cells[number + 1] for cells in finding.cells()], padding=2)
+            axes.set_title(finding.columns[number].title)
+            axes.margins(x=0.18)
+            axes.grid(axis="x", color=GRID, linewidth=0.7)
+            axes.set_axisbelow(True)
+        panels[0].invert_yaxis()
+        buffer = BytesIO()
+        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
+    return buffer.getvalue()

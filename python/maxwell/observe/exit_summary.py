@@ -1,0 +1,100 @@
+"""The bill of one process, as `maxwell run` and `maxwell submit --wait` print it."""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+from maxwell.observe.explain_command import counterfactuals
+from maxwell.observe.model_calls import call_lines
+from maxwell.observe.number_format import ended, joules, price, share
+from maxwell.units import format_bytes, format_duration, format_energy
+
+if TYPE_CHECKING:
+    from maxwell.observe.report import Report
+    from maxwell.records.run import ProcessRecord
+
+_NS: Final = 1_000_000_000
+_PPM: Final = 1_000_000
+
+
+def exit_summary_lines(report: Report) -> list[str]:
+    """Returns the bill of a run of one process, and the command that explains a failure."""
+    record = report.record
+    process = record.processes[0]
+    accuracy = accuracy_text(record.provenance, record.interval_uj, record.energy.metered)
+    lines = bill_lines(process, accuracy, is_conserved=record.conservation_ok)
+    if report.run_dir is not None and process.outcome != "finished":
+        lines.append(f"`maxwell why {quote(process.name)} --run {quote(str(report.run_dir))}`")
+    return lines
+
+
+def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
+    """Describes the source and the uncertainty of a meter's reading."""
+    return f"{provenance}, ±{share(interval_uj / metered_uj if metered_uj else 0.0)}"
+
+
+def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
+    """Returns how a process ended, what it used and paid, and what would have helped a command.
+
+    Args:
+        process: its record.
+        accuracy: from `accuracy_text`.
+        is_conserved: whether the ledger's conservation checks passed.
+    """
+    code = "" if process.exit_code is None else f" (exit code {process.exit_code})"
+    why = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
+    lived_ns = process.died_ns - process.born_ns
+    earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
+    lines = [
+        f"{process.name} {ended(process.outcome)}{code} after {format_duration(lived_ns)}{why}",
+        f"burned {joules(process.energy_uj)} ({accuracy}) in {_worked(process)}; "
+        f"memory {format_bytes(process.memory_bytes_max)}",
+        *call_lines(process),
+        f"paid {_paid(process)}; {earned}{_left(process)}; "
+        f"conservation {'ok' if is_conserved else 'FAILED'}",
+    ]
+    if process.prior is not None:
+        lines.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
+    if process.energy_max_uj is not None:
+        limit = format_energy(process.energy_max_uj)
+        lines.append(f"the job has used {format_energy(process.used_uj)} of --energy-max {limit}")
+    if process.metered_by:
+        lines += counterfactuals(process, process.paid_credits * _NS // max(1, lived_ns))
+    return lines
+
+
+def _worked(process: ProcessRecord) -> str:
+    """Returns a command's CPU time, or a module's slices and their mean price."""
+    if process.metered_by:
+        return f"{format_duration(process.cpu_ns)} of CPU time"
+    burned = process.energy_uj - process.uncollected_uj
+    mean_ppm = _PPM * (burned + process.premium_credits) // burned if burned else _PPM
+    noun = "slice" if process.slices == 1 else "slices"
+    return f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
+
+
+def _paid(process: ProcessRecord) -> str:
+    """Formats a process's total charges and their breakdown."""
+    parts = [
+        ("joules", process.energy_uj - process.uncollected_uj),
+        ("premium", process.premium_credits),
+        ("rent", process.rent_credits),
+        ("erasure tax", process.tax_credits),
+        ("admission", process.admission_credits),
+        ("model calls" if process.models else "requests", process.request_credits),
+    ]
+    shown = ", ".join(f"{name} {format_energy(credits)}" for name, credits in parts if credits)
+    return format_energy(process.paid_credits) + (f" ({shown})" if shown else "")
+
+
+def _left(process: ProcessRecord) -> str:
+    """Formats the refund to a process's account.
+
+    A bankrupt guest has an empty purse and gets back only its memory bond, which it could not
+    spend. A command has no bond and is stopped with a tenth of its budget left.
+    """
+    back = format_energy(process.returned_credits)
+    if process.outcome != "bankrupt" or process.metered_by:
+        return f"{back} left"
+    return f"nothing left, {back} of bond returned" if process.returned_credits else "nothing left"

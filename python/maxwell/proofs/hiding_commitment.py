@@ -1,0 +1,217 @@
+"""State of a hiding weight commitment: its secret seed, opening counter and lineage.
+
+A model's digest is the hash of its first header. When a commitment runs out of openings, the
+weights are committed again with fresh randomness. A link proof shows that the old and new roots
+commit to the same weights. The chain of headers and links is called the lineage. Every proof
+includes it, so a verifier needs only the original digest. See docs/decisions/0014-hiding.md.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import tempfile
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+from maxwell.errors import ProofError
+from maxwell.proofs import native_backend
+from maxwell.proofs.openings import (
+    TOTAL_DEFAULT,
+    TOTAL_MAX,
+    TOTAL_MIN,
+    FileOpenings,
+    MemoryOpenings,
+)
+from maxwell.proofs.optional_imports import import_optional
+
+if TYPE_CHECKING:
+    from maxwell.proofs.openings import Openings
+
+SEED_BYTES: Final = 32
+COMMITMENTS_DIR: Final = "hiding"
+"""Subdirectory of a stored model that holds one directory per commitment: `0`, `1`, …"""
+
+LINEAGE_MAX: Final = 1_024
+"""Maximum number of previous commitments that a verifier accepts."""
+
+LINEAGE_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Size limit for an encoded lineage: half the proof file limit. The other half covers the current
+header (under 2 MiB), the input and output (2^24 padded 2-byte elements each, 64 MiB in total) and
+the proof (under 2 MiB in all documented cases).
+"""
+
+Lineage = tuple[tuple[bytes, bytes], ...]
+"""The header of each previous commitment, paired with its link proof to the next."""
+
+
+@dataclass(frozen=True)
+class HidingCommitment:
+    """The current commitment of a model that hides its weights.
+
+    Attributes:
+        seed: 32 secret bytes from which all the commitment's randomness is derived.
+        openings: Counter that limits how often the commitment is opened.
+        lineage: Previous commitments.
+    """
+
+    seed: bytes = field(repr=False)
+    openings: Openings
+    lineage: Lineage = ()
+
+    @classmethod
+    def new(cls, total: int = TOTAL_DEFAULT, *, lineage: Lineage = ()) -> HidingCommitment:
+        """Creates a commitment with a random seed and an in-memory opening counter.
+
+        Raises:
+            ProofError: MX1700 if `total` is out of range.
+        """
+        if not TOTAL_MIN <= total <= TOTAL_MAX:
+            raise ProofError(f"{total} openings; {TOTAL_MIN} to {TOTAL_MAX} are allowed")
+        return cls(secrets.token_bytes(SEED_BYTES), MemoryOpenings(total), lineage)
+
+    def save(self, model_folder: Path, header: bytes) -> HidingCommitment:
+        """Atomically saves the commitment next to earlier ones, with owner-only permissions.
+
+        Returns:
+            A copy whose opening counter is backed by a file.
+
+        Raises:
+            FileExistsError: Another process saved the next commitment first.
+        """
+        directory = model_folder / COMMITMENTS_DIR
+        directory.mkdir(mode=0o700, exist_ok=True)
+        target = directory / str(len(self.lineage))
+        with tempfile.TemporaryDirectory(dir=directory, prefix=".new-") as temp_dir:
+            staging = Path(temp_dir) / "commitment"
+            staging.mkdir(mode=0o700)
+            _write_private(staging / "seed", self.seed)
+            _write_private(staging / "header.bin", header)
+            _write_private(staging / "total", str(self.openings.total).encode())
+            if self.lineage:
+                _write_private(staging / "link.bin", self.lineage[-1][1])
+            FileOpenings.create(
+                staging / "openings", self.openings.total, used=self.openings.used()
+            )
+            _fsync_dir(staging)
+            if target.exists():
+                raise FileExistsError(target)
+            staging.rename(target)
+        _fsync_dir(directory)
+        return replace(self, openings=FileOpenings(target / "openings", self.openings.total))
+
+    @classmethod
+    def load(cls, model_folder: Path) -> tuple[HidingCommitment, bytes]:
+        """Loads a model's latest commitment and its header.
+
+        Raises:
+            ProofError: MX1715 if a file is missing or unreadable.
+        """
+        directory = model_folder / COMMITMENTS_DIR
+        lineage: list[tuple[bytes, bytes]] = []
+        try:
+            count = sum(1 for entry in directory.iterdir() if entry.name.isdecimal())
+            for number in range(1, count):
+                before = (directory / str(number - 1) / "header.bin").read_bytes()
+                lineage.append((before, (directory / str(number) / "link.bin").read_bytes()))
+            newest = directory / str(count - 1)
+            total = int((newest / "total").read_text())
+            seed = (newest / "seed").read_bytes()
+            header = (newest / "header.bin").read_bytes()
+        except (OSError, ValueError) as error:
+            raise ProofError(
+                f"the secrets of a hiding model in {directory} cannot be read: {error}",
+                code="MX1715",
+                hint="register the model again with --zk",
+            ) from error
+        openings = FileOpenings(newest / "openings", total)
+        return cls(seed, openings, tuple(lineage)), header
+
+
+def _write_private(path: Path, data: bytes) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def _fsync_dir(directory: Path) -> None:
+    """Flushes directory entries to disk."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def encode_lineage(lineage: Lineage) -> bytes:
+    """Encodes a lineage as canonical CBOR, or as empty bytes if it has no entries."""
+    if not lineage:
+        return b""
+    data = import_optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
+    assert isinstance(data, bytes)
+    return data
+
+
+def decode_lineage(data: bytes) -> Lineage:
+    """Parses a lineage from untrusted bytes.
+
+    Raises:
+        ProofError: MX1706 if it is malformed.
+    """
+    if not data:
+        return ()
+    if len(data) > LINEAGE_BYTES_MAX:
+        raise ProofError(
+            f"a lineage of {len(data):,} bytes: {LINEAGE_BYTES_MAX:,} are followed", code="MX1706"
+        )
+    malformed = ProofError("the lineage of the proof's model is malformed", code="MX1706")
+    try:
+        decoded: object = import_optional("cbor2").loads(data)
+    # The decoder raises many exception types; report all as invalid input, not internal errors.
+    except Exception as error:
+        raise malformed from error
+    if not isinstance(decoded, list) or not 1 <= len(cast("list[object]", decoded)) <= LINEAGE_MAX:
+        raise malformed
+    entries: list[tuple[bytes, bytes]] = []
+    for entry in cast("list[object]", decoded):
+        match entry:
+            case [bytes(header), bytes(link)]:
+                entries.append((header, link))
+            case _:
+                raise malformed
+    if encode_lineage(tuple(entries)) != data:
+        raise malformed
+    return tuple(entries)
+
+
+def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:
+    """Returns whether the lineage stays within verifier limits after adding `header`.
+
+    This runs before any opening is spent, so it estimates the size of the new link. Shapes and
+    opening counts are unchanged, so a link is about as large as the previous one, and at most twice
+    as large if its Merkle paths share no nodes.
+    """
+    if len(lineage) >= LINEAGE_MAX - 1:
+        return False
+    # The first link always fits: even for 2^26 weights it is only a few MiB.
+    last = len(lineage[-1][1]) if lineage else 0
+    return len(encode_lineage(lineage)) + len(header) + 2 * last + 64 <= LINEAGE_BYTES_MAX
+
+
+def check_lineage(lineage: Lineage, header: bytes) -> None:
+    """Verifies that every commitment up to `header` has the same weights as its predecessor.
+
+    Raises:
+        ProofError: MX1706 if a link proof is invalid.
+    """
+    headers = [*(entry[0] for entry in lineage), header]
+    for (old, link), new in zip(lineage, headers[1:], strict=True):
+        native_backend.verify_link(old, new, link)
+
+
+def first_header(lineage: Lineage, header: bytes) -> bytes:
+    """Returns the original header, whose digest identifies the model."""
+    return lineage[0][0] if lineage else header

@@ -1,0 +1,267 @@
+"""Identifies files written by Maxwell, so that user files are never overwritten.
+
+`--out DIR` accepts any directory, so a name such as `report.json` proves nothing. Files are
+recognized by content: the schema of a JSON report, the first event of a log, the COSE header of
+receipts, or the creator metadata of a chart. Files in `output/` must be named after a process of
+the same run.
+"""
+
+from __future__ import annotations
+
+import re
+import stat
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import msgspec
+
+from maxwell.errors import ConfigError
+from maxwell.records.run_directory import (
+    CSV_PREFIX,
+    EVENTS_FILE,
+    OUTPUT_DIR,
+    PRICES_FILE,
+    PROCESSES_FILE,
+    RECEIPTS_FILE,
+    REPORT_FILE,
+    SUMMARY_FILE,
+    file_name,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+
+HEAD_BYTES: Final = 4_096
+"""Number of leading bytes read to identify a file."""
+EVENT_BYTES_MAX: Final = 16 << 20
+REPORT_BYTES_MAX: Final = 1 << 30
+LISTED_FILES_MAX: Final = 3
+"""Maximum number of files listed in an error message; the rest are only counted."""
+
+_EVENTS_PREFIX: Final = re.compile(
+    rb'\{"event":"run_started","t_ns":"0","schema":"maxwell\.events/[0-9]+"'
+)
+_COSE_PREFIX: Final = b"\xd2\x84\x4d\xa2\x01\x27\x04\x48"
+"""Prefix of a node's COSE_Sign1 message: the tag, then the algorithm and key ID headers."""
+_SVG_MARKER: Final = b"<dc:title>Maxwell</dc:title>"
+_TABLES: Final = (b"| leeches per scientist | kind | against |", b"| seed | guest | outcome |")
+_FINDING: Final = re.compile(rb"\|  \|[^\n]+\|\n\| --- \|.+^Limits:$", re.DOTALL | re.MULTILINE)
+_TEMP_FILE: Final = re.compile(
+    r"\.maxwell-[0-9]+-[0-9a-f]{8}|\.(report\.json|summary\.cbor)\.[0-9]+|\.prices\.svg\.partial"
+)
+"""Matches temporary files left by a run that was killed during a write."""
+
+
+class _ProcessName(msgspec.Struct):
+    name: str
+
+
+class _Report(msgspec.Struct):
+    schema: str
+    processes: list[_ProcessName]
+
+
+class _RunStartedEvent(msgspec.Struct):
+    fleet: list[str]
+
+
+class _LabResults(msgspec.Struct):
+    schema: str
+
+
+class _UnrecognizedFile(Exception):
+    """Raised, with the reason, for a file that Maxwell did not write."""
+
+
+def run_files(directory: Path) -> list[Path]:
+    """Lists a previous run's files and checks that the directory contains nothing else.
+
+    Accepts finished, interrupted and killed runs, including those that left only empty files.
+
+    Raises:
+        ConfigError: MX1020 if the directory contains unrecognized files or files from two runs.
+        OSError: the directory cannot be read.
+    """
+    unrecognized: dict[str, str] = {}
+    found: list[Path] = []
+    fleets: dict[str, set[str]] = {}
+    for entry in sorted(directory.iterdir()):
+        if entry.name == OUTPUT_DIR:
+            continue
+        try:
+            fleet = _check_run_file(entry)
+        except _UnrecognizedFile as why:
+            unrecognized[entry.name] = str(why)
+            continue
+        found.append(entry)
+        if fleet is not None:
+            fleets[entry.name] = fleet
+    _check_same_run(directory, found, fleets, unrecognized)
+    names = {
+        f"{file_name(process)}.{stream}"
+        for fleet in fleets.values()
+        for process in fleet
+        for stream in ("stdout", "stderr")
+    }
+    output = directory / OUTPUT_DIR
+    if output.is_symlink() or (output.exists() and not output.is_dir()):
+        unrecognized[OUTPUT_DIR] = "no folder of a run"
+    elif output.is_dir():
+        for entry in sorted(output.iterdir()):
+            if entry.name in names and _is_regular(entry):
+                found.append(entry)
+            else:
+                unrecognized[f"{OUTPUT_DIR}/{entry.name}"] = "of no process of the run"
+    if unrecognized:
+        raise_unrecognized(
+            directory, unrecognized, what="more than a run folder" if names else "not a run folder"
+        )
+    return found
+
+
+def check_files(directory: Path, names: Iterable[str], *, what: str) -> None:
+    """Checks that writing the named files would not overwrite user files.
+
+    Raises:
+        ConfigError: MX1020 if one of them exists and Maxwell did not write it.
+    """
+    unrecognized: dict[str, str] = {}
+    for name in names:
+        path = directory / name
+        try:
+            # Special files, such as pipes, are written to and not replaced.
+            if path.is_file() and path.stat().st_size:
+                _FILE_CHECKS[name](path)
+        except _UnrecognizedFile as why:
+            unrecognized[name] = str(why)
+        except OSError as error:
+            unrecognized[name] = f"cannot be read: {error.strerror}"
+    if unrecognized:
+        raise_unrecognized(directory, unrecognized, what=what)
+
+
+def raise_unrecognized(directory: Path, unrecognized: dict[str, str], *, what: str) -> NoReturn:
+    """Raises an error that lists the unrecognized files in a directory.
+
+    Raises:
+        ConfigError: MX1020, always.
+    """
+    shown = [f"{name!r} ({why})" for name, why in list(unrecognized.items())[:LISTED_FILES_MAX]]
+    more = len(unrecognized) - len(shown)
+    listed = ", ".join(shown) + (f" and {more:,} more" if more else "")
+    raise ConfigError(
+        f"{what}: {directory} holds {listed}",
+        code="MX1020",
+        hint="nothing was changed; move your files away, or choose a new or empty folder with "
+        "`--out`",
+    )
+
+
+def _check_same_run(
+    directory: Path, found: list[Path], fleets: dict[str, set[str]], unrecognized: dict[str, str]
+) -> None:
+    """Adds to `unrecognized` the files that do not belong to the same run as the event log."""
+    non_empty = [path.name for path in found if path.stat().st_size]
+    if non_empty and not (directory / EVENTS_FILE).exists():
+        unrecognized.update(dict.fromkeys(non_empty, "without the events of its run"))
+    events, report = fleets.get(EVENTS_FILE), fleets.get(REPORT_FILE)
+    if events and report is not None and events != report:
+        unrecognized[REPORT_FILE] = f"of another run than {EVENTS_FILE}"
+
+
+def _check_run_file(path: Path) -> set[str] | None:
+    """Validates a run file and returns the process names in it, or None if it lists none.
+
+    Raises:
+        _NotOurs: the file was not written by a run.
+    """
+    check = _RUN_FILE_CHECKS.get(path.name)
+    if check is None and not _TEMP_FILE.fullmatch(path.name):
+        raise _UnrecognizedFile("no file of a run")
+    if path.is_symlink():
+        raise _UnrecognizedFile("a link, which no run makes")
+    if not _is_regular(path):
+        raise _UnrecognizedFile("no regular file")
+    # A run killed at startup leaves empty files.
+    return check(path) if check is not None and path.stat().st_size else None
+
+
+def _is_regular(path: Path) -> bool:
+    return stat.S_ISREG(path.lstat().st_mode)
+
+
+def _head(path: Path, size: int = HEAD_BYTES) -> bytes:
+    with path.open("rb") as file:
+        return file.read(size)
+
+
+def _check_events(path: Path) -> set[str] | None:
+    if not _EVENTS_PREFIX.match(_head(path)):
+        raise _UnrecognizedFile("its first event is no run's")
+    with path.open("rb") as file:
+        line = file.readline(EVENT_BYTES_MAX)
+    try:
+        return set(msgspec.json.decode(line, type=_RunStartedEvent).fleet)
+    except msgspec.MsgspecError:
+        # A partial first line means that the run was killed before any process started.
+        if line.endswith(b"\n"):
+            raise _UnrecognizedFile("its first event is damaged") from None
+        return set()
+
+
+def _check_report(path: Path) -> set[str] | None:
+    try:
+        report = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Report)
+    except (msgspec.MsgspecError, ValueError):
+        raise _UnrecognizedFile("no report of a run") from None
+    if not report.schema.startswith("maxwell.report/"):
+        raise _UnrecognizedFile(f"a report of schema {report.schema!r}")
+    return {process.name for process in report.processes}
+
+
+def _check_lab_results(path: Path) -> None:
+    try:
+        figures = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_LabResults)
+    except (msgspec.MsgspecError, ValueError):
+        raise _UnrecognizedFile("no figures of an experiment") from None
+    if not figures.schema.startswith("maxwell.lab."):
+        raise _UnrecognizedFile(f"figures of schema {figures.schema!r}")
+
+
+def _check_signed(path: Path) -> None:
+    if _COSE_PREFIX not in _head(path, 24):
+        raise _UnrecognizedFile("nothing that a node signed")
+
+
+def _check_svg(path: Path) -> None:
+    if _SVG_MARKER not in _head(path):
+        raise _UnrecognizedFile("no picture of Maxwell's")
+
+
+def _check_csv(path: Path) -> None:
+    if not _head(path).startswith(CSV_PREFIX):
+        raise _UnrecognizedFile("no table of a run's processes")
+
+
+def _check_table(path: Path) -> None:
+    head = _head(path)
+    if not (head.startswith(_TABLES) or _FINDING.match(head)):
+        raise _UnrecognizedFile("no table of an experiment")
+
+
+_RUN_FILE_CHECKS: Final[dict[str, Callable[[Path], set[str] | None]]] = {
+    REPORT_FILE: _check_report,
+    EVENTS_FILE: _check_events,
+    PRICES_FILE: _check_svg,
+    PROCESSES_FILE: _check_csv,
+    RECEIPTS_FILE: _check_signed,
+    SUMMARY_FILE: _check_signed,
+}
+_FILE_CHECKS: Final[dict[str, Callable[[Path], set[str] | None]]] = {
+    **_RUN_FILE_CHECKS,
+    "figures.json": _check_lab_results,
+    "table.md": _check_table,
+    "figure.svg": _check_svg,
+    "ratio.svg": _check_svg,
+    "purses.svg": _check_svg,
+}

@@ -1,0 +1,291 @@
+"""Creates, locks and locates run directories.
+
+A run directory contains:
+
+- `report.json`: the final report.
+- `processes.csv`: per-process totals for spreadsheets.
+- `events.jsonl`: the event log.
+- `prices.svg`: the price chart.
+- `receipts.cbor` and `summary.cbor`: records signed by the node.
+- `output/NAME.stdout` and `output/NAME.stderr`: size-limited guest output.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import logging
+import os
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Self
+
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+REPORT_FILE: Final = "report.json"
+EVENTS_FILE: Final = "events.jsonl"
+PRICES_FILE: Final = "prices.svg"
+PROCESSES_FILE: Final = "processes.csv"
+RECEIPTS_FILE: Final = "receipts.cbor"
+SUMMARY_FILE: Final = "summary.cbor"
+OUTPUT_DIR: Final = "output"
+
+RUN_NUMBER_MAX: Final = 99_999
+"""Maximum number of runs with the same name in one parent directory."""
+
+_log = logging.getLogger(__name__)
+
+UNSAFE: Final = re.compile(r"[^A-Za-z0-9._+-]")
+CSV_COLUMNS: Final = (
+    "name", "outcome", "exit_code", "reason", "lived_ms", "energy_uj", "paid_credits",
+    "earned_credits", "returned_credits", "results",
+)  # fmt: skip
+"""The leading columns of `processes.csv`. The rest follow in report order."""
+CSV_PREFIX: Final = b"\xef\xbb\xbf" + ",".join(CSV_COLUMNS).encode()
+"""The first bytes of `processes.csv`. The BOM makes spreadsheets read it as UTF-8."""
+
+
+class RunDirectory:
+    """The output directory of one run.
+
+    Args:
+        path: the directory. `claim` creates it and locks it until `release` or process exit.
+        made: whether the caller has just created the directory for this run.
+    """
+
+    def __init__(self, path: Path, *, made: bool = False) -> None:
+        self.path = path
+        self._created = made
+        self._cleared = False
+        self._lock: int | None = None
+
+    @property
+    def report(self) -> Path:
+        return self.path / REPORT_FILE
+
+    @property
+    def events(self) -> Path:
+        return self.path / EVENTS_FILE
+
+    @property
+    def prices(self) -> Path:
+        return self.path / PRICES_FILE
+
+    @property
+    def processes(self) -> Path:
+        return self.path / PROCESSES_FILE
+
+    @property
+    def receipts(self) -> Path:
+        return self.path / RECEIPTS_FILE
+
+    @property
+    def summary(self) -> Path:
+        return self.path / SUMMARY_FILE
+
+    @property
+    def output(self) -> Path:
+        """The directory for captured guest output."""
+        return self.path / OUTPUT_DIR
+
+    def output_file(self, process: str, stream: str) -> Path:
+        """Returns the path for a process's output stream. No name can escape the directory."""
+        return self.output / f"{file_name(process)}.{stream}"
+
+    def earlier_run_ns(self) -> int | None:
+        """Returns the modification time of the run that `clear` would delete, if there is one."""
+        return _written_ns(self.path)
+
+    def __enter__(self) -> Self:
+        """Creates and locks the directory; see `claim`."""
+        self.claim()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            self.remove_unused()
+        self.release()
+
+    def create(self) -> None:
+        """Prepares the directory for a run by calling `claim`, then `clear`.
+
+        Raises:
+            ConfigError: see `claim`.
+        """
+        self.claim()
+        self.clear()
+
+    def claim(self) -> None:
+        """Creates and locks the directory without changing its contents.
+
+        The directory may contain only a previous run, which `clear` deletes once the new run has
+        passed validation. Other contents are rejected so that `--out` never deletes user files.
+
+        Raises:
+            ConfigError: the directory contains other files (MX1020), is locked by another run
+                (MX1018), or cannot be created or written.
+        """
+        try:
+            self._created = self._created or not self.path.exists()
+            self.path.mkdir(parents=True, exist_ok=True)
+            self._acquire_lock()
+            self._previous_run_files()
+        except OSError as error:
+            self.release()
+            raise _cannot_write(self.path, error) from error
+        except ConfigError:
+            self.release()
+            raise
+        _log.info("run folder %s", self.path)
+
+    def clear(self) -> None:
+        """Deletes the previous run's files, after checking again that Maxwell wrote them.
+
+        Raises:
+            ConfigError: see `claim`; nothing was deleted.
+        """
+        try:
+            for file in self._previous_run_files():
+                file.unlink(missing_ok=True)
+            self.output.mkdir(exist_ok=True)
+            self.events.touch()
+        except OSError as error:
+            raise _cannot_write(self.path, error) from error
+        self._cleared = True
+
+    def _previous_run_files(self) -> list[Path]:
+        """Lists the directory's files, checking that all belong to one run and are deletable."""
+        from maxwell.records.overwrite_check import run_files
+
+        for folder in (self.path, self.output):
+            if folder.is_dir() and not os.access(folder, os.W_OK | os.X_OK):
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
+        return run_files(self.path)
+
+    def remove_unused(self) -> None:
+        """Cleans up after a run that never started, leaving any previous run intact."""
+        with suppress(OSError):
+            if self._cleared:
+                if self.report.exists() or self.events.stat().st_size:
+                    return
+                self.output.rmdir()
+                for file in (self.events, self.receipts, self.summary):
+                    file.unlink(missing_ok=True)
+            if self._created:
+                self.path.rmdir()
+
+    def release(self) -> None:
+        """Releases the directory lock."""
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def __del__(self) -> None:
+        self.release()
+
+    def _acquire_lock(self) -> None:
+        """Locks the directory with `flock`, which leaves no lock file and is released on exit.
+
+        Continues without a lock if the file system lacks support, as some network file systems do.
+        """
+        if self._lock is not None:
+            return
+        descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(descriptor)
+            if error.errno == errno.EWOULDBLOCK:
+                raise ConfigError(
+                    f"another run is writing to {self.path}",
+                    code="MX1018",
+                    hint="wait for it, or choose another folder with `--out`",
+                ) from error
+            return
+        self._lock = descriptor
+
+
+def _cannot_write(path: Path, error: OSError) -> ConfigError:
+    return ConfigError(
+        f"cannot write a run folder: {path}: {error.strerror}",
+        hint="choose a folder that you can write to with `--out`",
+    )
+
+
+def _written_ns(path: Path) -> int | None:
+    """Returns the mtime of the report, or else of the event log; None if there is no run."""
+    for name in (REPORT_FILE, EVENTS_FILE):
+        try:
+            status = (path / name).stat()
+        except OSError:
+            continue
+        if status.st_size:
+            return status.st_mtime_ns
+    return None
+
+
+def file_name(process: str) -> str:
+    """Percent-encodes a process name as a file name. Distinct names never collide.
+
+    >>> file_name("nextpnr-1"), file_name("../x"), file_name(".")
+    ('nextpnr-1', '..%2Fx', '%2E')
+    """
+    safe = UNSAFE.sub(
+        lambda match: "".join(
+            # A name from the command line may not be valid UTF-8.
+            f"%{byte:02X}"
+            for byte in match[0].encode("utf-8", "surrogateescape")
+        ),
+        process,
+    )
+    if safe.strip(".") == "":
+        safe = safe.replace(".", "%2E")
+    return safe
+
+
+def next_run_directory(parent: Path, name: str) -> RunDirectory:
+    """Creates the first unused directory `parent/name-N`, replacing unsafe characters with `-`.
+
+    Concurrent runs get distinct directories because `mkdir` is atomic.
+
+    Raises:
+        ConfigError: all numbers are in use, or the directory cannot be created.
+    """
+    stem = UNSAFE.sub("-", name).strip(".-") or "run"
+    try:
+        parent.mkdir(parents=True, exist_ok=True)
+        used = {entry.name for entry in parent.iterdir()}
+        for number in range(1, RUN_NUMBER_MAX + 1):
+            path = parent / f"{stem}-{number}"
+            if path.name in used:
+                continue
+            try:
+                path.mkdir()
+            except FileExistsError:
+                continue
+            return RunDirectory(path, made=True)
+    except OSError as error:
+        raise _cannot_write(parent, error) from error
+    raise ConfigError(f"no unused run folder: {parent / stem}-1 to -{RUN_NUMBER_MAX} exist")
+
+
+def latest_run_directory(parent: Path) -> RunDirectory:
+    """Returns the directory of the most recent run under `parent`, finished or not.
+
+    Raises:
+        ConfigError: `parent` contains no run.
+    """
+    try:
+        found = [(_written_ns(entry), entry) for entry in parent.iterdir()]
+    except OSError:
+        found = []
+    runs = [(written_ns, entry) for written_ns, entry in found if written_ns is not None]
+    if not runs:
+        raise ConfigError(
+            f"no run: {parent} holds no folder with a {REPORT_FILE}",
+            hint="name the run's folder with `--run DIR`",
+        )
+    return RunDirectory(max(runs)[1])

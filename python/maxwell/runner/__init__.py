@@ -1,0 +1,1 @@
+"""Runs a fleet or a single command to completion: `maxwell run` and its Python API."""

@@ -1,0 +1,1 @@
+"""Runs one Linux command in the foreground, on all cores."""

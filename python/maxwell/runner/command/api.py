@@ -1,0 +1,190 @@
+"""`maxwell.run`: like `subprocess.run`, with an energy budget."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
+
+from maxwell.errors import ConfigError
+from maxwell.records.run_directory import RunDirectory
+from maxwell.runner.command import launch
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from maxwell.executor.confine.policy import Confinement
+    from maxwell.observe.report import Report
+    from maxwell.records.run import ProcessRecord
+
+Stream: TypeAlias = "int | IO[Any] | None"
+"""A `subprocess` stream: None, a descriptor, a file, `PIPE`, `DEVNULL` or `STDOUT`."""
+
+
+class CompletedCommand(subprocess.CompletedProcess[Any]):
+    """A `subprocess.CompletedProcess` with usage and billing details.
+
+    Attributes:
+        bill: the command's usage, charges and exit reason.
+        report: the full run report.
+    """
+
+    def __init__(
+        self, args: Sequence[str], returncode: int, stdout: object, stderr: object, report: Report
+    ) -> None:
+        super().__init__(args, returncode, stdout, stderr)
+        self.report: Final = report
+        self.bill: Final[ProcessRecord] = report.record.processes[0]
+
+
+def run(
+    args: Sequence[str | os.PathLike[str]],
+    *,
+    budget: str | None = None,
+    power: str | None = None,
+    duration: str | None = None,
+    cells: int | None = None,
+    memory_max: str | None = None,
+    spend_max: str | None = None,
+    energy_max: str | None = None,
+    confine: bool = False,
+    name: str | None = None,
+    out: str | os.PathLike[str] | None = None,
+    stdin: Stream = None,
+    stdout: Stream = None,
+    stderr: Stream = None,
+    input: str | bytes | None = None,  # noqa: A002 - matches subprocess.run
+    capture_output: bool = False,
+    text: bool | None = None,
+    encoding: str | None = None,
+    errors: str | None = None,
+    cwd: str | os.PathLike[str] | None = None,
+    env: Mapping[str, str] | None = None,
+    check: bool = False,
+    _cancelled: threading.Event | None = None,
+) -> CompletedCommand:
+    """Runs a command and charges its whole process tree to a budget.
+
+        done = maxwell.run(["python", "agent.py"], budget="50 J", capture_output=True, text=True)
+        done.stdout, done.returncode, done.bill.energy_uj
+
+    Args:
+        args: the program and its arguments. No shell is used.
+        budget: the energy budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
+            else to 10 kJ with `spend_max`, else to 10 J.
+        power: a power cap to use instead of a budget, such as `"10 W"`.
+        duration: the time limit, such as `"75 s"`.
+        cells: the number of cores to use; all by default.
+        memory_max: the memory limit for the whole process tree.
+        spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
+            energy is charged to `budget` if one is given.
+        energy_max: the limit on all energy charges, including model calls, also under `power`.
+        confine: whether to sandbox untrusted code. It can then access only its working directory
+            and system files, and has no network except for model calls. It receives all of `env`,
+            so `{**os.environ}` exposes your secrets. Without `env`, it receives PATH, LANG and
+            TERM.
+        name: the process name in the report.
+        out: the directory for the run's report, events and receipts.
+        stdin: as in `subprocess.run`.
+        stdout: as in `subprocess.run`.
+        stderr: as in `subprocess.run`.
+        input: as in `subprocess.run`.
+        capture_output: as in `subprocess.run`.
+        text: as in `subprocess.run`.
+        encoding: as in `subprocess.run`.
+        errors: as in `subprocess.run`.
+        cwd: as in `subprocess.run`.
+        env: as in `subprocess.run`.
+        check: as in `subprocess.run`.
+
+    Returns:
+        The result. The return code is the command's own (negative for a signal), or 120 if the
+            budget ran out, 124 on timeout, or 137 if the memory limit was exceeded.
+
+    Raises:
+        ConfigError: an argument is invalid, or the command cannot be executed.
+        subprocess.CalledProcessError: `check` is set and the return code is not 0.
+    """
+    argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
+    if not argv:
+        raise ConfigError("no command", hint='such as maxwell.run(["python", "agent.py"])')
+    if capture_output:
+        if stdout is not None or stderr is not None:
+            raise ConfigError("capture_output goes without stdout and stderr")
+        stdout = stderr = subprocess.PIPE
+    if input is not None:
+        if stdin is not None:
+            raise ConfigError("input goes without stdin")
+        stdin = subprocess.PIPE
+    given = {"budget": budget, "power": power, "duration": duration, "cells": cells}
+    codec = (encoding or "utf-8", errors or "strict") if text or encoding or errors else None
+    with ExitStack() as stack:
+        folder = None
+        if out is not None:
+            folder = stack.enter_context(RunDirectory(Path(out)))
+        ended = launch.run_command(
+            launch.Command(
+                argv=argv,
+                node={key: value for key, value in given.items() if value is not None},
+                name=name,
+                memory_max=memory_max,
+                spend_max=spend_max,
+                energy_max=energy_max,
+                confinement=_confinement(env, out) if confine else None,
+                environ=None if env is None else dict(env),
+                cwd=None if cwd is None else os.fspath(cwd),
+                out=None if folder is None else folder.path,
+            ),
+            streams=(stdin, stdout, stderr),
+            written=_encoded(input, codec),
+            cancelled=_cancelled,
+            on_start=None if folder is None else folder.clear,
+        )
+        if folder is not None:
+            ended.report.save(folder.path)
+    printed, complained = (_decoded(data, codec) for data in ended.output)
+    done = CompletedCommand(argv, ended.returncode, printed, complained, ended.report)
+    if check:
+        done.check_returncode()
+    return done
+
+
+def _confinement(env: Mapping[str, str] | None, out: str | os.PathLike[str] | None) -> Confinement:
+    from maxwell.executor.confine.policy import Confinement
+
+    kept = () if out is None else (os.path.abspath(out),)
+    return Confinement(env=tuple(env or ()), kept=kept)
+
+
+def _encoded(data: str | bytes | None, codec: tuple[str, str] | None) -> bytes | None:
+    return data.encode(*(codec or ("utf-8", "strict"))) if isinstance(data, str) else data
+
+
+def _decoded(data: bytes | None, codec: tuple[str, str] | None) -> str | bytes | None:
+    """Decodes output as `subprocess` does, with universal newlines in text mode."""
+    if data is None or codec is None:
+        return data
+    return data.decode(*codec).replace("\r\n", "\n").replace("\r", "\n")
+
+
+async def run_async(args: Sequence[str | os.PathLike[str]], **options: Any) -> CompletedCommand:  # noqa: ANN401
+    """Asynchronous version of `run`, with the same options. Cancelling kills the command."""
+    cancelled = threading.Event()
+    # Use a dedicated thread, so that concurrent runs do not queue for a shared pool.
+    pool = ThreadPoolExecutor(1, thread_name_prefix="maxwell-run")
+    call = partial(run, args, _cancelled=cancelled, **options)
+    running = asyncio.get_running_loop().run_in_executor(pool, call)
+    pool.shutdown(wait=False)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        cancelled.set()
+        await asyncio.wait({running})
+        running.exception()
+        raise

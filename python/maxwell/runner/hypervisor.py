@@ -1,0 +1,590 @@
+"""The public API: a hypervisor that runs processes under an energy budget, and its report.
+
+    with maxwell.Hypervisor(budget="60 J") as hv:
+        agent = hv.spawn("agent.wasm", funds="5 J", urgency=0.7)
+        report = hv.run()
+
+Everything that `maxwell run` does goes through `run_fleet` here.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Self, TypeAlias
+
+from maxwell.config import parse_fleet, parse_node, process_name
+from maxwell.config.table import Source
+from maxwell.engine.core.journal import Journal
+from maxwell.engine.drivers.wasm.calibration import energy_model
+from maxwell.errors import ConfigError, MaxwellError
+from maxwell.observe.report import Report
+from maxwell.runner.job_control import stops
+from maxwell.runner.loop import FleetRunner
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Mapping, Sequence
+    from types import FrameType
+
+    from maxwell.config import FleetConfig
+    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.market.resolvers import Resolver
+    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.view import NodeView, ProcessView
+    from maxwell.runner.trial import Trying
+
+BUDGET_DEFAULT: Final = "60 J"
+FUNDS_UJ_DEFAULT: Final = 5_000_000
+
+Quantity: TypeAlias = str
+"""A number with its unit, such as `"5 J"`, `"12 W"`, `"75 s"` or `"64 MiB"`."""
+
+OnView: TypeAlias = "Callable[[NodeView], None]"
+OnOutput: TypeAlias = "Callable[[str, str, bytes, int], None]"
+OnCompile: TypeAlias = "Callable[[Compiling], None]"
+OnTrial: TypeAlias = "Callable[[Trying], None]"
+
+
+class Process:
+    """A handle to a process spawned on a `Hypervisor`.
+
+    `view` is None until the first epoch ends, and `record` is None until the run ends.
+    """
+
+    def __init__(self, hypervisor: Hypervisor, name: str) -> None:
+        self._hypervisor = hypervisor
+        self.name: Final = name
+
+    @property
+    def view(self) -> ProcessView | None:
+        """The process's state at the end of the last epoch."""
+        return self._hypervisor.view_of(self.name)
+
+    @property
+    def record(self) -> ProcessRecord | None:
+        """The process's final outcome and usage record."""
+        report = self._hypervisor.report
+        return None if report is None else report.processes.get(self.name)
+
+    @property
+    def outcome(self) -> str | None:
+        """The process's outcome, or None if it has not exited."""
+        if self.record is not None:
+            return self.record.outcome
+        return None if self.view is None else self.view.outcome
+
+    @property
+    def energy_uj(self) -> int:
+        """Energy metered so far, in microjoules."""
+        if self.record is not None:
+            return self.record.energy_uj
+        return 0 if self.view is None else self.view.energy_uj
+
+    @property
+    def balance_credits(self) -> int:
+        """Credits in its purse at the end of the last epoch."""
+        return 0 if self.view is None else self.view.balance_credits
+
+    def kill(self, reason: str = "killed by its owner") -> None:
+        """Kills the process at the end of the current epoch.
+
+        Raises:
+            ConfigError: MX1000 if the hypervisor is not running.
+        """
+        self._hypervisor.kill(self.name, reason)
+
+    def __repr__(self) -> str:
+        return f"<Process {self.name!r}: {self.outcome or 'alive'}, {self.energy_uj} uJ>"
+
+
+class Hypervisor:
+    """Runs WebAssembly processes under an energy budget or a power cap.
+
+    Args:
+        budget: total energy, such as `"60 J"`, which is the default without `power`.
+        power: a power cap, such as `"10 W"`; mutually exclusive with `budget`.
+        duration: the time limit; None runs until every process has exited.
+        cells: the number of cores to run processes on.
+        seed: the auction's random seed.
+        deterministic: use virtual time, which makes results bit-for-bit reproducible.
+        temperature_log2: the auction temperature, T = 2^-n.
+        out: directory for `report.json`, `events.jsonl` and `prices.svg`; None writes no files.
+        on_epoch: called ten times a second with a `NodeView`; may call `Process.kill`.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        progress: show a progress bar; None enables it in terminals and notebooks.
+        node: additional `[node]` settings.
+
+    Raises:
+        ConfigError: an argument is invalid.
+    """
+
+    def __init__(
+        self,
+        *,
+        budget: Quantity | None = None,
+        power: Quantity | None = None,
+        duration: Quantity | None = None,
+        cells: int = 1,
+        seed: int = 0,
+        deterministic: bool = False,
+        temperature_log2: int = 2,
+        out: Path | str | None = None,
+        on_epoch: OnView | None = None,
+        on_output: OnOutput | None = None,
+        progress: bool | None = None,
+        node: Mapping[str, object] | None = None,
+    ) -> None:
+        if budget is None and power is None:
+            budget = BUDGET_DEFAULT
+        given: dict[str, object | None] = {
+            "budget": budget,
+            "power": power,
+            "duration": duration,
+            "cells": cells,
+            "seed": seed,
+            "deterministic": deterministic,
+            "temperature_log2": temperature_log2,
+        }
+        self._node: dict[str, object] = {k: v for k, v in given.items() if v is not None}
+        self._node.update(node or {})
+        parse_node(self._node, source=Source("Hypervisor"))
+        self._out = None if out is None else Path(out)
+        self._on_epoch = on_epoch
+        self._on_output = on_output
+        self._progress = _is_interactive() if progress is None else progress
+        self._accounts: list[dict[str, object]] = []
+        self._sponsors: list[dict[str, object]] = []
+        self._rewards: list[dict[str, object]] = []
+        self._processes: list[dict[str, object]] = []
+        self._resolvers: dict[str, Resolver] = {}
+        self._names: set[str] = set()
+        self._numbers: dict[str, int] = {}
+        self._running: FleetRunner | None = None
+        self._closed = False
+        self.last_view: NodeView | None = None
+        self._seen: NodeView | None = None
+        self._views: dict[str, ProcessView] = {}
+        self.report: Report | None = None
+
+    def account(self, name: str, *, funds: Quantity, income_share: float = 0.0) -> None:
+        """Opens an account that processes can be paid from; see `spawn(account=…)`."""
+        self._accounts.append({"name": name, "funds": funds, "income_share": income_share})
+
+    def sponsor(self, name: str, *, escrow: Quantity) -> None:
+        """Opens a sponsor that pays for results."""
+        self._sponsors.append({"name": name, "escrow": escrow})
+
+    def reward(
+        self,
+        name: str,
+        *,
+        sponsor: str,
+        resolver: str | Callable[[str], object],
+        pays: Quantity,
+        **options: object,
+    ) -> None:
+        """Defines a reward that a sponsor pays for results.
+
+        Args:
+            name: the name by which processes subscribe.
+            sponsor: the paying sponsor.
+            resolver: `"prime"`, `"regex"`, `"python:module:function"`, or a function that takes a
+                result line and returns whether to pay, or its value in bits. `"stream"` and
+                `"predicate"` pay per bit.
+            pays: the payment per distinct result or bit, such as `"5 mJ"`. `"2x"` pays twice the
+                cost measured in a trial run on this machine.
+            options: resolver settings, such as `pattern` and `direction`.
+        """
+        if not isinstance(resolver, str):
+            from maxwell.market.resolvers import function_resolver
+
+            own = {key: value for key, value in options.items() if key not in {"results", "trial"}}
+            self._resolvers[name] = function_resolver(resolver, own, what=f"reward {name!r}")
+            resolver = "python:builtins:bool"
+        table = {"name": name, "sponsor": sponsor, "resolver": resolver, "pays": pays}
+        self._rewards.append({**table, **options})
+
+    def spawn(
+        self,
+        module: str | Path,
+        *,
+        name: str | None = None,
+        args: Sequence[str] = (),
+        env: Mapping[str, str] | None = None,
+        dirs: Mapping[str, str | Path] | None = None,
+        stdin: str | Path | bytes | None = None,
+        funds: Quantity | None = None,
+        urgency: float = 0.5,
+        bid_ppm: int | None = None,
+        horizon: Quantity | None = None,
+        account: str | None = None,
+        rewards: Sequence[str] = (),
+        memory_max: Quantity | None = None,
+        start_after: Quantity | None = None,
+        deadline: Quantity | None = None,
+        top_up: bool = False,
+        energy_max: Quantity | None = None,
+    ) -> Process:
+        """Adds a process, which starts when `run` is called.
+
+        Args:
+            module: a path, `pypi:package/file.wasm` or `samples:file.wasm`.
+            name: a unique name; derived from the module's file name by default.
+            args: arguments after the program name.
+            env: environment variables.
+            dirs: maps guest paths to host directories; append `:ro` to the latter for read-only.
+            stdin: standard input, as a file path or bytes.
+            funds: the opening balance. Defaults to 5 J, or to an equal share of the remaining
+                account balance or budget if that is less.
+            urgency: 0 to 1; the automatic bid is urgency × purse / horizon.
+            bid_ppm: an explicit bid, in millionths of a credit per microjoule.
+            horizon: the energy consumption over which the purse is spread.
+            account: the paying account; a dedicated one by default.
+            rewards: the names of the rewards that the process can earn.
+            memory_max: the memory limit.
+            start_after: the start delay.
+            deadline: the time limit, measured from the process's start.
+            top_up: whether the account refills the purse.
+            energy_max: the limit on total spending, including top-ups and rewards.
+
+        Raises:
+            ConfigError: MX1000 if the hypervisor is running or the name is taken.
+        """
+        self._require_idle("spawn")
+        if name is None:
+            name = self._free_name(process_name(str(module)))
+        if name in self._names:
+            raise ConfigError(f"two processes are named {name!r}", hint="give each its own name")
+        self._names.add(name)
+        given: dict[str, object | None] = {
+            "name": name,
+            "module": str(module),
+            "args": list(args) or None,
+            "env": dict(env) if env else None,
+            "dirs": {guest: str(host) for guest, host in dirs.items()} if dirs else None,
+            "stdin": str(stdin) if isinstance(stdin, Path) else stdin,
+            "funds": funds,
+            "urgency": urgency if bid_ppm is None else None,
+            "bid_ppm": bid_ppm,
+            "horizon": horizon,
+            "account": account,
+            "rewards": list(rewards) or None,
+            "memory_max": memory_max,
+            "start_after": start_after,
+            "deadline": deadline,
+            "top_up": top_up or None,
+            "energy_max": energy_max,
+        }
+        self._processes.append({k: v for k, v in given.items() if v is not None})
+        return Process(self, name)
+
+    def fleet(self) -> FleetConfig:
+        """Returns the checked configuration of everything added so far.
+
+        Raises:
+            ConfigError: see its code and hint.
+        """
+        tables: dict[str, object] = {"node": self._node, "process": self._processes}
+        if self._accounts:
+            tables["account"] = self._accounts
+        if self._sponsors:
+            tables["sponsor"] = self._sponsors
+        if self._rewards:
+            tables["reward"] = self._rewards
+        return parse_fleet(
+            tables, Path.cwd(), source=Source("Hypervisor"), funds_uj_max=FUNDS_UJ_DEFAULT
+        )
+
+    def run(self) -> Report:
+        """Runs the processes until the run ends and returns the report.
+
+        Raises:
+            ConfigError: no process was spawned, or the configuration is invalid.
+            GuestError: a module was rejected before any process started.
+            InternalError: an invariant failed.
+        """
+        self._require_idle("run")
+        if not self._processes:
+            raise ConfigError("nothing to run", hint="call spawn first")
+        with ExitStack() as stack:
+            show = stack.enter_context(_progress_line()) if self._progress else None
+
+            def on_view(view: NodeView) -> None:
+                self.last_view = view
+                if show is not None:
+                    show(view)
+                if self._on_epoch is not None:
+                    self._on_epoch(view)
+
+            folder = None
+            if self._out is not None:
+                from maxwell.records.run_directory import RunDirectory
+
+                folder = stack.enter_context(RunDirectory(self._out))
+            try:
+                self.report = _run(
+                    self.fleet(),
+                    out=self._out,
+                    on_view=on_view,
+                    on_output=self._on_output,
+                    resolvers=self._resolvers,
+                    started=self._started,
+                    on_start=None if folder is None else folder.clear,
+                )
+            finally:
+                self._running = None
+            if self._out is not None:
+                self.report.save(self._out)
+        return self.report
+
+    def view_of(self, name: str) -> ProcessView | None:
+        """Returns a process's state after the last epoch, or None before the first."""
+        if self._seen is not self.last_view:
+            self._seen = self.last_view
+            views = () if self._seen is None else self._seen.processes
+            self._views = {view.name: view for view in views}
+        return self._views.get(name)
+
+    def _started(self, node: FleetRunner) -> None:
+        self._running = node
+
+    def interrupt(self) -> None:
+        """Ends the run at the end of this epoch; everything is settled first."""
+        if self._running is not None:
+            self._running.interrupt()
+
+    def kill(self, name: str, reason: str) -> None:
+        """Ends one process at the end of this epoch.
+
+        Raises:
+            ConfigError: MX1000 when nothing runs.
+        """
+        if self._running is None:
+            raise ConfigError("nothing runs", hint="kill from on_epoch, while run is under way")
+        self._running.kill(name, reason)
+
+    def _require_idle(self, what: str) -> None:
+        if self._closed:
+            raise ConfigError(f"{what}: this hypervisor is closed", hint="make a new one")
+        if self._running is not None:
+            raise ConfigError(f"{what}: this hypervisor runs already")
+
+    def _free_name(self, base: str) -> str:
+        if base not in self._names:
+            return base
+        number = self._numbers.get(base, 2)
+        while f"{base}-{number}" in self._names:
+            number += 1
+        self._numbers[base] = number
+        return f"{base}-{number}"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed = True
+
+
+def run_fleet(
+    config: FleetConfig,
+    *,
+    out: Path | None = None,
+    on_view: OnView | None = None,
+    on_output: OnOutput | None = None,
+    resolvers: Mapping[str, Resolver] | None = None,
+    until: Callable[[NodeView], bool] | None = None,
+    on_compile: OnCompile | None = None,
+    on_measure: Callable[[], None] | None = None,
+    on_start: Callable[[], None] | None = None,
+    on_trial: OnTrial | None = None,
+    streams: GuestStreams | None = None,
+) -> Report:
+    """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
+
+    Args:
+        config: a validated configuration; see `maxwell.config`.
+        out: an existing run directory; None disables the event log.
+        on_view: called once per epoch.
+        on_output: called with the process, stream, data and number of bytes dropped before it.
+        resolvers: resolvers by reward name that override the configured ones.
+        until: called once per epoch; True ends the run as if its duration had expired.
+        on_compile: called during startup for each module that is slow to compile.
+        on_measure: called from another thread if the one-time calibration takes over a second.
+        on_start: called after all validation has passed, before any file is written.
+        on_trial: called before each pricing trial.
+        streams: the caller's standard streams, for a single-process fleet.
+
+    Raises:
+        ConfigError: the fleet or directory is invalid. No process has started.
+        GuestError: a module was rejected. No process has started.
+        InternalError: an invariant failed.
+    """
+    return _run(
+        config,
+        out=out,
+        on_view=on_view,
+        on_output=on_output,
+        resolvers=resolvers,
+        until=until,
+        on_compile=on_compile,
+        on_measure=on_measure,
+        on_start=on_start,
+        on_trial=on_trial,
+        streams=streams,
+    )
+
+
+def _run(
+    config: FleetConfig,
+    *,
+    out: Path | None,
+    on_view: OnView | None,
+    on_output: OnOutput | None,
+    resolvers: Mapping[str, Resolver] | None = None,
+    started: Callable[[FleetRunner], None] | None = None,
+    until: Callable[[NodeView], bool] | None = None,
+    on_compile: OnCompile | None = None,
+    on_measure: Callable[[], None] | None = None,
+    on_start: Callable[[], None] | None = None,
+    on_trial: OnTrial | None = None,
+    streams: GuestStreams | None = None,
+) -> Report:
+    config = priced_fleet(
+        config,
+        resolvers=resolvers,
+        on_compile=on_compile,
+        on_measure=on_measure,
+        on_trial=on_trial,
+    )
+
+    def show(view: NodeView) -> None:
+        if on_view is not None:
+            on_view(view)
+        if until is not None and until(view):
+            node.end("what it was run for is done")
+
+    journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
+    try:
+        node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
+        if started is not None:
+            started(node)
+        with _signals(node), stops(node.pause, node.go_on):
+            record = node.run()
+    finally:
+        journal.close()
+    seal = None if journal.receipts is None else journal.receipts.write_summary
+    return Report(record, run_dir=out, seal=seal)
+
+
+def priced_fleet(
+    config: FleetConfig,
+    *,
+    resolvers: Mapping[str, Resolver] | None = None,
+    on_compile: OnCompile | None = None,
+    on_measure: Callable[[], None] | None = None,
+    on_trial: OnTrial | None = None,
+) -> FleetConfig:
+    """Returns the fleet with its reward prices, escrows and budget resolved to credits.
+
+    `run_fleet` calls this automatically. A fleet without relative prices such as `pays = "2x"` is
+    returned unchanged. Trial results are cached per machine.
+
+    Raises:
+        ConfigError: MX1021 if a reward cannot be priced by a trial.
+        GuestError: a module was rejected.
+    """
+    if config.is_priced:
+        return config
+    from tempfile import TemporaryDirectory
+
+    from maxwell.runner.trial import price_fleet
+
+    def run(
+        fleet: FleetConfig, judges: Mapping[str, Resolver], until: Callable[[NodeView], bool]
+    ) -> RunRecord:
+        return _run(
+            fleet,
+            out=None,
+            on_view=None,
+            on_output=None,
+            resolvers=judges,
+            until=until,
+            on_compile=on_compile,
+        ).record
+
+    model = energy_model(config.node, cells=config.node.cells, on_measure=on_measure)
+    with TemporaryDirectory(prefix="maxwell-trial-") as folder:
+        return price_fleet(config, model, run, Path(folder), resolvers=resolvers, on_trial=on_trial)
+
+
+@contextmanager
+def _signals(node: FleetRunner) -> Generator[None]:
+    """Installs handlers that stop the run gracefully on SIGINT, SIGTERM and SIGHUP.
+
+    A second SIGINT or SIGTERM aborts immediately. SIGHUP is not counted, since it often arrives
+    twice.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    count = 0
+
+    def stop(number: int, frame: FrameType | None) -> None:
+        nonlocal count
+        del frame
+        count += number != signal.SIGHUP
+        if count > 1:
+            raise KeyboardInterrupt
+        node.interrupt()
+
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # else `nohup` or a program decides
+        numbers.append(signal.SIGHUP)
+    before = {number: signal.signal(number, stop) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def _is_interactive() -> bool:
+    return sys.stderr.isatty() or "ipykernel" in sys.modules
+
+
+@contextmanager
+def _progress_line() -> Generator[OnView]:
+    """A progress line by rich, on a terminal or in a notebook."""
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+
+    from maxwell.units import format_energy, format_power
+
+    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task("starting", total=None)
+
+        def show(view: NodeView) -> None:
+            alive = sum(process.outcome is None for process in view.processes)
+            text = (
+                f"{alive} of {len(view.processes)} alive, {format_power(view.power_mw)}, "
+                f"{format_energy(view.energy.processes)}, price {view.price_ppm / 1e6:.2f}"
+            )
+            total = None if view.duration_ns is None else view.duration_ns / 1e9
+            progress.update(task, description=text, total=total, completed=view.elapsed_ns / 1e9)
+
+        yield show
+
+
+__all__ = [
+    "Hypervisor",
+    "MaxwellError",
+    "Process",
+    "Report",
+    "energy_model",
+    "run_fleet",
+]

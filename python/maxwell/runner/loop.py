@@ -1,0 +1,207 @@
+"""The event loop that runs one fleet to completion.
+
+In wall-clock mode, cells run independently and report ten times a second. In deterministic mode,
+all cells wait at a barrier after each epoch while the engine applies their reports in cell order.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from maxwell.config import check_fleet
+from maxwell.engine.core.clock import NS, RunClock
+from maxwell.engine.engine import EPOCH_NS, Engine
+from maxwell.runner.record import record_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.config import FleetConfig
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.protocol import EpochReport
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.market.resolvers import Resolver
+    from maxwell.records.run import RunRecord
+    from maxwell.records.states import Outcome
+
+
+class FleetRunner:
+    """Runs one fleet to completion.
+
+    Args:
+        fleet: the fleet configuration.
+        journal: receives events, warnings and process output.
+        resolvers: custom resolvers by reward name.
+        streams: standard streams for a single-process run; None provides no input.
+
+    Raises:
+        MaxwellError: the fleet cannot be run. No process has started.
+    """
+
+    def __init__(
+        self,
+        fleet: FleetConfig,
+        journal: Journal,
+        *,
+        resolvers: Mapping[str, Resolver] | None = None,
+        streams: GuestStreams | None = None,
+    ) -> None:
+        check_fleet(fleet)
+        self._fleet = fleet
+        self._journal = journal
+        self._resolvers = resolvers
+        self._streams = streams
+        self._clock = RunClock(is_virtual=fleet.node.deterministic)
+        self._engine: Engine | None = None
+        self._stop: tuple[Outcome, str] | None = None
+        self._interrupted = False
+
+    # Control of a running fleet.
+
+    def interrupt(self) -> None:
+        """Ends the run at the next epoch; everything is settled first."""
+        self._interrupted = True
+        self._stop = ("killed", "the run was interrupted")
+        if self._streams is not None and self._clock.is_virtual:
+            # A deterministic cell would otherwise block on input indefinitely.
+            self._streams.hang_up()
+
+    def end(self, reason: str) -> None:
+        """Ends the run at the next epoch, as if its duration had expired."""
+        if self._stop is None:
+            self._stop = ("deadline", reason)
+
+    def kill(self, name: str, reason: str) -> None:
+        """Ends one process at the next epoch."""
+        if self._engine is not None:
+            self._engine.placement.kill(name, reason)
+
+    def pause(self) -> None:
+        """Suspends the cells and the prover before this process is suspended."""
+        self._clock.pause()
+        self._signal(signal.SIGSTOP)
+
+    def go_on(self) -> None:
+        """Resumes after `pause`. Paused time counts toward no limit and mints no credits."""
+        self._clock.resume()
+        self._signal(signal.SIGCONT)
+
+    def _signal(self, number: signal.Signals) -> None:
+        if self._engine is not None:
+            self._engine.send_signal(number)
+
+    # Event loop.
+
+    def run(self) -> RunRecord:
+        """Runs the fleet and returns its record.
+
+        Raises:
+            MaxwellError: the fleet could not be started, or an invariant failed.
+        """
+        with ExitStack() as stack:
+            engine = self._engine = Engine(
+                stack,
+                self._fleet,
+                self._journal,
+                clock=self._clock,
+                resolvers=self._resolvers,
+                streams=self._streams,
+                give_up=lambda: self._interrupted,
+            )
+            started_at = datetime.now(UTC).isoformat(timespec="seconds")
+            engine.announce()
+            if self._clock.is_virtual:
+                self._run_virtual(engine)
+            else:
+                self._run_wall(engine)
+            assert self._stop is not None
+            engine.stop(*self._stop)
+            self._warn_of_input(engine)
+            return record_of(
+                engine,
+                self._fleet.node,
+                started_at=None if self._clock.is_virtual else started_at,
+                interrupted=self._interrupted,
+            )
+
+    def _run_wall(self, engine: Engine) -> None:
+        clock, crew = self._clock, engine.cell_pool
+        next_epoch = clock.start_ns + EPOCH_NS
+        engine.placement.on_epoch()
+        crew.flush()
+        while not self._is_over(engine):
+            now = time.monotonic_ns()
+            if now < next_epoch:
+                crew.wait((next_epoch - now) / NS)
+            clock.read()
+            for cell in crew:
+                for report in cell.take_reports():
+                    engine.handle_report(report)
+                if not (cell.is_open or cell.given_up):
+                    engine.handle_cell_crash(cell)
+            engine.poll()
+            if time.monotonic_ns() >= next_epoch:
+                next_epoch += EPOCH_NS * max(1, (time.monotonic_ns() - next_epoch) // EPOCH_NS + 1)
+                engine.end_epoch()
+            crew.flush()
+
+    def _run_virtual(self, engine: Engine) -> None:
+        engine.placement.on_epoch()
+        self._barrier(engine)
+        while not self._is_over(engine):
+            reports = self._await_reports(engine)
+            self._clock.set((engine.epoch + 1) * EPOCH_NS)
+            for report in reports:
+                engine.handle_report(report)
+            engine.poll()
+            engine.end_epoch()
+            if self._is_over(engine):
+                break
+            self._barrier(engine)
+
+    def _barrier(self, engine: Engine) -> None:
+        if self._streams is not None:
+            self._streams.await_reader(give_up=lambda: self._interrupted)
+        engine.broadcast({"op": "barrier"})
+        engine.cell_pool.flush()
+
+    def _await_reports(self, engine: Engine) -> list[EpochReport]:
+        """Waits for every cell's epoch reports and returns them in cell order."""
+        crew = engine.cell_pool
+        reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in crew}
+        complete: set[int] = set()
+        while waiting := [c for c in crew if c.number not in complete and not c.given_up]:
+            crew.wait(0.1)
+            crew.flush()
+            for cell in waiting:
+                for report in cell.take_reports():
+                    reports[cell.number].append(report)
+                    if not report.more:
+                        complete.add(cell.number)
+                if not cell.is_open and cell.number not in complete:
+                    # A restarted cell's first report counts for this epoch. The next barrier
+                    # releases it together with the other cells.
+                    engine.handle_cell_crash(cell)
+        return [report for number in sorted(reports) for report in reports[number]]
+
+    def _is_over(self, engine: Engine) -> bool:
+        if self._stop is not None:
+            return True
+        duration = self._fleet.node.duration_ns
+        if duration is not None and self._clock.run_ns >= duration:
+            self._stop = ("deadline", "the run's duration is over")
+        elif not engine.processes.current:
+            self._stop = ("deadline", "every process has ended")
+        elif not engine.cell_pool.open:
+            self._stop = ("lost", "no cell is left")
+        return self._stop is not None
+
+    def _warn_of_input(self, engine: Engine) -> None:
+        failure = None if self._streams is None else self._streams.read_failure
+        if failure is not None:
+            text = f"its standard input could not be read to its end: {failure.strerror}"
+            engine.warn(text)

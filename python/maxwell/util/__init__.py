@@ -1,0 +1,1 @@
+"""Small helpers that depend on no other Maxwell package except `errors`."""

@@ -1,0 +1,292 @@
+"""Size-limited reads and `cp`-style writes of user-specified files.
+
+Regular files are replaced atomically where possible, and retain their permissions, owner and hard
+links. Devices, FIFOs and symlinks are written through, never replaced.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import shutil
+import stat
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.util import fdio
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+LINKS_MAX: Final = 40
+"""Maximum length of a symlink chain, as in Linux."""
+CHUNK_BYTES: Final = 1 << 20
+_IN_PLACE_ERRNOS: Final = frozenset(
+    {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ENOTSUP}
+)
+"""Errors that force an in-place write instead of an atomic rename: the directory is read-only, the
+file is a mount point, or its owner and attributes cannot be copied.
+"""
+
+Source = bytes | Path
+"""Content to write: bytes, or the path of a regular file to copy."""
+
+
+def read_file(path: Path, bytes_max: int) -> bytes:
+    """Reads a regular file of at most `bytes_max` bytes. Never blocks on a FIFO.
+
+    Raises:
+        OSError: the read failed; EINVAL for a non-regular file, EFBIG if it is too large.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
+    with os.fdopen(descriptor, "rb") as file:
+        existing = os.fstat(descriptor)
+        if stat.S_ISDIR(existing.st_mode):
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
+        if not stat.S_ISREG(existing.st_mode):
+            raise OSError(errno.EINVAL, "not a regular file", str(path))
+        # The file may grow while it is read, and procfs files report a size of zero.
+        data = b"" if existing.st_size > bytes_max else file.read(bytes_max + 1)
+        if existing.st_size > bytes_max or len(data) > bytes_max:
+            raise OSError(errno.EFBIG, f"larger than {size_text(bytes_max)}", str(path))
+        return data
+
+
+def size_text(size: int) -> str:
+    """Formats a byte count in the largest binary unit that divides it exactly.
+
+    >>> size_text(4 << 20), size_text(65_537)
+    ('4 MiB', '65,537 bytes')
+    """
+    for unit, step in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+        if size >= step and size % step == 0:
+            return f"{size // step:,} {unit}"
+    return f"{size:,} bytes"
+
+
+def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = True) -> None:
+    """Writes to a user-specified path.
+
+    Args:
+        path: the destination, whose directory must exist.
+        data: the complete new content.
+        secret: make the file readable only by its owner; a newly created file is fsynced.
+        wait: block until a FIFO has a reader. If False, data that would block is dropped.
+
+    Raises:
+        OSError: the write failed. A regular file is left unchanged.
+    """
+    descriptor = _own_descriptor(path)
+    if descriptor is not None:
+        # For a redirected `/dev/stdout`, append to earlier output instead of truncating it.
+        sys.stdout.flush()
+        fdio.write_all(descriptor, data)
+        return
+    try:
+        existing = path.stat()
+    except FileNotFoundError:
+        existing = None
+    if existing is not None and not stat.S_ISREG(existing.st_mode):
+        _write_through(path, data, wait=wait)
+        return
+    # Preserve symlinks, including dangling ones.
+    target = Path(os.path.realpath(path))
+    if existing is not None and not os.access(target, os.W_OK):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+    put_file(target, data, secret=secret)
+
+
+def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = False) -> None:
+    """Creates or replaces a regular file without following symlinks.
+
+    Args:
+        target: the destination.
+        source: the content.
+        mode: permissions of a new file, before the umask. An existing file retains its own.
+        secret: make the file readable only by its owner; a newly created file is fsynced.
+
+    Raises:
+        OSError: the write failed. The file is left unchanged.
+    """
+    try:
+        existing = target.lstat()
+    except FileNotFoundError:
+        existing = None
+    if existing is None or existing.st_nlink == 1:
+        try:
+            _replace(target, source, existing, mode=0o600 if secret else mode, secret=secret)
+        except OSError as error:
+            if existing is None or error.errno not in _IN_PLACE_ERRNOS:
+                raise
+        else:
+            return
+    if secret:
+        target.chmod(0o600)
+    _overwrite(target, source)
+
+
+def copy_content(source: Path, target: Path, *, give_up: Callable[[], bool]) -> None:
+    """Copies a regular file to a new path, preserving sparse regions.
+
+    Raises:
+        KeyboardInterrupt: `give_up`, which is polled before each MiB, returned True.
+        OSError: a read or write failed.
+    """
+    with source.open("rb") as given, target.open("xb") as made:
+        if os.fstat(given.fileno()).st_size:
+            _copy_data(given.fileno(), made.fileno(), give_up=give_up)
+        else:  # procfs files report a size of zero regardless of content
+            shutil.copyfileobj(given, made)
+
+
+def _replace(
+    target: Path, source: Source, existing: os.stat_result | None, *, mode: int, secret: bool
+) -> None:
+    """Atomically replaces a file, preserving its metadata."""
+    made = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+    descriptor = os.open(made, flags, mode)
+    try:
+        try:
+            if existing is not None:
+                _copy_metadata(descriptor, target, existing)
+            if secret:
+                os.fchmod(descriptor, mode)
+            _write_content(source, descriptor)
+            if secret:
+                os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+        made.replace(target)
+    except BaseException:
+        made.unlink(missing_ok=True)
+        raise
+
+
+def _overwrite(target: Path, source: Source) -> None:
+    """Overwrites a file in place so that all its hard links see the new content.
+
+    Space is allocated first, so a full disk leaves the file unchanged.
+    """
+    descriptor = os.open(target, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+    try:
+        size_before = os.fstat(descriptor).st_size
+        try:
+            for start, end in _source_extents(source):
+                if end > size_before:
+                    os.posix_fallocate(descriptor, start, end - start)
+        except OSError as error:
+            if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
+                os.ftruncate(descriptor, size_before)
+                raise
+        _write_content(source, descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _copy_metadata(descriptor: int, target: Path, like: os.stat_result) -> None:
+    """Copies the owner, extended attributes and permissions of `target` to a new file."""
+    made = os.fstat(descriptor)
+    if (made.st_uid, made.st_gid) != (like.st_uid, like.st_gid):
+        os.fchown(descriptor, like.st_uid, like.st_gid)
+    names: list[str] = []
+    # Not every file system has attributes.
+    with suppress(OSError):
+        names = os.listxattr(target)
+    for name in names:
+        os.setxattr(descriptor, name, os.getxattr(target, name))
+    os.fchmod(descriptor, stat.S_IMODE(like.st_mode) & 0o777)
+
+
+def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
+    """Writes to a special file, such as a device or FIFO."""
+    flags = os.O_WRONLY | os.O_CLOEXEC | os.O_NOCTTY | (0 if wait else os.O_NONBLOCK)
+    try:
+        descriptor = os.open(path, flags)
+    except OSError as error:
+        if not wait and error.errno == errno.ENXIO and path.is_fifo():
+            return  # The FIFO has no reader.
+        raise
+    try:
+        with suppress(BlockingIOError):
+            _write_all(descriptor, data)
+    finally:
+        os.close(descriptor)
+
+
+def _write_content(source: Source, descriptor: int) -> None:
+    """Writes `source` to a regular file and truncates the file to that length."""
+    if isinstance(source, bytes):
+        _write_all(descriptor, source)
+        os.ftruncate(descriptor, len(source))
+        return
+    with source.open("rb") as content:
+        _copy_data(content.fileno(), descriptor)
+
+
+def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: False) -> None:
+    """Copies data between two file descriptors, preserving sparse regions."""
+    size = os.fstat(given).st_size
+    at = 0
+    for start, end in _data_extents(given, 0, size):
+        _clear(made, at, start)
+        at = start
+        while at < end:
+            if give_up():
+                raise KeyboardInterrupt
+            data = os.pread(given, min(CHUNK_BYTES, end - at), at)
+            if not data:
+                break  # The source was truncated during the copy.
+            at += os.pwrite(made, data, at)
+    _clear(made, at, size)
+    os.ftruncate(made, min(size, os.fstat(given).st_size))
+
+
+def _clear(descriptor: int, start: int, end: int) -> None:
+    """Zeroes any existing data in a byte range."""
+    for at, stop in _data_extents(descriptor, start, end):
+        while at < stop:
+            at += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - at)), at)
+
+
+def _source_extents(source: Source) -> list[tuple[int, int]]:
+    if isinstance(source, bytes):
+        return [(0, len(source))]
+    with source.open("rb") as content:
+        return list(_data_extents(content.fileno(), 0, source.stat().st_size))
+
+
+def _data_extents(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
+    """Yields the (start, end) offsets of a file's data extents, skipping holes."""
+    while start < end:
+        try:
+            start = os.lseek(descriptor, start, os.SEEK_DATA)
+            stop = os.lseek(descriptor, start, os.SEEK_HOLE)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return  # Nothing but a hole is left.
+        if start < end:
+            yield start, min(stop, end)
+        start = stop
+
+
+def _write_all(descriptor: int, data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        rest = rest[os.write(descriptor, rest) :]
+
+
+def _own_descriptor(path: Path) -> int | None:
+    """Returns the descriptor of this process that a path such as `/dev/stdout` stands for."""
+    folder = f"/proc/{os.getpid()}/fd"
+    for _ in range(LINKS_MAX):
+        if path.name.isdecimal() and os.path.realpath(path.parent) == folder:
+            return int(path.name)
+        if not path.is_symlink():
+            return None
+        path = path.parent / path.readlink()
+    return None

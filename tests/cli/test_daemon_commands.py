@@ -1,0 +1,496 @@
+"""Tests daemon subcommands with the real API server and a fake engine."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from cli.conftest import Maxwell, subprocess_maxwell
+from daemon.conftest import child, served
+from daemon.fake_engine import ApiFixture, FakeEngine, process
+from maxwell.api import models as api
+from maxwell.api.logs import STDERR
+from maxwell.cli.ui.screen import BEGIN
+from maxwell.cli.ui.top_view import TopView
+from maxwell.daemon.rpc import messages
+from maxwell.observe.report import Report
+from observe.synthetic_run import write_run
+from support.program import CODE, HANG_S, await_true, environment
+
+__all__ = ["child", "served"]
+
+
+@pytest.fixture
+def node(served: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> ApiFixture:
+    """A node that the CLI discovers by default."""
+    monkeypatch.setenv("MAXWELL_NODE", str(served.path))
+    return served
+
+
+def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [sys.executable, "-c", CODE, *arguments],
+        env=environment(),
+        stdin=stdin,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    )
+
+
+def asked(node: ApiFixture, kind: type, check: Callable[[object], object] = lambda _: True) -> None:
+    """Waits until the engine was asked something."""
+    await_true(
+        kind.__name__, lambda: any(isinstance(v, kind) and check(v) for v in node.engine.requests)
+    )
+
+
+def test_processes_are_listed(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("agent")
+    node.engine.add("old", outcome="bankrupt", state="dead")
+    title, agent = maxwell("ps").out.splitlines()
+    assert title.split()[:3] == ["name", "state", "age"]
+    assert agent.split()[:2] == ["agent", "running"]
+    assert agent.endswith("agent.wasm")
+    assert "bankrupt" in maxwell("ps", "--all").out
+    assert maxwell("ps", "-q").out == "agent\n"
+    (shown,) = json.loads(maxwell("ps", "--json").out)
+    assert (shown["name"], shown["balance_credits"]) == ("agent", 5_000_000)
+
+
+def test_input_is_a_file_of_this_folder(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+    (here / "x.txt").write_text("x")
+    (here / "there").mkdir()
+    assert maxwell("submit", "a.wasm", "--input", "x.txt").code == 0
+    assert maxwell("submit", "--folder", "there", "--input", "x.txt", "--", "cat").code == 0
+    module, command = (
+        v.processes[0] for v in node.engine.requests if isinstance(v, messages.Submit)
+    )
+    assert module.stdin == command.stdin == here / "x.txt"
+    assert command.folder == here / "there"
+    assert command.env_only
+    refused = maxwell("submit", "--folder", "there", "a.wasm")
+    assert "--folder is for a command" in refused.err
+
+
+def test_a_narrow_terminal_drops_columns(
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.engine.add("agent", what="x" * 500 + "\x1b[2J")
+    assert "\x1b" not in maxwell("ps").out
+    monkeypatch.setenv("COLUMNS", "40")
+    lines = maxwell("ps").out.splitlines()
+    assert max(map(len, lines)) <= 40
+    assert "purse" in lines[0]
+
+
+def test_what_runs_is_shown_before_the_account_that_all_have(
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    node.engine.add("agent", what="/home/ada/.venv/bin/python3 agent.py --long-option of it")
+    title, agent = maxwell("ps").out.splitlines()
+    assert "account" not in title
+    assert "python3 agent.py" in agent
+    assert agent.endswith("…")
+    node.engine.add("other", account="alice")
+    assert "account" in maxwell("ps").out
+
+
+def test_processes_are_funded_rebid_and_ended(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("a")
+    node.engine.add("b")
+    assert "purse 7.00 J" in maxwell("fund", "a", "2J").out
+    assert "bids 1.500" in maxwell("bid", "a", "1.5").out
+    assert json.loads(maxwell("bid", "a", "--urgency", "0.5", "--json").out)["name"] == "a"
+    assert maxwell("bid", "a").code == 2
+    idle = maxwell("bid", "a", "0.5").out
+    assert "bids 0.500, below the lowest price of 1.000: it gets no slice" in idle
+    # An unknown name does not prevent killing the other processes.
+    done = maxwell("kill", "nobody", "a", "b", "--reason", "enough")
+    assert (done.code, done.out) == (1, "a\nb\n")
+    assert "MX2002" in done.err
+    assert node.engine.processes["b"].reason == "enough"
+
+
+def test_a_new_bid_is_shown_before_it_is_made(node: ApiFixture, maxwell: Maxwell) -> None:
+    before = node.engine.add("a")
+    node.engine.holds = messages.Rebid
+
+    def answer() -> None:
+        """Says how the process stood in its last slice, as a node does."""
+        await_true("the node was asked", lambda: node.engine.held)
+        number = node.engine.held.pop()
+        node.engine.do(lambda: node.engine.respond(number, messages.ProcessList([before])))
+
+    thread = threading.Thread(target=answer)
+    thread.start()
+    assert "bids 1.500" in maxwell("bid", "a", "1.5").out
+    thread.join()
+
+
+def test_waiting_exits_as_the_last_one_did(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("a")
+    node.engine.add("b", outcome="finished", exit_code=3)
+    threading.Timer(0.1, lambda: node.engine.end("a", "bankrupt")).start()
+    done = maxwell("wait", "b", "a")
+    assert done.code == 120
+    assert done.out.splitlines() == [
+        "b finished (exit code 3) after 1.5 s",
+        "a bankrupt after 1.5 s: it bankrupt",
+    ]
+    assert maxwell("wait", "a", "b").code == 3
+    assert [p["name"] for p in json.loads(maxwell("wait", "a", "b", "--json").out)] == ["a", "b"]
+
+
+def test_accounts(node: ApiFixture, maxwell: Maxwell) -> None:
+    assert maxwell("account", "new", "alice", "--share", "20%", "--funds", "1J").code == 0
+    assert "3.00 J" in maxwell("account", "fund", "alice", "2J").out
+    assert [a["name"] for a in json.loads(maxwell("account", "ls", "--json").out)] == [
+        "default",
+        "alice",
+    ]
+    assert "20 %" in maxwell("account", "ls").out
+
+
+def test_work_is_submitted_as_it_was_typed(
+    node: ApiFixture, maxwell: Maxwell, tmp_path: Path
+) -> None:
+    options = (
+        "--budget",
+        "5J",
+        "--urgency",
+        "0.7",
+        "--env",
+        "A=1",
+        "--deadline",
+        "75s",
+        "--top-up",
+    )
+    done = maxwell("submit", "some/agent.wasm", *options, "--", "-v", "x")
+    assert (done.code, done.out) == (0, "agent\n"), done.err
+    submit = node.engine.requests[-1]
+    assert isinstance(submit, messages.Submit)
+    (config,) = submit.processes
+    assert (config.module, config.args, config.env) == (
+        "some/agent.wasm",
+        ("-v", "x"),
+        (("A", "1"),),
+    )
+    assert (config.funds_uj, config.urgency_millis, config.top_up) == (5_000_000, 700, True)
+    assert submit.folder == str(tmp_path)
+    assert "it gets no slice" in maxwell("submit", "b.wasm", "--bid", "0.5").err
+    (tmp_path / "f.toml").write_text('[[process]]\nname = "p"\nmodule = "p.wasm"\ncount = 2\n')
+    assert maxwell("submit", "f.toml", "--json").out.split() == [
+        "{", '"processes":', "[", '"p-1",', '"p-2"', "]", "}",
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        (("f.toml", "--funds", "5J"), "a fleet file says them for each"),
+        (("a.wasm", "--bid", "1", "--urgency", "0"), "exclude each other"),
+        (("a.py",), "no such file: a.py"),
+        (("a.wasm", "--confine"), "modules always are in a sandbox"),
+        (("--dir", "a:/a", "--", "true"), "a command has a working folder"),
+        (("a.wasm", "--wait", "--json"), "exclude each other"),
+        (("--", "no/such", "x"), "not found: no/such"),
+        (("--", "shh"), "command not found: shh"),
+    ],
+)
+def test_a_submission_that_makes_no_sense_is_refused(
+    maxwell: Maxwell, arguments: tuple[str, ...], error: str
+) -> None:
+    done = maxwell("submit", *arguments)
+    assert done.code == (127 if "no such" in error or "not found" in error else 2)
+    assert error in done.err
+
+
+def test_a_command_is_submitted_with_its_surroundings(
+    node: ApiFixture, maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TASK", "7")
+    (here / "agent.py").touch()
+    commands = (
+        ("--", "sleep", "9"),
+        ("--env", "B=2", "--confine", "--", "nice", "true"),
+        ("agent.py", "--env", "TASK", "--", "-v"),
+    )
+    for command in commands:
+        done = maxwell("submit", *command)
+        assert done.code == 0, done.err
+    plain, confined, script = [
+        verb.processes[0] for verb in node.engine.requests if isinstance(verb, messages.Submit)
+    ]
+    assert (plain.command, plain.folder, plain.env_only) == (("sleep", "9"), here, True)
+    assert dict(plain.env) == {**os.environ}
+    assert (confined.confine, dict(confined.env)) == (True, {"B": "2"})
+    assert script.command[1:] == ("agent.py", "-v")
+    assert (script.name, script.confine, dict(script.env)) == ("agent", True, {"TASK": "7"})
+
+
+def test_the_commands_of_a_fleet_work_in_its_folder(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
+    (here / "fleet/data").mkdir(parents=True)
+    commands = (("a", ""), ("b", 'folder = "data"\n'))
+    text = "".join(
+        f'[[process]]\nname = "{name}"\ncommand = ["true"]\n{more}' for name, more in commands
+    )
+    (here / "fleet/f.toml").write_text(text)
+    done = maxwell("submit", "fleet/f.toml")
+    assert done.code == 0, done.err
+    submit = [verb for verb in node.engine.requests if isinstance(verb, messages.Submit)][-1]
+    assert [p.folder for p in submit.processes] == [here / "fleet", here / "fleet/data"]
+
+
+def test_an_attached_process_has_input_output_and_exit_code(node: ApiFixture) -> None:
+    with started("submit", "--wait", "cat.wasm", stdin=subprocess.PIPE) as client:
+        asked(node, messages.Submit, lambda verb: verb.attach)
+        assert client.stdin is not None
+        client.stdin.write(b"typed")
+        client.stdin.close()
+        client.stdin = None
+        asked(node, messages.WriteStdin, lambda verb: verb.is_last)
+        node.engine.write("cat", b"\x00out\xff")
+        node.engine.write("cat", b"err\n", STDERR)
+        node.engine.end("cat", exit_code=7)
+        out, err = client.communicate(timeout=HANG_S)
+    assert (client.returncode, out) == (7, b"\x00out\xff")
+    assert err == b"err\nmaxwell: the bill of cat\n"
+    typed = b"".join(
+        verb.data for verb in node.engine.requests if isinstance(verb, messages.WriteStdin)
+    )
+    assert typed == b"typed"
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_who_is_interrupted_ends_its_process(node: ApiFixture, number: signal.Signals) -> None:
+    with started("submit", "--wait", "spin.wasm") as client:
+        asked(node, messages.Submit)
+        await_true("it listens", lambda: "spin" in node.engine.processes)
+        node.engine.write("spin", b"x")
+        assert client.stdout is not None
+        assert client.stdout.read(1) == b"x"
+        client.send_signal(number)
+        client.communicate(timeout=HANG_S)
+    assert client.returncode == 130
+    assert node.engine.processes["spin"].outcome == "killed"
+
+
+def test_who_is_not_read_any_more_ends_its_process(node: ApiFixture) -> None:
+    with started("submit", "--wait", "yes.wasm") as client:
+        await_true("it was submitted", lambda: "yes" in node.engine.processes)
+        assert client.stdout is not None
+        client.stdout.close()
+        client.stdout = None
+        node.engine.write("yes", b"y\n")
+        client.communicate(timeout=HANG_S)
+    assert client.returncode == 141
+    assert node.engine.processes["yes"].outcome == "killed"
+
+
+def test_why_and_logs_mean_the_newer_of_process_and_run(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
+    node.engine.add("leech", submitted_at="2020-01-01T00:00:00Z")
+    node.engine.write("leech", b"out\n")
+    node.engine.write("leech", b"err\n", STDERR)
+    assert maxwell("logs", "leech").out == "out\n"
+    done = maxwell("why", "leech")
+    assert done.out == "leech lives\n"
+    assert done.err.startswith("node: leech, submitted at 2020-01-01 ")
+    assert json.loads(maxwell("why", "leech", "--json").out)["process"]["name"] == "leech"
+    run = here / "runs/demo-1"
+    run.mkdir(parents=True)
+    Report(write_run(run), run_dir=run).save(run)
+    newer = maxwell("why", "leech")
+    assert "run: runs/demo-1" in newer.err
+    assert "leech lives" not in newer.out
+    assert maxwell("why", "leech", "--node", str(node.path)).out == "leech lives\n"
+    assert maxwell("why", "leech", "--node", str(node.path), "--run", "runs/demo-1").code == 2
+    # The run has no process of this name, however new it is.
+    node.engine.add("elsewhere", submitted_at="2020-01-01T00:00:00Z")
+    assert maxwell("why", "elsewhere").out == "elsewhere lives\n"
+    for verb in ("why", "logs"):
+        nobody = maxwell(verb, "elsewere")
+        assert "neither on the node nor in runs/demo-1" in nobody.err
+        assert "did you mean 'elsewhere'?" in nobody.err
+    assert maxwell("logs", "-f", "leech").code == 2
+
+
+def test_logs_are_followed_to_the_end(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("a")
+    node.engine.write("a", b"one\n")
+
+    def go_on() -> None:
+        node.engine.write("a", b"two\n")
+        node.engine.end("a")
+
+    threading.Timer(0.2, go_on).start()
+    assert maxwell("logs", "-qf", "a").out == "one\ntwo\n"
+
+
+def test_events_are_told_as_they_happen(node: ApiFixture) -> None:
+    with started("events") as text, started("events", "--json") as lines:
+        heard: dict[int, bytes] = {}
+
+        def read(client: subprocess.Popen[bytes]) -> None:
+            assert client.stdout is not None
+            heard[client.pid] = client.stdout.readline()
+
+        readers = [threading.Thread(target=read, args=(client,)) for client in (text, lines)]
+        for reader in readers:
+            reader.start()
+        # Subscription is not observable, so repeat until both subscribers get the event.
+        count = 0
+        while any(reader.is_alive() for reader in readers):
+            node.engine.add(f"p{(count := count + 1)}")
+        text.kill()
+        lines.kill()
+    assert heard[text.pid].endswith(b" submitted\n")
+    assert json.loads(heard[lines.pid])["change"] == "submitted"
+
+
+def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
+    for name, power_mw in (("idle", 10), ("busy", 9_000)):
+        node.engine.add(name, power_mw=power_mw)
+
+    def sample() -> None:
+        living = [p for p in node.engine.processes.values() if p.outcome is None]
+        now = api.Sample(node=node.engine.node(), processes=living)
+        node.engine.do(lambda: node.engine.link.put(messages.Sampled(now)))
+
+    drawn = bytearray()
+    ours, theirs = pty.openpty()
+    with subprocess.Popen(
+        [sys.executable, "-c", CODE, "top"],
+        env=environment({"TERM": "xterm", "COLUMNS": "100", "LINES": "20"}),
+        stdin=theirs,
+        stdout=theirs,
+        stderr=theirs,
+        start_new_session=True,
+    ) as top:
+        os.close(theirs)
+        reader = threading.Thread(target=_read_all, args=(ours, drawn))
+        reader.start()
+
+        def shows(text: bytes, *, without: bytes = b"nothing") -> None:
+            """Waits for a whole frame with one text and without another."""
+
+            def look() -> bool:
+                sample()
+                frames = bytes(drawn).split(BEGIN.encode())[1:-1]
+                return any(text in frame and without not in frame for frame in frames)
+
+            await_true(text.decode(), look, while_runs=top)
+            drawn.clear()
+
+        shows(b"busy")
+        os.write(ours, b"k")
+        shows(b"end busy? y/n")
+        os.write(ours, b"n")
+        shows(b"? all keys", without=b"y/n")
+        os.write(ours, b"?")
+        shows(b"sort by time")
+        os.write(ours, b" ky")
+        asked(node, messages.Kill, lambda verb: verb.name == "busy")
+        shows(b"idle", without=b"busy")
+        os.write(ours, b"f")
+        shows(b"energy for idle")
+        os.write(ours, b"2J\r")
+        asked(node, messages.Give, lambda verb: verb.credits == 2_000_000)
+        shows(b"idle: purse 7.00 J, bids 2.000")
+        os.write(ours, b"b0.5\r")
+        shows(b"bids 0.500, below the lowest price")
+        os.write(ours, b"w")
+        shows(b"idle lives")
+        os.write(ours, b" q")
+        assert top.wait(HANG_S) == 0
+        reader.join()
+    os.close(ours)
+
+
+def _read_all(descriptor: int, into: bytearray) -> None:
+    with suppress(OSError):  # the other end is closed
+        while data := os.read(descriptor, 1 << 16):
+            into += data
+
+
+def test_top_sorts_filters_and_keeps_its_choice() -> None:
+    view = TopView()
+    processes = [
+        process("a", 1, power_mw=1, energy_uj=9, bankrupt_in_ms=None),
+        process("b", 2, power_mw=3, energy_uj=1, bankrupt_in_ms=5),
+        process("c", 3, power_mw=2, energy_uj=5, account="alice", bankrupt_in_ms=1),
+    ]
+    node = FakeEngine.node(SimpleNamespace(processes={}))
+    view.update(api.Sample(node=node, processes=processes))
+
+    def order() -> str:
+        """The rows from the first to the last, each chosen once."""
+        kept, names = view.selected, ""
+        view.move(-99)
+        for _ in processes:
+            if view.selected is not None and view.selected not in names:
+                names += view.selected
+            view.move(1)
+        view.selected = kept
+        return names
+
+    assert order() == "bca"
+    assert view.selected == "b"
+    for key, expected in (("E", "acb"), ("N", "abc"), ("B", "cba")):
+        assert view.sort_by(key)
+        assert order() == expected
+        assert view.selected == "b"
+    assert not view.sort_by("x")
+    view.inverted = True
+    view.arrange()
+    assert order() == "abc"
+    view.filter = "ALICE"
+    view.arrange()
+    assert order() == "c"
+
+
+def test_names_are_completed(node: ApiFixture, tmp_path: Path) -> None:
+    node.engine.add("leech")
+    node.engine.add("left", outcome="finished")
+    for words, offered in (("kill le", ["leech"]), ("why le", ["leech", "left"])):
+        done = subprocess_maxwell(
+            cwd=tmp_path,
+            env={
+                "_MAXWELL_COMPLETE": "bash_complete",
+                "COMP_WORDS": f"maxwell {words}",
+                "COMP_CWORD": "2",
+            },
+        )
+        assert done.stdout.split() == [f"plain,{name}" for name in offered]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("ps",), ("top",), ("events",), ("account", "ls"), ("submit", "samples:hello.wasm"),
+        ("kill", "a"), ("wait", "a"), ("fund", "a", "1J"), ("bid", "a", "1"),
+    ],
+)  # fmt: skip
+def test_without_a_node_each_verb_says_how_to_start_one(
+    maxwell: Maxwell, arguments: tuple[str, ...]
+) -> None:
+    done = maxwell(*arguments)
+    assert done.code == 1
+    assert "no node runs at " in done.err
+    assert "[MX2001]" in done.err
+    assert "hint: `maxwell up` starts one" in done.err

@@ -1,0 +1,229 @@
+"""Tests remote CLI access over TLS: files are uploaded, directories rejected."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from cli.conftest import Maxwell
+from daemon.fake_engine import TOKEN, ApiFixture, serving
+from maxwell.api.state_dir import read_connection_info
+from maxwell.daemon.http.listen import BindAddress
+from maxwell.daemon.http.listeners import Listeners
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.uploads import UploadStore
+from support.guests import SLEEP_FOREVER, wasm, write
+from support.guests import program as guest
+from support.program import HANG_S, assert_refused, await_true, started
+from support.program import maxwell as program
+
+SHOW: Final = """
+(module
+  (import "wasi_snapshot_preview1" "path_open" (func $open
+    (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (memory (export "memory") 1)
+  (data (i32.const 0) "x.txt")
+  (func (export "_start")
+    (if (call $open (i32.const 3) (i32.const 0) (i32.const 0) (i32.const 5) (i32.const 0)
+          (i64.const 2) (i64.const 2) (i32.const 0) (i32.const 40)) (then unreachable))
+    (i32.store (i32.const 16) (i32.const 100))
+    (i32.store (i32.const 20) (i32.const 1000))
+    (drop (call $read (i32.load (i32.const 40)) (i32.const 16) (i32.const 1) (i32.const 32)))
+    (i32.store (i32.const 20) (i32.load (i32.const 32)))
+    (drop (call $write (i32.const 1) (i32.const 16) (i32.const 1) (i32.const 32)))))
+"""
+"""Prints `x.txt` of the first folder that it sees."""
+
+
+@pytest.fixture(scope="module")
+def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, str]]:
+    doors = Listeners(None, BindAddress("127.0.0.1", 0))
+    with serving(tmp_path_factory.mktemp("node"), doors) as served:
+        address = doors.address(TOKEN)
+        assert address is not None
+        yield served, address._replace(port=served.port).full_url
+
+
+@pytest.fixture
+def node(
+    far: tuple[ApiFixture, str], maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ApiFixture]:
+    served, address = far
+    monkeypatch.setenv("MAXWELL_NODE", address)
+    yield served
+    served.reset()
+
+
+def submitted(node: ApiFixture) -> messages.Submit:
+    found = [verb for verb in node.engine.requests if isinstance(verb, messages.Submit)]
+    return found[-1]
+
+
+def uploads(node: ApiFixture) -> set[str]:
+    return set(os.listdir(node.path.parent / "uploads"))
+
+
+def test_a_module_and_its_input_are_sent_once(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
+    (here / "agent.wasm").write_bytes(b"\0asm")
+    (here / "data.txt").write_text("1 2 3")
+    line = ("submit", "agent.wasm", "--input", "data.txt", "--funds", "5J", "--", "-v")
+    assert maxwell(*line).out == "agent\n"
+    (config,) = submitted(node).processes
+    assert config.args == ("-v",)
+    assert Path(config.module).read_bytes() == b"\0asm"
+    assert config.stdin is not None
+    assert config.stdin.read_text() == "1 2 3"
+    before = {path: path.stat().st_mtime_ns for path in (Path(config.module), config.stdin)}
+    assert maxwell("submit", "agent.wasm", "--name", "again").out == "again\n"
+    assert {path: path.stat().st_mtime_ns for path in before} == before
+
+
+def test_files_are_found_at_their_paths(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+    (here / "a.wasm").write_bytes(b"\0asm")
+    for name in "xyz":
+        (here / name).write_text(name)
+    files = [word for path in ("x:/in/1", "y:/in/2", "z:/3") for word in ("--input", path)]
+    assert maxwell("submit", "a.wasm", *files).code == 0
+    (config,) = submitted(node).processes
+    found = {
+        f"{entry.guest}/{file.name}": file.read_text()
+        for entry in config.dirs
+        for file in entry.host.iterdir()
+    }
+    assert found == {"/in/1": "x", "/in/2": "y", "//3": "z"}
+    assert all(entry.read_only for entry in config.dirs)
+    assert len(UploadStore(node.path.parent / "uploads").digests_of([config])) == 3
+    for line, words in (
+        (("--input", "x:/in/"), "absolute path with a name at its end"),
+        (("--input", "x:/in/.."), "absolute path with a name at its end"),
+        (("--input", "x:/a", "--input", "y:/a"), "given twice"),
+        (("--input", "x", "--input", "y"), "one standard input"),
+        (("--input", "none:/a"), "no such file"),
+    ):
+        assert words in maxwell("submit", "a.wasm", *line).err
+
+
+def test_all_verbs_work(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("a")
+    node.engine.write("a", b"hello\n")
+    assert maxwell("ps", "-q").out == "a\n"
+    assert maxwell("fund", "a", "2J").code == 0
+    assert maxwell("bid", "a", "2").code == 0
+    assert "lives" in maxwell("why", "a").out
+    assert maxwell("account", "ls").code == 0
+    assert maxwell("kill", "a").code == 0
+    assert maxwell("logs", "-f", "a").out == "hello\n"
+    assert maxwell("wait", "a").code == 137
+
+
+def test_a_fleet_file_brings_its_modules(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+    (here / "bin").mkdir()
+    (here / "bin/a.wasm").write_bytes(b"\0asm2")
+    (here / "in.txt").write_text("in")
+    fleet = here / "fleet.toml"
+    fleet.write_text(
+        '[[process]]\nname = "a"\nmodule = "bin/a.wasm"\nstdin = "in.txt"\n'
+        '[[process]]\nname = "b"\nmodule = "samples:hello.wasm"\n'
+    )
+    assert maxwell("submit", "fleet.toml").out == "a\nb\n"
+    one, other = submitted(node).processes
+    assert Path(one.module).read_bytes() == b"\0asm2"
+    assert other.module == "samples:hello.wasm"
+    fleet.write_text('[[process]]\nname = "a"\nmodule = "bin/a.wasm"\ndirs = {"/d" = "bin"}\n')
+    refused = maxwell("submit", "fleet.toml")
+    assert "fleet.toml: process 'a': dirs: 'bin' is a folder of this machine" in refused.err
+    fleet.write_text('[[process]]\nname = "a"\nmodul = "bin/a.wasm"\n')
+    assert "fleet.toml:3" in maxwell("submit", "fleet.toml").err
+
+
+def test_what_belongs_to_this_machine_is_refused_by_name(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
+    (here / "a.wasm").write_bytes(b"\0asm")
+    (here / "a.py").write_text("")
+    before = uploads(node) if (node.path.parent / "uploads").exists() else set()
+    for line, words in (
+        (("a.wasm", "--dir", "data:/data"), "--dir: 'data:/data' is a folder of this machine"),
+        (("--", "make", "test"), "a command works in a folder"),
+        (("--folder", "here", "--", "make"), "a command works in a folder"),
+        (("a.py",), "a.py runs in its folder"),
+        (("none.wasm",), "no such module"),
+        (("a.wasm", "--input", "none.txt"), "no such file"),
+    ):
+        done = maxwell("submit", *line)
+        assert done.code != 0
+        assert words in done.err, done.err
+        assert "hint: " in done.err
+    assert not node.engine.requests
+    after = uploads(node) if (node.path.parent / "uploads").exists() else set()
+    assert after == before
+
+
+def test_a_command_has_the_folder_and_environment_of_the_node(
+    node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MINE", "1")
+    monkeypatch.setenv("WANTED", "2")
+    line = ("--folder", "/tmp", "--env", "WANTED", "--env", "X=3", "--", "no-such-program", "-x")
+    assert maxwell("submit", *line).out == "no-such-program\n"
+    (config,) = submitted(node).processes
+    assert (config.command, str(config.folder)) == (("no-such-program", "-x"), "/tmp")
+    assert dict(config.env) == {"WANTED": "2", "X": "3"}
+    assert not config.env_only
+
+
+def agent_lives(folder: Path, env: dict[str, str]) -> bool:
+    return b"agent.wasm" in program("ps", cwd=folder, env=env).out
+
+
+@pytest.mark.native
+def test_a_whole_node_keeps_its_address_when_it_starts_again(tmp_path: Path) -> None:
+    state = tmp_path / "node"
+    (tmp_path / "data.txt").write_text("3 1 2\n")
+    write(tmp_path, "show", wasm(SHOW))
+    known: set[str] = set()
+    told, log = re.compile(r"MAXWELL_NODE='(.*)'"), tmp_path / "stderr"
+    for number in range(2):
+        options = ("--state", str(state), "--no-page", "--cells", "1", "--http", "127.0.0.1:0")
+        with started("up", *options, cwd=tmp_path) as up:
+            await_true("a node", lambda: read_connection_info(state), while_runs=up)
+            await_true("its address", lambda: told.search(log.read_text()), while_runs=up)
+            found = told.search(log.read_text())
+            assert found is not None
+            known.add(re.sub(r":\d+/", "/", found[1]))
+            env = {"MAXWELL_NODE": found[1]}
+            hello = ("submit", "--wait", "--name", f"hello-{number}", "samples:hello.wasm")
+            done = program(*hello, cwd=tmp_path, env=env)
+            assert (done.code, done.out) == (0, b"hello, world\n"), done.err
+            seen = ("--input", "data.txt:/in/x.txt")
+            done = program("submit", "--wait", "show.wasm", *seen, cwd=tmp_path, env=env)
+            assert (done.code, done.out) == (0, b"3 1 2\n"), done.err
+            there = ("--folder", str(tmp_path), "--input", "data.txt")
+            done = program("submit", "--wait", *there, "--", "cat", cwd=tmp_path, env=env)
+            assert (done.code, done.out) == (0, b"3 1 2\n"), done.err
+            cut = {"MAXWELL_NODE": found[1][:-9]}
+            assert_refused(program("ps", cwd=tmp_path, env=cut), 2, "not a fingerprint")
+            if number == 0:
+                # What came from elsewhere is there for its next life, too.
+                spin = write(tmp_path, "agent", guest(SLEEP_FOREVER))
+                done = program("submit", spin, "--restart", "lost", cwd=tmp_path, env=env)
+                assert (done.code, done.out) == (0, b"agent\n"), done.err
+                Path(spin).unlink()
+                up.kill()
+                up.wait(HANG_S)
+            else:
+                await_true("it lives again", partial(agent_lives, tmp_path, env), while_runs=up)
+                up.send_signal(signal.SIGTERM)
+                assert up.wait(HANG_S) == 0
+    assert len(known) == 1

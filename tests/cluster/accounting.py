@@ -1,0 +1,68 @@
+"""Checks that every credit and joule is accounted for exactly once across nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+
+from cluster.nodes import Member
+from maxwell.audit.node import segment_files
+from maxwell.receipts.receipt import Receipt
+from maxwell.receipts.single import iter_receipts
+from maxwell.receipts.store import read_file
+from maxwell.records.segments import find_records
+from support.program import await_true, maxwell
+
+
+def check_accounting(
+    members: list[Member], folder: Path, homes: Mapping[str, Collection[str]]
+) -> None:
+    """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
+
+    Args:
+        members: all nodes. They must have no income, which would count as expired credits.
+        folder: any working directory.
+        homes: the names of the jobs submitted to each node, by node name.
+    """
+    supplies = {member.name: _settled(member) for member in members}
+    ends: dict[str, list[Receipt]] = {}
+    for member in members:
+        member.stop()
+        done = maxwell("audit", str(member.state), cwd=folder)
+        assert done.code == 0, done.err
+        ends[member.name] = list(_ends(member.state))
+    for name, (burned, expired) in supplies.items():
+        used = [end.energy("energy_uj") - end.energy("uncollected_uj") for end in ends[name]]
+        assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
+        away = [
+            _paid(end)
+            for other, found in ends.items()
+            if other != name
+            for end in found
+            if end.identity.name in homes.get(name, ())
+        ]
+        assert sum(away) == expired, f"{name} has not paid what its jobs cost elsewhere"
+
+
+def _settled(member: Member) -> tuple[int, int]:
+    """Waits for reservations to settle; returns credits burned and paid for remote jobs."""
+    await_true(
+        f"{member.name} has paid all",
+        lambda: (found := member.client.supply()).granted_credits == found.leased_credits == 0,
+    )
+    supply = member.client.supply()
+    return supply.burned_credits, supply.expired_credits
+
+
+def _ends(state: Path) -> Iterator[Receipt]:
+    """Yields the final receipt of each attempt that ran on a node."""
+    records = find_records(state)
+    assert records is not None
+    for path in segment_files(records):
+        for placed in iter_receipts(read_file(path), what=str(path)):
+            if placed.receipt.ending not in (None, "moved"):
+                yield placed.receipt
+
+
+def _paid(end: Receipt) -> int:
+    return end.credits("leased") - end.credits("returned") - end.credits("balance")

@@ -1,0 +1,30 @@
+"""A job on a failed node is reported as unknown."""
+
+from __future__ import annotations
+
+import pytest
+
+from maxwell.cluster.core.job_status import describe_status, process_of
+from maxwell.cluster.core.rows import JobRow, Restart
+
+
+@pytest.mark.parametrize(
+    ("restart", "then"), [("never", "`maxwell kill one`"), ("lost", "another one starts it anew")]
+)
+def test_a_job_whose_node_is_gone_is_unknown(restart: Restart, then: str) -> None:
+    row = JobRow(
+        name="one",
+        id="1",
+        home="a",
+        work='{"process": {"module": "x.wasm"}}',
+        made_at="2026-01-01T00:00:00+00:00",
+        state="running",
+        node="b",
+        pid=7,
+        restart=restart,
+    )
+    assert process_of(row).state == "running"
+    assert process_of(row, is_lost=True).state == "unknown"
+    words = describe_status(row, is_lost=True)
+    assert "its node is gone (b)" in words
+    assert then in words

@@ -1,0 +1,145 @@
+"""No job runs twice when a node is partitioned from NATS, its peers, or both.
+
+Links between network namespaces are taken down for longer than a lease.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cluster.accounting import check_accounting
+from cluster.hosts import Cable, World, world
+from cluster.nodes import Member
+from cluster.probe_job import ProbeJob
+from maxwell.api.models import Process
+from maxwell.cluster.demo import FILE
+from maxwell.cluster.node_api import lose_fan
+from support.program import await_true
+
+pytestmark = pytest.mark.slow
+
+LEASE_S = 20
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[World]:
+    with world(tmp_path) as found:
+        yield found
+
+
+def where(member: Member) -> dict[str, tuple[str, int]]:
+    """Returns the node and PID of each job."""
+    return {process.name: place(process) for process in member.client.processes()}
+
+
+def place(process: Process) -> tuple[str, int]:
+    return process.node, process.pid
+
+
+def witnesses(member: Member, folder: Path, restart: str) -> dict[str, ProbeJob]:
+    """Submits jobs until node b has at least one; returns all of them by name."""
+    found: dict[str, ProbeJob] = {}
+    while len(found) < 4 or "b" not in {where(member)[name][0] for name in found}:
+        assert len(found) < 40
+        name = f"{restart}-{len(found)}"
+        found[name] = ProbeJob(member, folder, name, restart=restart)
+    await_true("all have begun", lambda: all(job.length for job in found.values()))
+    return found
+
+
+def end(members: list[Member], jobs: dict[str, ProbeJob], folder: Path) -> None:
+    for name, job in jobs.items():
+        members[0].client.process(name).kill()
+        job.check()
+    check_accounting(members, folder, {"a": jobs})
+
+
+@pytest.mark.parametrize("cables", [("engine",), ("engine", "nodes")])
+def test_partition_from_nats_pauses_jobs(
+    hosts: World, cables: tuple[Cable, ...], tmp_path: Path
+) -> None:
+    a, _, _ = hosts.members
+    lost, never = (witnesses(a, tmp_path, restart) for restart in ("lost", "never"))
+    jobs = lost | never
+    before = where(a)
+    moved = [name for name in lost if before[name][0] == "b"]
+    still = [name for name in never if before[name][0] == "b"]
+    hosts.hosts.cut("b", *cables)
+    await_true(
+        "others have taken what may be started again",
+        lambda: all(len(jobs[name].attempts) == 2 for name in moved),
+    )
+    lengths = {name: jobs[name].length for name in still}
+    time.sleep(LEASE_S)
+    assert {name: jobs[name].length for name in still} == lengths
+    assert all(a.client.process(name).info().state == "unknown" for name in still)
+    hosts.hosts.join("b", *cables)
+    await_true("b is back", lambda: a.nodes()["b"].state == "up")
+    await_true("they go on", lambda: all(jobs[n].length > lengths[n] for n in still))
+    after = where(a)
+    assert {name: after[name] for name in jobs.keys() - moved} == {
+        name: before[name] for name in jobs.keys() - moved
+    }
+    assert all(after[name][0] != "b" for name in moved)
+    end(hosts.members, jobs, tmp_path)
+
+
+def test_partition_from_peers_keeps_jobs_running(hosts: World, tmp_path: Path) -> None:
+    a, _, _ = hosts.members
+    jobs = witnesses(a, tmp_path, "lost")
+    before = where(a)
+    hosts.hosts.cut("b", "nodes")
+    time.sleep(2 * LEASE_S)
+    lengths = {name: job.length for name, job in jobs.items()}
+    await_true("all go on", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
+    late = witnesses(a, tmp_path, "never")
+    assert {name: where(a)[name] for name in jobs} == before
+    hosts.hosts.join("b", "nodes")
+    end(hosts.members, jobs | late, tmp_path)
+
+
+def test_failover_from_unresponsive_server(hosts: World, tmp_path: Path) -> None:
+    """Nodes fail over when a server disappears without closing its connections."""
+    a, _, _ = hosts.members
+    jobs = witnesses(a, tmp_path, "lost")
+    before = where(a)
+    for server in hosts.servers:
+        hosts.hosts.cut(server.name, "engine")
+        time.sleep(2 * LEASE_S)
+        assert where(a) == before
+        hosts.hosts.join(server.name, "engine")
+        time.sleep(LEASE_S)  # Let the server catch up before the next one fails.
+    assert all(len(job.attempts) == 1 for job in jobs.values())
+    end(hosts.members, jobs, tmp_path)
+
+
+def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text(FILE)
+    with world(tmp_path, str(file)) as found:
+        a, b, _ = found.members
+        names: list[str] = []
+        while len(names) < 6 or len(at_b(a)) < 2:
+            names.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
+        found.hosts.cut("b", "nodes")
+        b.client.ask(lose_fan("b"))
+        hot = at_b(a)
+        await_true("it is too hot", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
+        await_true(
+            "they stand still",
+            lambda: all(p.state == "broke" for p in b.client.processes() if p.node == "b"),
+        )
+        assert at_b(a) == hot
+        found.hosts.join("b", "nodes")
+        await_true("others take them", lambda: not at_b(a))
+        for name in names:
+            a.client.process(name).kill()
+        check_accounting(found.members, tmp_path, {"a": names})
+
+
+def at_b(member: Member) -> set[str]:
+    return {name for name, (node, _) in where(member).items() if node == "b"}

@@ -1,0 +1,107 @@
+"""A submission creates exactly one job or fails, even if writes are delayed or lost."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from nats.js.errors import APIError
+
+from cluster.fake_member import FakeMember
+from cluster.nodes import cluster
+from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.http.register import JobRegistration
+from maxwell.cluster.node_api import drain
+from maxwell.cluster.transport.jetstream import connect
+from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.errors import MaxwellError, NodeError
+
+
+def job(id_: str = "one") -> JobRow:
+    return JobRow(name="rep", id=id_, home="a", work="{}", funds=5)
+
+
+def enter(home: FakeMember, row: JobRow, *, is_named: bool = True) -> JobRow:
+    return asyncio.run(
+        JobRegistration(home.member, home.is_living).register(row, is_named=is_named)
+    )
+
+
+def names(home: FakeMember) -> list[str]:
+    return [name for (_, name) in home.engine.rows]
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+@pytest.mark.parametrize("keeps", [True, False])
+def test_delayed_write_creates_one_job(*, is_named: bool, keeps: bool) -> None:
+    home = FakeMember(returns_ms=12_000, keeps=keeps)
+    row = enter(home, job(), is_named=is_named)
+    assert (row.name, row.id, names(home)) == ("rep", "one", ["rep"])
+    assert home.held == {*row.grants}
+
+
+def test_registration_is_idempotent() -> None:
+    home = FakeMember()
+    taken = enter(home, job("other"))
+    first = enter(home, job(), is_named=False)
+    assert (taken.name, first.name) == ("rep", "rep-2")
+    assert enter(home, job(), is_named=False).name == "rep-2"
+    assert names(home) == ["rep", "rep-2"]
+
+    async def twice() -> set[str]:
+        entering = JobRegistration(home.member, home.is_living)
+        asked = (entering.register(job("new"), is_named=False) for _ in range(2))
+        return {row.name for row in await asyncio.gather(*asked)}
+
+    assert asyncio.run(twice()) == {"rep-3"}
+    assert names(home) == ["rep", "rep-2", "rep-3"]
+
+
+def test_withdrawn_job_never_runs() -> None:
+    home = FakeMember(returns_ms=1_000_000)
+    with pytest.raises(NodeError, match="'rep' was not submitted"):
+        enter(home, job())
+    assert home.held == set()
+    home.arrive()
+    (write,) = [action for action in home.core.reconcile(home.clock_ms) if action.row.name == "rep"]
+    assert write.row.state == "ended"
+
+
+def test_name_conflict_releases_reservation() -> None:
+    home = FakeMember()
+    home.engine.write("job", job("other"), 0)  # Not yet seen by this node.
+    with pytest.raises(NodeError, match="is named 'rep'"):
+        enter(home, job())
+    assert home.held == set()
+
+
+def test_full_store_fails_fast(tmp_path: Path) -> None:
+    """A full store is logged once, and submissions and kills are rejected."""
+    with (
+        LocalServer(tmp_path / "nats", store="max_file_store: 200KB") as server,
+        cluster(tmp_path, "a", url=server.url) as (a,),
+    ):
+        a.client.ask(drain("a", on=True))
+        waits = a.client.submit("samples:sleeper.wasm", name="waits")
+        asyncio.run(fill(server.url))
+        with pytest.raises(
+            MaxwellError, match=r"no room left.*'more' was not submitted"
+        ) as refused:
+            a.client.submit("samples:sleeper.wasm", name="more")
+        assert refused.value.code == "MX2034"
+        with pytest.raises(MaxwellError, match=r"no room left.*'waits' has not ended"):
+            waits.kill()
+        assert a.state.with_suffix(".log").read_text().count("no room left") == 1
+
+
+async def fill(url: str) -> None:
+    """Fills JetStream with junk messages."""
+    client = await connect(url, "x")
+    for size in (50_000, 5_000, 500, 50):
+        with suppress(APIError):
+            for number in range(200):
+                subject = f"$KV.maxwell.junk.{size}-{number}"
+                await client.jetstream(timeout=5).publish(subject, b"x" * size)
+    await client.close()

@@ -1,0 +1,41 @@
+"""A node works standalone when its cluster is unreachable."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from pathlib import Path
+
+from daemon.daemon_process import DaemonProcess
+from maxwell.cluster.node_api import nodes
+from support.program import assert_refused, await_true, maxwell
+
+
+def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
+    with socket.socket() as nobody:
+        nobody.bind(("127.0.0.1", 0))  # Reserve a port without listening.
+        url = f"nats://one:secret@127.0.0.1:{nobody.getsockname()[1]}"
+        with DaemonProcess(tmp_path / "node", "--join", url) as node:
+            assert node.client.submit("samples:hello.wasm").wait().outcome == "finished"
+            await_true("it says so", lambda: "no cluster answers" in node.log)
+            assert node.client.ask(nodes()) == []
+            assert "secret" not in node.log
+
+
+def test_invalid_join_options_are_rejected(tmp_path: Path) -> None:
+    assert_refused(maxwell("up", "--join", "http://host:1", cwd=tmp_path), 2, "--join")
+    words = ("--join", "nats://host:1", "--as", "a b")
+    assert_refused(maxwell("up", *words, cwd=tmp_path), 2, "--as", "'a b'")
+
+
+def test_standalone_node_imports_no_cluster_code() -> None:
+    """A standalone API process imports neither NATS nor the cluster package."""
+    import subprocess
+
+    code = "import sys, maxwell.daemon.http.app, maxwell.daemon.server; print(*sys.modules)"
+    loaded = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, check=True, text=True
+    )
+    names = loaded.stdout.split()
+    assert "maxwell.daemon.http.app" in names
+    assert not [name for name in names if name.startswith(("nats", "maxwell.cluster"))]

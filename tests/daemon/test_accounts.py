@@ -1,0 +1,90 @@
+"""Closed and expired accounts return their balance and income share to the default account."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from maxwell.config import AccountConfig, FleetConfig, NodeConfig
+from maxwell.daemon.services import accounts
+from maxwell.daemon.services.accounts import AccountManager
+from maxwell.engine.core.economy import Economy
+from maxwell.errors import NodeError
+
+J = 1_000_000
+
+
+class Rows(dict[str, Any]):
+    def load(self) -> dict[str, Any]:
+        return dict(self)
+
+
+@dataclass
+class AccountFixture:
+    """An account manager with a fake clock and no processes."""
+
+    book: AccountManager
+    economy: Economy
+    rows: Rows
+    now: list[float]
+
+
+@pytest.fixture
+def made(monkeypatch: pytest.MonkeyPatch) -> AccountFixture:
+    default = AccountConfig(name="default", funds_uj=100 * J, income_share_ppm=1_000_000)
+    node = NodeConfig(power_mw=50_000, idle_power_mw=1_000)
+    fleet = FleetConfig(node=node, accounts=(default,), processes=(), base_dir=Path("/"))
+    economy = Economy(fleet, idle_power_mw=1_000)
+    now = [0.0]
+    monkeypatch.setattr(accounts, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    rows = Rows()
+    living = SimpleNamespace(current={})
+    engine = cast("Any", SimpleNamespace(economy=economy, living=living))
+    book = AccountManager(engine, cast("Any", SimpleNamespace(accounts=rows)))
+    return AccountFixture(book, economy, rows, now)
+
+
+def test_idle_submission_account_is_closed_after_a_day(made: AccountFixture) -> None:
+    book, economy, rows, now = made.book, made.economy, made.rows, made.now
+    book.open([AccountConfig(name="kept", funds_uj=J, income_share_ppm=100_000)])
+    book.open_or_top_up(
+        [AccountConfig(name=n, funds_uj=J, income_share_ppm=50_000) for n in "ab"], escrows_uj=0
+    )
+    number = economy.account_number("a")
+    worker = cast("Any", SimpleNamespace(account="b"))
+    for _ in range(26):
+        now[0] += 3_600
+        book.close_unused([worker])
+    assert {a.name: a.balance_credits for a in book.records()} == {
+        "default": 98 * J,
+        "kept": J,
+        "b": J,
+    }
+    assert {a.name: a.share_ppm for a in book.records()}["default"] == 850_000
+    assert rows.keys() == {"kept", "b"}
+    book.open_or_top_up([AccountConfig(name="c", funds_uj=0)], escrows_uj=0)
+    assert economy.account_number("c") == number, "cells remember numbers"
+    economy.check({})
+
+
+def test_only_unused_account_can_be_closed(made: AccountFixture) -> None:
+    made.book.open([AccountConfig(name="a", funds_uj=J, income_share_ppm=100_000)])
+    worker = cast("Any", SimpleNamespace(account="a", name="w"))
+    for name, users, why in (
+        ("default", [], "pays for whom nobody else does"),
+        ("a", [worker], "'w' runs on it"),
+        ("b", [], "no account 'b'"),
+    ):
+        with pytest.raises(NodeError, match=why):
+            made.book.close(name, users)
+    made.economy.payers["grant:1"] = "a"
+    with pytest.raises(NodeError, match="grants have not ended"):
+        made.book.close("a", [])
+    made.economy.payers.clear()
+    assert made.book.close("a", []).balance_credits == J
+    [left] = made.book.records()
+    assert (left.balance_credits, left.share_ppm) == (100 * J, 1_000_000)
+    assert not made.rows
+    made.economy.check({})

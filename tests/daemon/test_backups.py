@@ -1,0 +1,95 @@
+"""Backups of a real daemon are complete, and a rolled-back database is detected."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from maxwell.api.state_dir import read_connection_info
+from maxwell.client.sync import SyncNode, connect_sync
+from support.program import await_true
+
+
+def cli_argv(*given: object) -> list[str]:
+    return [sys.executable, "-m", "maxwell", *map(str, given)]
+
+
+def call(*given: object) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(cli_argv(*given), capture_output=True, text=True, check=False)
+
+
+@contextmanager
+def running_daemon(folder: Path) -> Iterator[SyncNode]:
+    options = ("--no-page", "--budget", "1kJ", "--cells", 1, "--quiet")
+    process = subprocess.Popen(cli_argv("up", "--state", folder, *options))
+    try:
+        await_true(
+            "it is ready",
+            lambda: (card := read_connection_info(folder)) and card.pid == process.pid,
+        )
+        with connect_sync(folder) as node:
+            yield node
+    finally:
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(60) == 0
+
+
+def balances(node: SyncNode) -> dict[str, int]:
+    return {account.name: account.balance_credits for account in node.accounts()}
+
+
+def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
+    state, copy = tmp_path / "node", tmp_path / "copy.db"
+    with running_daemon(state) as node:
+        node.open_account("alice", funds="100 J")
+        assert call("backup", copy, "--node", state).returncode == 0
+        node.open_account("bob", funds="1 J")
+    again = call("backup", copy, "--node", state)
+    assert again.returncode == 2
+    assert "exists already" in again.stderr
+    shutil.copy(copy, state / "node.db")
+    refused = call("up", "--state", state, "--no-page")
+    assert refused.returncode == 1
+    assert "[MX2010]" in refused.stderr
+    assert "`maxwell restore`" in refused.stderr
+    accepted = call("restore", "--node", state)
+    assert accepted.returncode == 0, accepted.stderr
+    assert "is forgotten" in accepted.stderr
+    with running_daemon(state) as node:
+        assert balances(node) == {"default": 900_000_000, "alice": 100_000_000}
+
+
+def test_rolled_back_database_is_rejected_until_restored(
+    tmp_path: Path,
+) -> None:
+    state, copy, old = tmp_path / "node", tmp_path / "copy.db", tmp_path / "old.db"
+    with running_daemon(state) as node:
+        node.open_account("alice", funds="100 J")
+    shutil.copy(state / "node.db", old)
+    time.sleep(1)  # The fence has a resolution of one second.
+    with running_daemon(state) as node:
+        node.open_account("bob", funds="1 J")
+        assert call("backup", copy, "--node", state).returncode == 0
+        assert call("restore", copy, "--node", state).returncode == 1, "it runs"
+    shutil.copy(old, state / "node.db")
+    assert "[MX2010]" in call("up", "--state", state, "--no-page").stderr
+    assert call("restore", copy, "--node", state).returncode == 0
+    assert (state / "node.db.replaced").exists()
+    with running_daemon(state) as node:
+        assert balances(node).keys() == {"default", "alice", "bob"}
+
+
+def test_missing_or_invalid_database_is_reported(tmp_path: Path) -> None:
+    missing = call("backup", tmp_path / "copy.db", "--node", tmp_path)
+    assert missing.returncode == 2
+    assert "no state database" in missing.stderr
+    (tmp_path / "text").write_text("not a database\n" * 100)
+    wrong = call("restore", tmp_path / "text", "--node", tmp_path / "node")
+    assert wrong.returncode == 1
+    assert "[MX2008]" in wrong.stderr

@@ -1,0 +1,99 @@
+"""A daemon on a full, failing or read-only disk reports the error and loses no data.
+
+The tests mount a small tmpfs where permitted, and simulate write failures with `RLIMIT_FSIZE`.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from daemon.daemon_process import DaemonProcess
+from maxwell.errors import MaxwellError, NodeError
+from support.program import await_true
+
+
+@pytest.fixture
+def small(tmp_path: Path) -> Iterator[Path]:
+    """A file system of a few megabytes."""
+    folder = tmp_path / "small"
+    folder.mkdir()
+    if os.getuid() != 0 or not mounted("-t", "tmpfs", "-o", "size=6m", "tmpfs", folder):
+        pytest.skip("it may not mount anything here")
+    yield folder
+    subprocess.run(["umount", "--lazy", str(folder)], check=True)
+
+
+def mounted(*words: object) -> bool:
+    done = subprocess.run(["mount", *map(str, words)], capture_output=True, check=False)
+    return done.returncode == 0
+
+
+def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
+    with DaemonProcess(small / "node") as node:
+        steady = node.client.submit("samples:leech.wasm", funds="300 J")
+        before = node.balances()
+        fill(small / "filler")
+        with pytest.raises(MaxwellError, match="full") as refused:
+            open_accounts(node)
+        assert refused.value.code == "MX2007", refused.value
+        assert steady.info().state != "dead", "who lives goes on"
+        assert "nobody loses anything" in node.log
+        (small / "filler").unlink()
+        await_true("it takes work again", lambda: can_open(node))
+        assert node.balances()["default"] >= before["default"], "it has a basic income"
+        steady.kill()
+    assert node.returncode == 0
+    assert node.credits() == node.minted
+
+
+def fill(path: Path) -> None:
+    with suppress(OSError), path.open("wb", buffering=0) as file:
+        while True:
+            file.write(b"x" * 4_096)
+
+
+def open_accounts(node: DaemonProcess) -> None:
+    """Opens accounts until the free space inside the database files runs out."""
+    for number in range(10_000):
+        node.client.open_account(f"account-{number}")
+
+
+def can_open(node: DaemonProcess) -> bool:
+    try:
+        node.client.open_account("afterwards")
+    except MaxwellError as error:
+        return error.code == "MX2005"  # An earlier attempt succeeded but its response was lost.
+    return True
+
+
+def test_disk_error_stops_daemon_and_restart_recovers(tmp_path: Path) -> None:
+    with DaemonProcess(tmp_path / "node") as node:
+        node.client.open_account("alice", funds="10 J")
+        limits = resource.prlimit(node.pid, resource.RLIMIT_FSIZE)
+        # This limit is above the log's size and below the database's.
+        resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (8_192, limits[1]))
+        with pytest.raises(NodeError):
+            node.client.open_account("bob", funds="10 J")
+        assert node.wait() == 1
+        assert "[MX2008]" in node.log
+    with DaemonProcess(tmp_path / "node") as again:
+        assert again.balances()["alice"] == 10_000_000
+        assert sum(again.balances().values()) == again.minted
+
+
+def test_read_only_disk_prevents_startup(small: Path) -> None:
+    with DaemonProcess(small / "node"):
+        pass
+    assert mounted("-o", "remount,ro", small)
+    with (
+        pytest.raises(AssertionError, match="Read-only file system"),
+        DaemonProcess(small / "node"),
+    ):
+        pass

@@ -1,0 +1,51 @@
+"""Tests the unit that `maxwell up --unit` prints, using `systemd-analyze` if available."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from maxwell.daemon.systemd_unit import quoted, unit_text
+
+OPTIONS = ["--power", "12W", "--state", '/srv/a "b" 100% $HOME;é']
+
+
+def fields(text: str) -> dict[str, str]:
+    pairs = (line.partition("=") for line in text.splitlines() if line[:1] not in "#[")
+    return {name: value for name, _, value in pairs}
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+@pytest.mark.parametrize("system", [False, True])
+@pytest.mark.parametrize("options", [[], OPTIONS])
+def test_unit_passes_systemd_analyze(tmp_path: Path, system: bool, options: list[str]) -> None:
+    unit = tmp_path / "maxwell.service"
+    unit.write_text(unit_text(options, system=system, has_state=bool(options)))
+    manager = "--system" if system else "--user"
+    checked = subprocess.run(
+        ["systemd-analyze", "verify", manager, "--man=no", "--recursive-errors=no", unit],
+        env={**os.environ, "XDG_RUNTIME_DIR": str(tmp_path), "SYSTEMD_LOG_LEVEL": "warning"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (checked.returncode, checked.stdout, checked.stderr) == (0, "", "")
+
+
+def test_system_unit_sets_state_directory_and_user() -> None:
+    unit = fields(unit_text([], system=True))
+    assert unit["ExecStart"].endswith(" up --state /var/lib/maxwell")
+    assert (unit["StateDirectory"], unit["WantedBy"]) == ("maxwell", "multi-user.target")
+    assert unit["User"]
+    named = fields(unit_text(["--state", "/srv/x"], system=True, has_state=True))
+    assert "StateDirectory" not in named
+
+
+def test_arguments_are_quoted() -> None:
+    line = fields(unit_text(OPTIONS, system=False))["ExecStart"]
+    assert line.endswith(' up --power 12W --state "/srv/a \\"b\\" 100%% $$HOME;é"')
+    assert quoted("a\nb") == '"a\\x0ab"'

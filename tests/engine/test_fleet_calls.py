@@ -1,0 +1,99 @@
+"""Goal: the model calls of a fleet's commands are counted, paid and limited, each for itself.
+
+Method: agents in a fleet of one cell, and a provider of this test that follows the published
+formats. No other host is contacted.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import maxwell
+from executor.sandbox import sandbox_error
+from gateway.provider import Provider, serving
+from support.fleets import run
+
+pytestmark = pytest.mark.native
+
+CHAT_MICROUSD = 450
+"""1,000 tokens at 0.15 and 500 at 0.60 USD a million."""
+AGENT = """
+import json, os, sys, urllib.request
+for _ in range(int(sys.argv[1])):
+    asked = urllib.request.Request(
+        os.environ["OPENAI_BASE_URL"] + "/chat/completions",
+        data=json.dumps({"model": "gpt-4o-mini", "max_completion_tokens": 500,
+                         "messages": [{"role": "user", "content": "2+2?"}]}).encode(),
+        headers={"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]},
+    )
+    with urllib.request.urlopen(asked) as answer:
+        print(json.load(answer)["choices"][0]["message"]["content"], flush=True)
+"""
+
+
+@pytest.fixture
+def provider() -> Iterator[Provider]:
+    with serving() as server:
+        yield server
+
+
+def agent(provider: Provider, name: str, calls: int, **keys: object) -> dict[str, object]:
+    command = [sys.executable, "-c", AGENT, str(calls)]
+    return {"name": name, "command": command, "env": provider.environ, "funds": "20 J", **keys}
+
+
+def test_an_account_pays_for_joules_and_a_limit_holds_for_one(provider: Provider) -> None:
+    report = run(
+        [
+            agent(provider, "frugal", 2, account="lab"),
+            # The most that a call may cost is 0.00045 USD and what a long question would add.
+            agent(provider, "greedy", 20, account="lab", spend_max="0.002 USD"),
+        ],
+        accounts=[{"name": "lab", "funds": "50 kJ"}],
+        budget="51 kJ",
+        deterministic=False,
+    ).report
+    frugal, greedy = (report.processes[name] for name in ("frugal", "greedy"))
+    assert (frugal.outcome, greedy.outcome) == ("finished", "bankrupt")
+    (bill,) = frugal.models
+    assert (bill.calls, bill.cost_microusd) == (2, 2 * CHAT_MICROUSD)
+    (bill,) = greedy.models
+    assert 0 < bill.cost_microusd <= 2_000
+
+
+def test_an_empty_account_pays_for_no_call(provider: Provider) -> None:
+    # By itself: what others pay for their calls would come back to its account as income.
+    poor = run([agent(provider, "poor", 1)], budget="20 J", deterministic=False)["poor"]
+    assert poor.outcome == "bankrupt"
+    assert "may need" in poor.reason
+
+
+def test_under_a_power_cap_calls_are_counted_and_cost_dollars_alone(provider: Provider) -> None:
+    with maxwell.local_node(cells=1, power="30 W") as node:
+        process = node.submit(
+            [sys.executable, "-c", AGENT, "2"], env=provider.environ, spend_max="0.01 USD"
+        )
+        assert list(process.logs()) == ["Two plus two is four."] * 2
+        assert process.wait().outcome == "finished"
+        why = " ".join(process.why().split())
+    assert "gpt-4o-mini: 2 calls, 2,000 tokens in, 1,000 out" in why
+    assert "0.0009 USD" in why
+
+
+@pytest.mark.skipif(sandbox_error() is not None, reason=str(sandbox_error()))
+def test_a_confined_command_reaches_its_models_and_nothing_else(
+    provider: Provider, tmp_path: Path
+) -> None:
+    report = run(
+        [agent(provider, "inside", 1, confine=True, folder=str(tmp_path), account="lab")],
+        accounts=[{"name": "lab", "funds": "50 kJ"}],
+        budget="51 kJ",
+        deterministic=False,
+    ).report
+    inside = report.processes["inside"]
+    assert inside.outcome == "finished", inside.reason
+    assert inside.models[0].calls == 1

@@ -1,0 +1,100 @@
+"""Goal: a node that stays up keeps nothing of who has ended, however that came about.
+
+Method: an engine with two cells; what is asked of the ledger is every number that it ever gave."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
+from maxwell.engine.core.clock import RunClock
+from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.engine import Engine
+from maxwell.errors import LedgerError
+from maxwell.modules import cache_dir, resolve_module
+from support.program import await_true
+
+pytestmark = pytest.mark.native
+
+FUNDS_UJ = 1_000_000
+WAITS_PPM = 1
+"""A bid that is never enough: who waits with it does not begin."""
+
+
+class Small:
+    """An engine, and a driver that only hears."""
+
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        node = NodeConfig(cells=2, budget_uj=10**9, core_power_mw=5_000, idle_power_mw=1_000)
+        account = AccountConfig(name="a", funds_uj=10**9)
+        fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=folder)
+        clock = RunClock(is_virtual=False)
+        self.engine = Engine(stack, fleet, Journal(None, None, None), clock=clock, places=4)
+        self.engine.announce()
+        environ = child_environment()
+        admissions = Admissions(
+            self.engine.compiled_folder,
+            cache_dir(environ),
+            environ,
+            metering=self.engine.config.metering,
+        )
+        (self._admitted,) = admissions.admit_all(
+            [("hello", resolve_module("samples:hello.wasm", folder))]
+        ).values()
+
+    def start(self, name: str, funds_uj: int = FUNDS_UJ) -> ProcessEntry:
+        process = ProcessConfig(
+            name=name,
+            account="a",
+            module="samples:hello.wasm",
+            funds_uj=funds_uj,
+            bid_ppm=WAITS_PPM,
+        )
+        entry = self.engine.add(process, self._admitted)
+        self.engine.placement.place(entry)
+        return entry
+
+    def turn(self) -> None:
+        crew = self.engine.cell_pool
+        crew.flush()
+        crew.wait(0.05)
+        for cell in crew:
+            for report in cell.take_reports():
+                self.engine.handle_report(report)
+        self.engine.poll()
+        for entry in self.engine.processes.drain_exited():
+            self.engine.forget(entry)
+
+
+@pytest.fixture
+def small(tmp_path: Path) -> Iterator[Small]:
+    with ExitStack() as stack:
+        small = Small(stack, tmp_path)
+        yield small
+        small.engine.stop("killed", "the test is over")
+
+
+def test_nothing_is_kept_of_who_has_ended(small: Small) -> None:
+    engine = small.engine
+    small.start("too-poor-to-be-admitted", funds_uj=1)
+    moved = small.start("moved")
+    for _ in range(3):
+        before = moved.pid
+        moved.revoking = True
+        engine.send(moved, {"op": "revoke", "pid": before})
+        await_true("it is elsewhere", lambda: small.turn() or moved.pid != before)  # noqa: B023
+    engine.placement.kill("moved", "it was wanted no more")
+    engine.placement.apply_kills()
+    await_true("all have ended", lambda: small.turn() or not engine.processes.known)
+    ledger = engine.economy.ledger
+    assert ledger.balance("a") == 10**9 - moved.paid_credits
+    for pid in range(1, engine.processes.new_pid()):
+        with pytest.raises(LedgerError, match="has no lease"):
+            ledger.statement(pid)

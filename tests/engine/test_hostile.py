@@ -1,0 +1,91 @@
+"""Goal: a node that programs attack for an hour is as it was before: nobody crashed it, its memory
+is what it was, honest modules compute beside them as ever, and each attacker has its receipt.
+
+Method: a living node of timed modules. In each round all of the hostile set that admission lets in,
+exceptions and deep recursion among it, run beside two honest modules and end at random moments.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import time
+from pathlib import Path
+from statistics import median
+
+import pytest
+
+from daemon.daemon_process import DaemonProcess
+from maxwell.audit.run import audit_folder
+from support.guests import hostile, hostile_expected, hostile_names, write
+from support.program import cells_of
+
+pytestmark = pytest.mark.native
+
+ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
+HOUR_S = int(os.environ.get("MAXWELL_HOSTILE_S", "3600"))
+"""Who has changed how modules are interrupted may want a shorter one."""
+PRIMES_BELOW_2_000_000 = "148933"
+
+WARM_ROUNDS = 100
+"""Until then the engine fills its pool: 64 memories and heaps stay resident for those to come."""
+MEMORY_KIB_MORE_MAX = 16 << 10
+
+
+def resident_kib(pid: int) -> int:
+    status = Path(f"/proc/{pid}/status").read_text()
+    (found,) = re.findall(r"^VmRSS:\s+(\d+) kB$", status, re.MULTILINE)
+    return int(found)
+
+
+def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) -> None:
+    """Runs every attack once, and checks how each ends and what the honest two print."""
+    submit = node.client.submit
+    honest = [
+        submit("samples:sieve.wasm", args=["2000000", "100"], funds="100 J", bid=2.0)
+        for _ in range(2)
+    ]
+    attackers = {
+        name: submit(
+            module,
+            funds=f"{draw.randrange(20, 1_000)} mJ",
+            deadline=f"{draw.randrange(5, 200)} ms",
+        )
+        for name, module in modules.items()
+    }
+    for name, attacker in attackers.items():
+        ending = attacker.wait()
+        assert ending.outcome in hostile_expected(name) | {"deadline", "bankrupt"}, (name, ending)
+    for one in honest:
+        assert one.wait().outcome == "finished", one.ending
+        assert PRIMES_BELOW_2_000_000 in "".join(one.logs())
+
+
+@pytest.mark.parametrize(
+    "seconds",
+    [0, pytest.param(HOUR_S, marks=[pytest.mark.slow, pytest.mark.timeout(HOUR_S + 900)])],
+    ids=["a round", "an hour"],
+)
+def test_a_node_outlives_whoever_attacks_it(seconds: int, tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text('[node]\nmetering = "timed"\n')
+    modules = {name: write(tmp_path, name, hostile(name)) for name in ATTACKS}
+    draw = random.Random(1)
+    memory: list[int] = []
+    end = time.monotonic() + seconds
+    with DaemonProcess(tmp_path / "node", str(file), "--budget", "1 MJ") as node:
+        cells = cells_of(node.pid)
+        while not memory or time.monotonic() < end:
+            attack(node, modules, draw)
+            assert cells_of(node.pid) == cells, "no cell was started anew"
+            memory.append(sum(map(resident_kib, cells)))
+    assert node.returncode == 0
+    warm = memory[WARM_ROUNDS:]
+    quarter = len(warm) // 4
+    if quarter:
+        assert median(warm[-quarter:]) <= median(warm[:quarter]) + MEMORY_KIB_MORE_MAX
+    audit = audit_folder(node.state)
+    assert audit.holds, audit.violation
+    (receipts,) = (check.detail for check in audit.checks if check.name == "receipts")
+    assert f" of {len(memory) * (len(ATTACKS) + 2):,} processes " in receipts

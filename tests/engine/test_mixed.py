@@ -1,0 +1,41 @@
+"""Goal: Linux commands and WebAssembly guests share one market: who earns or ends in time lives on
+what it has, who only spins dies.
+
+Method: the shipped example in real time, as its page says; the sums are those of the contracts."""
+
+from __future__ import annotations
+
+import pytest
+
+from maxwell.config import load_fleet
+from maxwell.runner.hypervisor import run_fleet
+from support.fleets import check_sums, run
+from support.guests import REPOSITORY
+
+pytestmark = pytest.mark.native
+
+
+def test_spinners_die_and_workers_finish_whatever_they_are() -> None:
+    report = run_fleet(load_fleet(REPOSITORY / "examples" / "mixed.toml"))
+    outcomes = {name: process.outcome for name, process in report.processes.items()}
+    assert outcomes == {
+        "agent": "finished",
+        "gzip": "finished",
+        "scientist-low": "finished",
+        "scientist-high": "finished",
+        "spinning-shell": "bankrupt",
+        "spinning-module": "bankrupt",
+    }
+    check_sums(report)
+    for name in ("scientist-low", "scientist-high"):
+        process = report.processes[name]
+        assert process.earned_credits > process.paid_credits
+
+
+def test_the_meter_sees_what_commands_use() -> None:
+    loop = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"
+    command = {"name": "counter", "command": ["sh", "-c", loop], "funds": "40 J"}
+    report = run([command], budget="40 J", deterministic=False).report
+    assert report.processes["counter"].outcome == "finished"
+    # What was charged is there, and little that nobody explains; cells and parent are the system.
+    assert report.energy.processes < report.energy.metered - report.energy.idle

@@ -1,0 +1,47 @@
+"""Goal: a run clears what killed runs left in the folder for temporary files, and nothing else."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from maxwell.engine.core.workdir import WorkDir
+
+
+def test_a_folder_of_the_users_with_such_a_name_stays(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    code = "import os; from maxwell.engine.core.workdir import WorkDir; WorkDir(); os._exit(0)"
+    environment = {
+        **os.environ, "TMPDIR": str(tmp_path), "PYTHONPATH": os.pathsep.join(sys.path),
+    }  # fmt: skip
+    subprocess.run([sys.executable, "-c", code], env=environment, check=True)
+    killed = list(tmp_path.iterdir())
+    assert len(killed) == 1
+    # No process has such a number.
+    own = tmp_path / "maxwell-99999999-thesis_"
+    own.mkdir()
+    (own / "thesis.txt").write_text("precious")
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with WorkDir() as place:
+        assert sorted(tmp_path.iterdir()) == sorted([own, place.folder])
+    assert (own / "thesis.txt").read_text() == "precious"
+
+
+def test_a_run_in_another_container_keeps_its_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Which shares the folder for temporary files, and counts its processes for itself."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with WorkDir() as one:
+        # The number that it has there is nobody's here.
+        there = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
+        with WorkDir():
+            assert there.is_dir()
+    with WorkDir():
+        assert not there.exists()

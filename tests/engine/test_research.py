@@ -1,0 +1,48 @@
+"""Goal: the example shows by its bits who finds something out, and weighing them serves that agent.
+
+Method: `examples/research.toml` as it stands, and half as long with weights.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from typing import Any
+
+import pytest
+
+from maxwell.market.recompute_scores import recompute_bits
+from support.fleets import Run, run
+from support.guests import REPOSITORY
+
+pytestmark = pytest.mark.native
+
+EXAMPLES = REPOSITORY / "examples"
+
+
+def research(**node: Any) -> Run:
+    data: dict[str, Any] = tomllib.loads((EXAMPLES / "research.toml").read_text())
+    keys = {**data["node"], "duration": "500 ms", **node}
+    tables = {"sponsors": data["sponsor"], "rewards": data["reward"]}
+    return run(data["process"], base=EXAMPLES, **tables, **keys)
+
+
+def test_bits_tell_the_agents_apart(tmp_path: Any) -> None:
+    found = research(out=tmp_path / "run", duration="1 s")
+    bits = {process.name: process.bits_q32 for process in found.report.record.processes}
+    rest = {name: count for name, count in bits.items() if name != "methodical"}
+    assert bits["methodical"] > 5 * max(rest.values())
+    assert bits["copier"] == 0 == found["copier"].results
+    assert bits["guesser"] <= 0
+    assert found["repeater"].results <= 1
+    refused = {event.text("process") for event in found.events("refused_result")}
+    assert refused >= {"copier", "guesser"}  # neither hides the other's
+    recomputed = recompute_bits(found.events())
+    assert {name: b for name, b in bits.items() if b} == {
+        name: of.bits_q32 for name, of in recomputed.items() if of.bits_q32
+    }
+
+
+def test_weights_serve_the_agent_that_finds_most() -> None:
+    plain, weighed = research(), research(quality_bits_per_joule=100)
+    assert weighed["methodical"].energy_uj > plain["methodical"].energy_uj
+    assert weighed["copier"].energy_uj < plain["copier"].energy_uj

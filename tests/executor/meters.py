@@ -1,0 +1,21 @@
+"""Detects the CPU accounting backends available on this machine."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from maxwell.executor.cgroups import METERS, create_cgroup
+
+
+def _is_here(meter: str) -> bool:
+    if meter == METERS[-1]:
+        return True
+    group = create_cgroup(16, meter)
+    if group is None:
+        return False
+    group.remove()
+    return True
+
+
+METERS_HERE: Final = tuple(filter(_is_here, METERS))
+"""Usable values of `MAXWELL_METER`. The process tree backend is always available."""

@@ -1,0 +1,67 @@
+"""Confined code calls models with the official client, unchanged, and reaches nothing else."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from executor.sandbox import Workspace
+from gateway.provider import Provider
+
+CALLS = """
+import socket, sys, openai
+done = openai.OpenAI().chat.completions.create(
+    model="gpt-4o-mini", max_tokens=10, messages=[{"role": "user", "content": "hello"}]
+)
+print(done.choices[0].message.content)
+try:
+    socket.create_connection(("127.0.0.1", int(sys.argv[1])), 5)
+except ConnectionRefusedError:
+    print("no way past")
+"""
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Workspace:
+    (tmp_path / "home" / "work").mkdir(parents=True)
+    return Workspace(tmp_path / "home", tmp_path / "home" / "work")
+
+
+@pytest.fixture
+def provider() -> Iterator[Provider]:
+    server = Provider()
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    yield server
+    server.shutdown()
+    server.server_close()
+
+
+def test_a_confined_program_reaches_its_provider_through_the_gateway(
+    place: Workspace, provider: Provider
+) -> None:
+    port = str(provider.server_address[1])
+    words = ("--budget", "10 kJ", "--", sys.executable, "-c", CALLS, port)
+    done = place.confined(*words, env=provider.environ)
+    assert done.returncode == 0, done.stderr
+    answer, past = done.stdout.splitlines()
+    assert answer
+    assert past == "no way past"
+    assert len(provider.seen) == 1
+
+
+def test_load_dotenv_with_override_still_uses_the_gateway(
+    place: Workspace, provider: Provider
+) -> None:
+    lines = [f"{name}={value}\n" for name, value in provider.environ.items()]
+    (place.work / ".env").write_text("".join(lines))
+    script = "import dotenv; assert dotenv.load_dotenv(override=True)" + CALLS
+    port = str(provider.server_address[1])
+    words = ("--budget", "10 kJ", "--", sys.executable, "-c", script, port)
+    done = place.confined(*words, env=provider.environ)
+    assert done.returncode == 0, done.stderr
+    assert len(provider.seen) == 1
+    assert "gpt-4o-mini" in done.stderr

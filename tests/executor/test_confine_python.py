@@ -1,0 +1,91 @@
+"""The sandbox exposes interpreters in the home directory, but no other files there."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from executor.sandbox import Workspace
+from maxwell.executor.confine.interpreter import find_program
+
+SAYS = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Workspace:
+    work = tmp_path / "home" / "work"
+    work.mkdir(parents=True)
+    return Workspace(tmp_path / "home", work)
+
+
+def test_venv_with_symlinked_interpreter_runs(place: Workspace) -> None:
+    """As with uv, the interpreter's directory is a symlink to the active version."""
+    installed = place.home / "installed"
+    installed.symlink_to(sys.base_prefix)
+    (place.home / "secret").touch()
+    python = installed / "bin" / f"python{sys.version_info.major}.{sys.version_info.minor}"
+    made = place.home / "environment"
+    subprocess.run([python, "-m", "venv", "--without-pip", made], check=True)
+    (made / "notes").touch()
+    done = place.confined("--", f"{made}/bin/python", "-c", SAYS, str(made))
+    assert done.returncode == 0, done.stderr
+    prefix, base, seen = done.stdout.split(" ", 2)
+    assert prefix == str(made)
+    assert Path(base).resolve() == Path(sys.base_prefix).resolve()
+    assert "bin" in seen
+    assert "notes" not in seen
+    listed = place.confined("--", f"{made}/bin/python", "-c", SAYS, str(place.home))
+    assert "secret" not in listed.stdout
+
+
+def test_venv_in_working_directory_is_read_only(place: Workspace) -> None:
+    made = place.work / "tools" / "environment"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", made], check=True)
+    program = """
+import os, sys
+for attempt in (
+    lambda: open(sys.prefix + "/bin/python9", "w"),
+    lambda: os.rename(sys.prefix, "moved"),
+    lambda: os.rename("tools", "moved"),
+):
+    try:
+        attempt()
+    except OSError as error:
+        print(error.errno)
+open("tools/mine", "w")
+"""
+    done = place.confined("--", f"{made}/bin/python", "-c", program)
+    assert done.returncode == 0, done.stderr
+    assert len(done.stdout.split()) == 3
+    assert (place.work / "tools" / "mine").exists()
+
+
+@pytest.mark.parametrize(
+    ("chosen", "global_version", "expected"),
+    [("3.12", "3.11.1", "3.12.10"), ("", "3.11.1", "3.11.1"), ("3.12.9", "", "3.12.9")],
+)
+def test_pyenv_shim_resolves_to_local_version(
+    chosen: str, global_version: str, expected: str, place: Workspace
+) -> None:
+    root = place.home / ".pyenv"
+    for version in ("3.11.1", "3.12.9", "3.12.10"):
+        program = root / "versions" / version / "bin" / "python3"
+        program.parent.mkdir(parents=True)
+        program.write_text("")
+        program.chmod(0o755)
+        (root / "versions" / version / "lib" / "python3.x").mkdir(parents=True)
+        (root / "versions" / version / "lib" / "python3.x" / "os.py").touch()
+    shim = root / "shims" / "python3"
+    shim.parent.mkdir()
+    shim.write_text("#!/bin/sh\n")
+    shim.chmod(0o755)
+    (root / "version").write_text(f"{global_version}\n")
+    if chosen:
+        (place.home / ".python-version").write_text(f"# the project's\n{chosen}\n")
+    found = find_program("python3", {"PATH": str(shim.parent)}, place.work)
+    assert found is not None
+    assert found.path == root / "versions" / expected / "bin" / "python3"
+    assert set(found.needs) == {root / "versions" / expected / part for part in ("bin", "lib")}

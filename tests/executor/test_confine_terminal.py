@@ -1,0 +1,78 @@
+"""Sandboxed commands support job control but cannot inject terminal input."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from executor.sandbox import skip_without_sandbox
+from executor.terminals import CTRL_C, CTRL_Z, Terminal
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from pathlib import Path
+
+TYPES = """
+import fcntl, termios
+try:
+    for key in b"echo typed":
+        fcntl.ioctl(0, termios.TIOCSTI, bytes([key]))
+    print("it typed")
+except OSError as error:
+    print("refused", error.errno)
+try:
+    open("/dev/tty")
+except OSError as error:
+    print("no terminal", error.errno)
+"""
+COUNTS = """
+import signal, time
+heard = []
+for number in (signal.SIGINT, signal.SIGTERM, signal.SIGWINCH, signal.SIGCONT):
+    signal.signal(number, lambda number, _: heard.append(signal.Signals(number).name))
+print("working", flush=True)
+shown = 0
+while "SIGTERM" not in heard[:shown]:
+    if shown < len(heard):
+        shown = len(heard)
+        print("heard", *heard, flush=True)
+    time.sleep(0.01)
+"""
+
+
+@pytest.fixture
+def terminal(tmp_path: Path) -> Generator[Terminal]:
+    skip_without_sandbox()
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work" / "injects.py").write_text(TYPES)
+    (tmp_path / "work" / "counts.py").write_text(COUNTS)
+    with Terminal(tmp_path / "work", {}) as made:
+        yield made
+
+
+def test_terminal_injection_is_blocked(terminal: Terminal) -> None:
+    shown = terminal.run("maxwell run injects.py")
+    assert "refused 1\r\n" in shown
+    assert "no terminal 6\r\n" in shown
+
+
+def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
+    terminal.write(b"maxwell run --budget 1kJ counts.py\n")
+    terminal.read_until("working")
+    terminal.write(CTRL_C)
+    terminal.read_until("heard SIGINT\r\n")
+    terminal.resize(20, 50)
+    terminal.read_until("heard SIGINT SIGWINCH\r\n")
+    terminal.write(CTRL_Z)
+    assert "Stopped" in terminal.read_until("ready> ")
+    terminal.write(b"fg\n")
+    terminal.read_until("heard SIGINT SIGWINCH SIGCONT")
+    terminal.write(CTRL_Z)
+    terminal.read_until("ready> ")
+    terminal.run("kill %1")
+    terminal.write(b"fg\n")
+    shown = terminal.read_until("ready> ")
+    assert "SIGTERM" in shown
+    assert "SIGTERM SIGTERM" not in shown
+    assert "finished (exit code 0)" in shown

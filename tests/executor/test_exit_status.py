@@ -1,0 +1,138 @@
+"""Exit codes and outcomes of commands on each available metering backend."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import maxwell
+from executor.meters import METERS_HERE
+from support.program import HANG_S, is_running
+
+pytestmark = pytest.mark.parametrize("meter", METERS_HERE)
+BURN = "while True: pass"
+
+
+@pytest.fixture(autouse=True)
+def _chosen(meter: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MAXWELL_METER", meter)
+
+
+def run(program: str, *words: str, **options: Any) -> maxwell.CompletedCommand:
+    options = {"budget": "1 kJ", "duration": f"{HANG_S} s", **options}
+    command = [sys.executable, "-S", "-c", program, *words]
+    done = maxwell.run(command, capture_output=True, text=True, **options)
+    assert done.report.conservation_ok
+    return done
+
+
+@pytest.mark.parametrize("code", [0, 3, 120, 255])
+def test_exit_code_is_preserved(code: int) -> None:
+    done = run(f"raise SystemExit({code})")
+    assert (done.returncode, done.bill.exit_code, done.bill.outcome) == (code, code, "finished")
+
+
+@pytest.mark.parametrize(
+    ("number", "outcome"), [(signal.SIGTERM, "killed"), (signal.SIGSEGV, "trapped")]
+)
+def test_fatal_signal_is_reported(number: signal.Signals, outcome: str) -> None:
+    done = run(
+        "import os, resource; resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); "
+        f"os.kill(os.getpid(), {number})"
+    )
+    assert (done.returncode, done.bill.outcome) == (-number, outcome)
+    assert number.name in done.bill.reason
+
+
+HEEDS = """
+import signal, sys
+def end(number, frame):
+    print("saved", flush=True)
+    sys.exit(0)
+signal.signal(signal.SIGTERM, end)
+while True: pass
+"""
+
+
+def test_low_budget_allows_graceful_exit() -> None:
+    done = run(HEEDS, budget="2 J")
+    assert (done.returncode, done.bill.outcome, done.stdout) == (120, "bankrupt", "saved\n")
+    assert done.bill.reason == "a tenth of its budget of 2 J was left"
+    assert done.bill.uncollected_uj == 0
+
+
+IGNORES = """
+import os, signal, sys
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+if os.fork() == 0:
+    os.setsid()
+os.write(1, f"{os.getpid()}\\n".encode())
+while True: pass
+"""
+
+
+def test_ignoring_sigterm_leads_to_sigkill() -> None:
+    done = run(IGNORES, budget="2 J")
+    assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
+    assert done.bill.reason == "its budget of 2 J is spent"
+    assert done.bill.returned_credits == 0
+    pids = list(map(int, done.stdout.split()))
+    assert len(pids) == 2
+    assert not any(map(is_running, pids))
+
+
+def test_memory_limit_kills_command() -> None:
+    done = run("data = bytearray(200 << 20); import time; time.sleep(1000)", memory_max="100 MiB")
+    assert (done.returncode, done.bill.outcome) == (137, "out_of_memory")
+    assert "its limit is 100 MiB" in done.bill.reason
+
+
+def test_a_command_that_is_not_found_leaves_no_folder(tmp_path: Path) -> None:
+    with pytest.raises(maxwell.ModuleError):
+        maxwell.run(["no-such-program-here"], out=tmp_path / "run")
+    assert not (tmp_path / "run").exists()
+
+
+def test_duration_limit_ends_command() -> None:
+    done = run("import time; time.sleep(1000)", duration="0.3 s")
+    assert (done.returncode, done.bill.outcome) == (124, "deadline")
+
+
+def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
+    import asyncio
+
+    path = tmp_path / "pids"
+    program = (
+        "import os, sys, time; child = os.fork(); child or os.setsid()\n"
+        "open(sys.argv[1], 'a').write(f'{os.getpid()}\\n'); time.sleep(1000)"
+    )
+
+    async def cancel() -> None:
+        command = [sys.executable, "-S", "-c", program, str(path)]
+        running = asyncio.create_task(maxwell.run_async(command, budget="1 kJ"))
+        while not path.exists() or path.read_text().count("\n") < 2:
+            assert not running.done()
+            await asyncio.sleep(0.01)
+        running.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await running
+
+    asyncio.run(asyncio.wait_for(cancel(), HANG_S))
+    assert not any(map(is_running, map(int, path.read_text().split())))
+
+
+@pytest.mark.parametrize("power", ["2 W", "100 mW"])
+def test_a_small_power_is_enough_on_any_number_of_cores(power: str) -> None:
+    done = run(BURN, budget=None, power=power, duration="1 s")
+    assert (done.returncode, done.bill.outcome) == (124, "deadline")
+    assert done.bill.cpu_ns > 0
+
+
+def test_unaffordable_rent_kills_command() -> None:
+    done = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
+    assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
+    assert done.bill.reason == "the purse could not pay its rent"

@@ -1,0 +1,28 @@
+"""The supervisor polls an idle command less often.
+
+The test bounds the number of reports, which a slow machine can only reduce.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from executor.meters import METERS_HERE
+from maxwell.executor.handle import SupervisorHandle
+
+UNLIMITED_NS = 1 << 62
+SLEEP_S = 3
+
+
+@pytest.mark.parametrize("meter", [meter for meter in METERS_HERE if meter != "process-group"])
+def test_polling_backs_off_for_idle_command(meter: str) -> None:
+    keeping = SupervisorHandle()
+    keeping.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
+    count = 0
+    while not keeping.closed:
+        for report in keeping.read():
+            count += report[0] == "used"
+            if report[0] in {"ready", "used"}:
+                keeping.allow(UNLIMITED_NS, 0)
+    keeping.close()
+    assert count <= 4 * SLEEP_S

@@ -1,0 +1,99 @@
+"""A user whose session cgroup is owned by root gets a delegated one from systemd.
+
+A fake `busctl` moves the process into a cgroup that the test made for an unprivileged user.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from executor.users import NOBODY, as_nobody
+from maxwell.executor.cgroups import create_cgroup, own_cgroups
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+BUSCTL = """#!/bin/sh
+echo "$@" > {folder}/call
+{refusal}
+name=$9 pid=${{15}}
+mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
+"""
+
+
+@pytest.fixture
+def session() -> Generator[Path]:
+    """A root-owned session cgroup inside a user-writable parent."""
+    place = own_cgroups().get("")
+    if os.geteuid() != 0 or place is None or not os.access(place.folder, os.W_OK):
+        pytest.skip("only root can put a process into a session")
+    parent = Path(place.folder, f"test-{os.getpid()}")
+    (parent / "session").mkdir(parents=True)
+    for path in (parent, parent / "cgroup.procs"):
+        os.chown(path, NOBODY, NOBODY)
+    yield parent / "session"
+    for folder, _, _ in os.walk(parent, topdown=False):
+        os.rmdir(folder)
+
+
+@pytest.fixture
+def folder(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
+    """A world-accessible runtime directory with a fake bus socket, first on PATH."""
+    with tempfile.TemporaryDirectory() as name:
+        os.chmod(name, 0o777)
+        Path(name, "bus").touch()
+        monkeypatch.setenv("PATH", name, prepend=os.pathsep)
+        monkeypatch.setenv("XDG_RUNTIME_DIR", name)
+        monkeypatch.delenv("DBUS_SESSION_BUS_ADDRESS", raising=False)
+        yield Path(name)
+
+
+def stand_in(folder: Path, session: Path, refusal: str = "") -> None:
+    path = folder / "busctl"
+    path.write_text(BUSCTL.format(folder=folder, group=session.parent, refusal=refusal))
+    path.chmod(0o755)
+
+
+def metered() -> object:
+    """Makes a group, has a child use it, and removes it."""
+    group = create_cgroup(100, "cgroup-v2")
+    if group is None:
+        return None
+    child = os.fork()
+    if child == 0:
+        group.enter()
+        sum(range(1_000_000))
+        os._exit(0)
+    os.waitpid(child, 0)
+    cpu_ns, pids = group.cpu_ns(), group.pids()
+    group.remove()
+    with suppress(OSError):
+        Path(own_cgroups()[""].folder).rmdir()
+    return [group.label, cpu_ns > 0, pids]
+
+
+def test_root_owned_session_gets_systemd_scope(folder: Path, session: Path) -> None:
+    stand_in(folder, session)
+    assert as_nobody(metered, session) == ["control group v2", True, []]
+    call = (folder / "call").read_text()
+    assert "StartTransientUnit" in call
+    assert "Delegate b true" in call
+
+
+def test_systemd_failure_falls_back_to_process_tree(folder: Path, session: Path) -> None:
+    assert as_nobody(metered, session) is None  # No working busctl.
+    stand_in(folder, session, refusal="exit 1")
+    assert as_nobody(metered, session) is None
+    assert (folder / "call").exists()
+
+
+def test_writable_cgroup_skips_systemd(folder: Path, session: Path) -> None:
+    stand_in(folder, session)
+    assert as_nobody(metered, session.parent) == ["control group v2", True, []]
+    assert not (folder / "call").exists()

@@ -1,0 +1,134 @@
+"""Terminal access, resizing and job control work as they do under a shell."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from executor.meters import METERS_HERE
+from executor.terminals import COLUMNS, CTRL_C, CTRL_D, CTRL_Z, ROWS, Terminal
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from pathlib import Path
+
+SEES = """
+import fcntl, os, signal, struct, sys, termios
+
+def size():
+    rows, columns = struct.unpack("HHHH", fcntl.ioctl(0, termios.TIOCGWINSZ, bytes(8)))[:2]
+    print("size", rows, columns, flush=True)
+
+print("terminals", list(map(os.isatty, range(3))), os.tcgetpgrp(0) == os.getpgrp())
+size()
+if sys.argv[1:]:
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGWINCH})
+    print("waits", flush=True)
+    signal.sigwait({signal.SIGWINCH})
+    size()
+"""
+ASKS = """
+with open("/dev/tty", "r+b", buffering=0) as terminal:
+    terminal.write(b"who? ")
+    print("it is", terminal.readline().strip().decode())
+"""
+COUNTS = """
+import signal, time
+signal.signal(signal.SIGCONT, lambda *_: print("it goes on", flush=True))
+try:
+    print("working", flush=True)
+    while True:
+        time.sleep(0.01)  # Python hears a signal that comes right before a sleep after it
+except KeyboardInterrupt:
+    print("interrupted", flush=True)
+    raise SystemExit(9)
+"""
+
+
+@pytest.fixture(params=METERS_HERE)
+def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Terminal]:
+    for name, text in {"sees": SEES, "asks": ASKS, "counts": COUNTS}.items():
+        (tmp_path / f"{name}.py").write_text(text)
+    with Terminal(tmp_path, {"MAXWELL_METER": request.param}) as made:
+        yield made
+
+
+def python(name: str) -> str:
+    return f"maxwell run --budget 1kJ -- {sys.executable} -S {name}.py"
+
+
+def test_command_sees_terminal_size(terminal: Terminal) -> None:
+    shown = terminal.run(python("sees"))
+    assert "terminals [True, True, True] True" in shown
+    assert f"size {ROWS} {COLUMNS}" in shown
+    terminal.write(f"{python('sees')} on\n".encode())
+    terminal.read_until("waits")
+    terminal.resize(20, 50)
+    assert "size 20 50" in terminal.read_until("ready> ")
+
+
+def test_command_can_open_dev_tty(terminal: Terminal) -> None:
+    terminal.write(f"{python('asks')} < /dev/null | cat\n".encode())
+    terminal.read_until("who? ")
+    terminal.write(b"Clerk\n")
+    assert "it is Clerk" in terminal.read_until("ready> ")
+
+
+def test_ctrl_c_interrupts_only_command(terminal: Terminal) -> None:
+    terminal.write(f"{python('counts')}\n".encode())
+    terminal.read_until("working")
+    terminal.write(CTRL_C)
+    shown = terminal.read_until("ready> ")
+    assert "interrupted" in shown
+    assert "conservation ok" in shown
+    assert "9" in terminal.run("echo $?").splitlines()
+    # The shell sees that an unhandled SIGINT killed the command.
+    terminal.write(b"maxwell run -- sleep 1000\n")
+    terminal.read_until("not confined")
+    terminal.write(CTRL_C)
+    terminal.read_until("ready> ")
+    assert "130" in terminal.run("echo $?").splitlines()
+
+
+def test_ctrl_z_suspends_and_fg_resumes(terminal: Terminal) -> None:
+    terminal.write(f"{python('counts')}\n".encode())
+    terminal.read_until("working")
+    terminal.write(CTRL_Z)
+    assert "Stopped" in terminal.read_until("ready> ")
+    assert "Stopped" in terminal.run("jobs")
+    terminal.write(b"fg\n")
+    # The shell prints the job before resuming it, so wait for the program's output.
+    terminal.read_until("it goes on")
+    terminal.write(CTRL_C)
+    assert "interrupted" in terminal.read_until("ready> ")
+    assert "9" in terminal.run("echo $?").splitlines()
+
+
+def test_nested_shell_has_job_control(terminal: Terminal) -> None:
+    terminal.write(b"maxwell run --budget 1kJ -- bash --noprofile --norc -i\n")
+    terminal.read_until("# ")
+    terminal.write(b"PS1='inner> '\n")
+    terminal.read_until("inner> ")
+    terminal.read_until("inner> ")
+    terminal.write(f"{sys.executable} counts.py\n".encode())
+    terminal.read_until("working")
+    terminal.write(CTRL_Z)
+    assert "Stopped" in terminal.read_until("inner> ")
+    terminal.write(b"fg\n")
+    # The shell prints the job before resuming it, so wait for the program's output.
+    terminal.read_until("it goes on")
+    terminal.write(CTRL_C)
+    assert "interrupted" in terminal.read_until("inner> ")
+    terminal.write(b"exit 5\n")
+    terminal.read_until("ready> ")
+    assert "5" in terminal.run("echo $?").splitlines()
+
+
+def test_ctrl_d_sends_eof(terminal: Terminal) -> None:
+    terminal.write(b"maxwell run -- cat\n")
+    terminal.read_until("not confined")
+    terminal.write(b"line\n" + CTRL_D)
+    shown = terminal.read_until("ready> ")
+    assert shown.count("line") == 2

@@ -1,0 +1,47 @@
+"""A model call is sent only after its reservation is committed, and is free if it never is."""
+
+import json
+import select
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+from gateway.provider import serving
+from maxwell.gateway.handle import Gateway
+from maxwell.gateway.purse import NOTHING, Purse
+from maxwell.gateway.purse_owner import PurseOwner
+
+CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}
+
+
+class FullDisk(PurseOwner):
+    has_space = False
+
+    def is_committed(self):
+        return self.has_space
+
+
+def poll_until(gateway, condition):
+    gateway.poll()
+    while not condition():
+        select.select([gateway], [], [])
+        gateway.poll()
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_call_waits_for_its_commit(recovers):
+    disk, purse = FullDisk(), Purse(None, 10_000)
+    with serving() as provider, closing(Gateway(purse, owner=disk)) as gateway:
+        gateway.start(provider.environ)
+        with closing(HTTPConnection("127.0.0.1", gateway.port)) as client:
+            headers = {"Authorization": f"Bearer {gateway.key}"}
+            client.request("POST", "/openai/v1/chat/completions", json.dumps(CALL), headers)
+            poll_until(gateway, lambda: gateway.in_flight)
+            assert gateway.is_waiting
+            if recovers:
+                disk.has_space = True
+                poll_until(gateway, gateway.bill)
+                assert json.load(client.getresponse())["choices"]
+    assert len(provider.seen) == recovers
+    assert (purse.cost.spent, purse.reserved) == (450 * recovers, NOTHING)

@@ -1,0 +1,200 @@
+"""`--out` replaces an earlier run in any state, but never a user's files."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from maxwell.errors import ConfigError
+from maxwell.observe.report import Report
+from maxwell.records.overwrite_check import check_files
+from maxwell.records.run_directory import RunDirectory
+from observe.synthetic_run import write_run
+
+FIRST = b'{"event":"run_started","t_ns":"0","schema":"maxwell.events/1","fleet":["a b"]}\n'
+
+
+def killed_at_once(folder: Path) -> None:
+    (folder / "output").mkdir()
+    (folder / "events.jsonl").touch()
+    (folder / "receipts.cbor").touch()
+
+
+def killed_later(folder: Path) -> None:
+    killed_at_once(folder)
+    (folder / "events.jsonl").write_bytes(FIRST + b'{"event":"adm')
+    (folder / "output/a%20b.stdout").write_text("half a li")
+    (folder / ".report.json.123").write_text("{")
+    (folder / ".maxwell-123-0a1b2c3d").write_text("{")
+
+
+def killed_in_its_first_line(folder: Path) -> None:
+    killed_at_once(folder)
+    (folder / "events.jsonl").write_bytes(FIRST[:-9])
+
+
+@cache
+def finished_run() -> dict[str, bytes]:
+    """The files of a run, drawn once."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        Report(write_run(folder, seconds=2), run_dir=folder).save(folder)
+        return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def finished(folder: Path) -> None:
+    folder.mkdir(exist_ok=True)
+    (folder / "output").mkdir()
+    for name, content in finished_run().items():
+        (folder / name).write_bytes(content)
+
+
+RUNS = [killed_at_once, killed_later, killed_in_its_first_line, finished]
+
+
+def snapshot(folder: Path) -> dict[str, bytes | str | None]:
+    return {
+        str(path.relative_to(folder)): str(path.readlink())
+        if path.is_symlink()
+        else (path.read_bytes() if path.is_file() else None)
+        for path in sorted(folder.rglob("*"))
+    }
+
+
+@pytest.mark.parametrize("make", RUNS)
+def test_an_earlier_run_is_replaced_when_the_new_one_begins(
+    tmp_path: Path, make: Callable[[Path], None]
+) -> None:
+    make(tmp_path)
+    before = snapshot(tmp_path)
+    folder = RunDirectory(tmp_path)
+    folder.claim()
+    folder.remove_unused()
+    assert snapshot(tmp_path) == before
+    folder.clear()
+    assert snapshot(tmp_path) == {"events.jsonl": b"", "output": None}
+
+
+def put(name: str, text: str) -> Callable[[Path], None]:
+    def make(folder: Path) -> None:
+        path = folder / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+
+    return make
+
+
+def link(name: str, target: str) -> Callable[[Path], None]:
+    def make(folder: Path) -> None:
+        (folder / name).unlink(missing_ok=True)
+        (folder / name).symlink_to(target)
+
+    return make
+
+
+OWN = {
+    "a text in output": (put("output/thesis.txt", "precious"), "output/thesis.txt"),
+    "an empty file in output": (put("output/todo", ""), "output/todo"),
+    "a stream of nobody": (put("output/thesis.stdout", "precious"), "output/thesis.stdout"),
+    "a note": (put("notes.txt", "precious"), "notes.txt"),
+    "a hidden file": (put(".env", "KEY=1"), ".env"),
+    "another report": (put("report.json", '{"tests": 3}'), "report.json"),
+    "a report with our word": (put("report.json", '{"schema": "maxwell.heat/1"}'), "report.json"),
+    "a list": (put("report.json", "[1, 2]"), "report.json"),
+    "other events": (put("events.jsonl", '{"event":"login","t_ns":"0"}\n'), "events.jsonl"),
+    "a log": (put("events.jsonl", "12:00 started\n"), "events.jsonl"),
+    "another picture": (put("prices.svg", "<svg/>"), "prices.svg"),
+    "another table": (put("processes.csv", "name,outcome\na,b\n"), "processes.csv"),
+    "another format": (put("receipts.cbor", "\x01\x02"), "receipts.cbor"),
+    "a link": (link("prices.svg", "/dev/null"), "prices.svg"),
+    "a link in output": (link("output/a b.stdout", "/dev/null"), "output/a b.stdout"),
+}
+
+
+@pytest.mark.parametrize("run", [None, *RUNS])
+@pytest.mark.parametrize("own", OWN)
+def test_a_file_of_the_users_is_named_and_nothing_changes(
+    tmp_path: Path, run: Callable[[Path], None] | None, own: str
+) -> None:
+    (tmp_path / "output").mkdir()
+    if run is not None:
+        (tmp_path / "output").rmdir()
+        run(tmp_path)
+    make, name = OWN[own]
+    make(tmp_path)
+    before = snapshot(tmp_path)
+    with pytest.raises(ConfigError, match="run folder: ") as error:
+        RunDirectory(tmp_path).create()
+    assert error.value.code == "MX1020"
+    assert repr(name) in error.value.message
+    assert "move your files away" in (error.value.hint or "")
+    assert snapshot(tmp_path) == before
+
+
+def test_a_link_in_the_place_of_output_is_not_followed(tmp_path: Path) -> None:
+    outside, folder = tmp_path / "outside", tmp_path / "run"
+    put("a.stdout", "precious")(outside)
+    folder.mkdir()
+    (folder / "output").symlink_to(outside)
+    with pytest.raises(ConfigError, match="'output'"):
+        RunDirectory(folder).create()
+    assert (outside / "a.stdout").read_text() == "precious"
+
+
+def test_files_of_two_runs_are_no_run(tmp_path: Path) -> None:
+    finished(tmp_path)
+    (tmp_path / "events.jsonl").write_bytes(FIRST)
+    with pytest.raises(ConfigError, match=r"of another run than events.jsonl"):
+        RunDirectory(tmp_path).create()
+
+
+def test_a_file_that_came_after_the_first_look_is_seen(tmp_path: Path) -> None:
+    finished(tmp_path)
+    folder = RunDirectory(tmp_path)
+    folder.claim()
+    (tmp_path / "thesis.txt").write_text("precious")
+    before = snapshot(tmp_path)
+    with pytest.raises(ConfigError, match=r"more than a run folder: .* holds 'thesis.txt'"):
+        folder.clear()
+    assert snapshot(tmp_path) == before
+
+
+def test_a_folder_that_was_there_outlives_a_refused_run(tmp_path: Path) -> None:
+    for existed in (True, False):
+        path = tmp_path / str(existed)
+        if existed:
+            path.mkdir()
+        folder = RunDirectory(path)
+        folder.claim()
+        folder.release()
+        folder.remove_unused()
+        assert path.exists() == existed
+
+
+def test_a_report_is_not_saved_over_another_programs(tmp_path: Path) -> None:
+    finished(tmp_path / "run")
+    report = Report.load(tmp_path / "run")
+    put("report.json", '{"tests": 3}')(tmp_path)
+    with pytest.raises(ConfigError, match=r"cannot save a report: .*'report.json'"):
+        report.save(tmp_path)
+    assert (tmp_path / "report.json").read_text() == '{"tests": 3}'
+    report.save(tmp_path / "run")
+
+
+def test_results_of_experiments_replace_only_such(tmp_path: Path) -> None:
+    names = ("figures.json", "table.md", "ratio.svg")
+    docs = Path(__file__).resolve().parents[2] / "docs/experiments/scientist-vs-leech"
+    check_files(docs, names, what="results")
+    check_files(tmp_path, names, what="results")
+    for name in names:
+        (tmp_path / name).write_text("mine")
+    with pytest.raises(ConfigError, match=r"'figures.json'.*'table.md'.*'ratio.svg'"):
+        check_files(tmp_path, names, what="results")
+    os.truncate(tmp_path / "table.md", 0)
+    with pytest.raises(ConfigError, match=r"'figures.json' \([a-z ]*\), 'ratio.svg'"):
+        check_files(tmp_path, names, what="results")

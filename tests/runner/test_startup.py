@@ -1,0 +1,145 @@
+"""Goal: the second run of a module starts one process and loads what it needs, whatever that takes.
+Method: the command line in an interpreter that notes its child processes and its modules."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.modules import resolve_module
+
+NOTED = """
+import json, sys
+started = []
+def note(event, given):
+    if event == "subprocess.Popen":
+        started.append([str(word) for word in given[1]])
+sys.addaudithook(note)
+from maxwell.cli import main
+try:
+    code = main(sys.argv[1:])
+except SystemExit as end:
+    code = end.code
+modules = sorted({name.partition(".")[0] for name in sys.modules})
+print(json.dumps({"code": code, "started": started, "modules": modules}))
+"""
+HEAVY = {
+    *("asyncio", "cryptography", "matplotlib", "numpy", "onnx", "platformdirs", "regex", "rich"),
+    *("ssl", "tomllib", "unittest", "urllib3"),
+}
+
+
+@pytest.fixture
+def noted(tmp_path):
+    """Runs a command line; returns what it started and loaded."""
+
+    def run(*words, **variables):
+        done = subprocess.run(
+            [sys.executable, "-c", NOTED, *words],
+            capture_output=True,
+            text=True,
+            check=True,
+            cwd=tmp_path,
+            env={**os.environ, "MAXWELL_CACHE_DIR": str(tmp_path / "cache"), **variables},
+        )
+        return json.loads(done.stdout.splitlines()[-1]), done
+
+    return run
+
+
+def mains(noted_run):
+    return [
+        word for command in noted_run["started"] for word in command if "maxwell.engine." in word
+    ]
+
+
+def test_the_second_run_starts_a_cell_and_nothing_else(noted):
+    first, _ = noted("run", "samples:hello.wasm")
+    assert "maxwell.engine.drivers.wasm.compile_main" in mains(first)
+    second, done = noted("run", "samples:hello.wasm", "--", "Ada")
+    assert (second["code"], done.stdout.splitlines()[0]) == (0, "hello, Ada")
+    assert len(second["started"]) == 1, "one process"
+    assert mains(second) == ["maxwell.engine.cells.main"]
+    assert HEAVY & set(second["modules"]) == set()
+    # The receipt is whole, and true without what was left out.
+    lines = done.stderr.splitlines()
+    assert len(lines) == 3
+    assert "hello finished (exit code 0)" in lines[0]
+    assert "burned" in lines[1]
+    assert lines[2].endswith("conservation ok")
+
+
+def test_another_module_is_admitted_and_the_machine_is_not_measured_again(noted, tmp_path):
+    noted("run", "samples:hello.wasm")
+    (record,) = (tmp_path / "cache").glob("measured/*/calibration/*.json")
+    before = record.read_bytes()
+    other, _ = noted("run", "samples:scientist.wasm", "--", "10", "20")
+    assert "maxwell.engine.drivers.wasm.compile_main" in mains(other)
+    assert record.read_bytes() == before
+
+
+@pytest.mark.parametrize(
+    ("words", "variables"),
+    [
+        (["--version"], {}),
+        (["--help"], {}),
+        ([], {"_MAXWELL_COMPLETE": "bash_complete", "COMP_WORDS": "maxwell ", "COMP_CWORD": "1"}),
+        ([], {"_MAXWELL_COMPLETE": "bash_complete", "COMP_WORDS": "maxwell run --",
+              "COMP_CWORD": "2"}),
+    ],
+)  # fmt: skip
+def test_questions_about_the_command_line_load_no_engine(noted, words, variables):
+    answer, _ = noted(*words, **variables)
+    assert answer["started"] == []
+    assert (HEAVY | {"msgspec"}) & set(answer["modules"]) == set()
+
+
+def admitted(cache, folder, path):
+    folder.mkdir(exist_ok=True)
+    admissions = Admissions(folder, cache, child_environment())
+    return admissions.admit_all([("hello", path)])[path]
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_code_that_a_cell_may_run_is_never_written_over(tmp_path, is_kept):
+    """A node admits a module again while it runs: a shorter file in its place ended the cell."""
+    path = resolve_module("samples:hello.wasm", tmp_path)
+    admissions = Admissions(tmp_path, tmp_path / "cache" if is_kept else None, child_environment())
+    artifact = admissions.admit_all([("a", path)])[path].artifact
+    with artifact.open("rb") as running:
+        code = running.read()
+        again = admissions.admit_all([("b", path)])[path]
+        assert again.artifact == artifact
+        assert again.info.cached == is_kept
+        assert os.fstat(running.fileno()).st_ino != artifact.stat().st_ino
+        assert os.pread(running.fileno(), len(code) + 1, 0) == code
+    assert [file.name for file in tmp_path.glob("*.*")] == [artifact.name], "no drafts are left"
+
+
+def test_ready_code_is_the_code_that_was_admitted(tmp_path):
+    path, cache = resolve_module("samples:hello.wasm", tmp_path), tmp_path / "cache"
+    first = admitted(cache, tmp_path / "a", path)
+    second = admitted(cache, tmp_path / "b", path)
+    assert (first.info.cached, second.info.cached) == (False, True)
+    assert second.artifact.read_bytes() == first.artifact.read_bytes()
+    assert second.artifact.is_relative_to(tmp_path / "b"), "a private copy"
+    assert (second.digest, second.info.imports) == (first.digest, first.info.imports)
+
+
+@pytest.mark.parametrize("damage", ["empty", "short", "flipped", "foreign"])
+def test_damaged_ready_code_is_never_loaded(tmp_path, damage):
+    path, cache = resolve_module("samples:hello.wasm", tmp_path), tmp_path / "cache"
+    code = admitted(cache, tmp_path / "a", path).artifact.read_bytes()
+    (file,) = (cache / "compiled/ready").iterdir()
+    data = bytearray(file.read_bytes())
+    data[len(data) // 2] ^= 1
+    file.write_bytes(
+        {"empty": b"", "short": data[:1_000], "flipped": data, "foreign": b"\x93\x01\x02\x03"}[
+            damage
+        ]
+    )
+    assert admitted(cache, tmp_path / "b", path).artifact.read_bytes() == code

@@ -1,0 +1,33 @@
+"""Goal: what threads decode was made ready before them.
+
+msgspec 0.22 reads the fields of a structure when it first decodes one, and ends the program when
+two threads do that at once. Method: a fresh program, in which
+the first reply of an admission must not have to read any fields.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+CODE = """
+import sys
+from pathlib import Path
+from maxwell.errors import MaxwellError
+from maxwell.engine import admission
+
+called = []
+sys.setprofile(lambda frame, event, arg: called.append(frame.f_code.co_name))
+try:
+    admission._read_reply("p", Path("m.wasm"), 1, b"{}", b"no")
+except MaxwellError:
+    pass
+sys.setprofile(None)
+assert "_read_reply" in called
+assert "get_class_annotations" not in called
+"""
+
+
+def test_the_first_reply_of_an_admission_is_read_like_all_others() -> None:
+    done = subprocess.run([sys.executable, "-c", CODE], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

@@ -1,0 +1,32 @@
+"""Hints name a command that adds a package where Maxwell runs, with pip or without."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from maxwell.util.extras import extra_command
+from support.guests import REPOSITORY
+
+
+@pytest.mark.parametrize(("extra", "package"), [("lab", "wasmtime"), ("proofs", "onnx")])
+def test_an_extra_is_its_packages(extra: str, package: str) -> None:
+    command = extra_command(extra)
+    assert command.startswith(f"{sys.executable} -m pip install ")
+    assert f"'{package}>=" in command
+    assert "maxwell" not in command.partition(" install ")[2]
+
+
+def test_an_environment_without_pip_is_one_of_uv() -> None:
+    """Without the packages of the environment there is no pip."""
+    code = "from maxwell.util.extras import install_command; print(install_command('a b', 'c'))"
+    done = subprocess.run(
+        [sys.executable, "-S", "-c", code],
+        env={"PYTHONPATH": str(REPOSITORY / "python")},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert done.stdout == f"uv pip install --python {sys.executable} 'a b' c\n"
