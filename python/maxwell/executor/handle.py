@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 
     from maxwell.executor.protocol import Message
 
-_BOOT: Final = "import sys; sys.path.insert(0, sys.argv[1]); "
+_BOOT: Final = (
+    "import sys; sys.path.insert(0, sys.argv[1]); "
     "from maxwell.executor.supervisor import main; main()"
+)
 _FILES_MAX: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """The open-file limit for commands, captured before the daemon raises its own."""
 Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
