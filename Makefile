@@ -144,6 +144,7 @@ lint: lint-python lint-types lint-rust ## Formatting, lints and types; warnings 
 lint-python: $(DEV_STAMP)
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
+	PYTHONPATH=python $(BIN)/lint-imports --no-cache --no-logo
 
 lint-types: $(DEV_STAMP) $(NATIVE_STAMP)
 	$(BIN)/pyright --warnings --pythonpath $(PY)
