@@ -35,7 +35,7 @@ def test_marked_encodings_and_line_ends_are_read(tmp_path: Path, data: bytes) ->
     assert (process.name, process.funds_uj, process.args) == ("p", 5_000_000, ("é",))
 
 
-# name: (what is replaced, by what, the line, what the message says, what the hint says)
+# name: (original text, replacement, line number, expected message, expected hint)
 TYPED = {
     "fence": ("# 5 °C", "```toml", 1, "a Markdown fence: ```toml", "delete this line"),
     "last fence": ('["é"]\n', '["é"]\n```\n', 7, "a Markdown fence", "delete this line"),

@@ -146,7 +146,7 @@ def test_work_grows_with_the_file(tmp_path: Path) -> None:
 
 
 def test_work_grows_with_copies(tmp_path: Path) -> None:
-    """Copies of a process that share an account and its funds."""
+    """The replicas share one account and its funds."""
     calls: list[int] = []
     for count in (100, 1_000):
         process = {"name": "p", "module": "x", "account": "a", "count": count}
@@ -171,7 +171,7 @@ def test_too_many_tables_are_refused_before_they_are_read(tmp_path: Path, kind: 
 
 
 def test_keys_of_many_parts_are_refused_before_they_are_parsed(tmp_path: Path) -> None:
-    """The parser's memory grows with the square of a key's parts: 120 KB of them took 7 GB."""
+    """TOML parser memory is quadratic in key depth: a 120 KB dotted key used 7 GB."""
     (tmp_path / "f.toml").write_text("[node]\n" + "a." * 60_000 + "a = 1\n")
     with pytest.raises(ConfigError, match=r"f\.toml:2: a key of more than 8 parts"):
         load_fleet(tmp_path / "f.toml")

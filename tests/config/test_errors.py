@@ -1,4 +1,4 @@
-"""Errors: every code is explained, every class keeps its fields, hints find near misses."""
+"""Tests error code explanations, pickling of errors and "did you mean" hints."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ REGEX = REWARD.replace('"prime"', '"regex"')
 STREAM = REWARD.replace('"prime"', '"stream"')
 PREDICATE = REWARD.replace('"prime"', '"predicate"')
 
-# name: (text, code, what the message says, what the hint says)
+# name: (fleet file, error code, expected message, expected hint)
 CASES: dict[str, tuple[str, str, str, str]] = {
     "not toml": ("[node\n", "MX1002", "not valid TOML", ""),
     "huge integer": (f"[node]\nseed = {'9' * 5000}\n" + PROCESS, "MX1002", "not valid TOML", ""),

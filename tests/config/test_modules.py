@@ -1,4 +1,4 @@
-"""Module references: paths, files of distributions, samples; and what is said when they fail."""
+"""Tests resolution of module references: paths, `pypi:`, `samples:` and `cache:`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder on the path with one installed distribution, as pip leaves it."""
+    """A site-packages directory on `sys.path` with one installed distribution."""
     folder = tmp_path / "site"
     info = folder / "yowasp_demo-1.0.dist-info"
     info.mkdir(parents=True)

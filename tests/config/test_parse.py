@@ -131,7 +131,7 @@ def test_a_full_file(base: Path) -> None:
     assert primes.options == {"from": 1_000_000, "to": 2_000_000}
     assert wire.options["direction"] == "down"
     scientist, *hogs = fleet.processes
-    assert scientist.funds_uj == 60_000_000  # all that the account has
+    assert scientist.funds_uj == 60_000_000  # the account's entire balance
     assert scientist.env == (("A", "b=c"), ("LANG", "C"))
     assert scientist.dirs == (
         DirConfig(guest="/tools", host=base / "data", read_only=True),
@@ -146,7 +146,7 @@ def test_a_full_file(base: Path) -> None:
         ("rest", 12_000_000, 3_000_000, 1)
     }
     assert fleet.base_dir == base
-    assert msgspec.json.encode(fleet.node)  # the record can be written into a report
+    assert msgspec.json.encode(fleet.node)  # must be serializable for the report
 
 
 def test_defaults_of_the_contracts(base: Path) -> None:
@@ -158,8 +158,8 @@ def test_defaults_of_the_contracts(base: Path) -> None:
     assert fleet.node.temperature_log2 == 2
     assert fleet.node.reserve_ppm == 1_000_000
     assert (fleet.node.quantum_fuel, fleet.node.slice_quanta) == (800_000, 10)
-    assert fleet.node.cells == 2  # the processors that the test says there are
-    assert fleet.node.budget_uj == 20_000_000  # what the file hands out
+    assert fleet.node.cells == 2  # the CPU count passed by `parse`
+    assert fleet.node.budget_uj == 20_000_000  # the sum of all opening funds
     assert fleet.horizon_default_uj == 5_000_000
 
 
@@ -189,7 +189,7 @@ def test_open_funds_share_what_the_account_has_left(base: Path) -> None:
             process(name="y", account="a", count=2),
         ],
     )
-    assert [p.funds_uj for p in fleet.processes] == [3, 3, 3]  # one microjoule stays
+    assert [p.funds_uj for p in fleet.processes] == [3, 3, 3]  # the account retains 1 uJ
 
 
 def test_an_account_with_income_may_open_below_its_processes(base: Path) -> None:

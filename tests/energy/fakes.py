@@ -1,4 +1,4 @@
-"""A fake machine: a clock that only moves when told, and a powercap tree in a folder."""
+"""Test doubles for energy metering: a manual clock and a fake powercap tree."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RANGE_UJ = 262_143_328_850
 
 
 class Clock:
-    """Monotonic time in nanoseconds."""
+    """A manually advanced monotonic clock, in nanoseconds."""
 
     def __init__(self, now_ns: int = 0) -> None:
         self.now_ns = now_ns
@@ -26,7 +26,7 @@ class Clock:
 
 
 class Machine:
-    """Sysfs and procfs below a folder, with zones that the test writes."""
+    """Fake sysfs and procfs trees with writable RAPL zones."""
 
     def __init__(self, root: Path) -> None:
         self.host = HostPaths(sysfs=root / "sys", procfs=root / "proc")

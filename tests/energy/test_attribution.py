@@ -1,4 +1,4 @@
-"""The split adds up exactly, its rest is signed, and apportionment hands out every unit."""
+"""Tests that energy attribution and apportionment preserve totals exactly."""
 
 from __future__ import annotations
 

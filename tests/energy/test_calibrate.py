@@ -1,6 +1,7 @@
-"""Calibration against a simulated plant whose true coefficients the test knows.
+"""Tests calibration against a simulated CPU with known energy coefficients.
 
-The plant runs kernels on a clock of its own and writes what they draw into a fake powercap tree.
+The simulation advances a fake clock and adds each benchmark kernel's energy to a fake powercap
+tree.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ PLANT = {
 
 
 class Plant:
-    """A machine with true costs, in pJ; counters tick in whole microjoules."""
+    """A simulated CPU with known costs in pJ. Its energy counter has 1 uJ resolution."""
 
     def __init__(
         self, clock: Clock, machine: Machine | None, *, alpha: int, beta: int, idle_mw: int
@@ -179,7 +180,7 @@ def test_least_squares_is_optimal(data: list[tuple[list[int], int]]) -> None:
 @settings(max_examples=30)
 @given(st.lists(st.lists(st.integers(1, 50), min_size=3, max_size=3), min_size=4, max_size=8))
 def test_least_squares_against_numpy(rows: list[list[int]]) -> None:
-    """Differential: where the free optimum is positive, both find it."""
+    """NNLS matches NumPy when the unconstrained optimum is positive."""
     truth = [3, 5, 7]
     targets = [sum(a * b for a, b in zip(row, truth, strict=True)) for row in rows]
     free, _, rank, _ = np.linalg.lstsq(np.array(rows, float), np.array(targets, float), rcond=None)

@@ -1,4 +1,4 @@
-"""CPU time of other processes: the real clock of a real child, and what is left when it is gone."""
+"""Tests reading the CPU time of child processes before and after they exit."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_node() -> None:
     assert (times.cells_ns, times.parent_ns, times.helpers_ns) == (500, 30, 0)
     now["cell"] = 600
     assert meter.remove_cell(77) == 600
-    now["children"] += 600 + 45  # the cell, and a helper of 45
+    now["children"] += 600 + 45  # 600 ns for the cell, 45 ns for a helper
     times = meter()
     assert (times.cells_ns, times.helpers_ns) == (600, 45)
     now["children"] -= 10

@@ -53,7 +53,7 @@ def test_a_month_with_one_bad_hour_says_so(tmp_path: Path) -> None:
     node.fail()
     assert node.last.provenance == "modelled"
     node.pass_hours(1)
-    assert node.last.provenance == "modelled"  # what was settled in the last hour had a gap
+    assert node.last.provenance == "modelled"  # the previous hour had a gap
     node.pass_hours(1)
     assert node.last.provenance == "silicon"
     node.pass_hours(MONTH_H - 14)
@@ -74,7 +74,7 @@ def test_a_run_has_one_word_for_all_of_it(tmp_path: Path) -> None:
 
 
 def test_the_model_is_exact_after_a_year() -> None:
-    """Nothing is a float on the way, and no remainder is dropped."""
+    """Integer arithmetic accumulates no rounding error over a year of readings."""
     clock, cpu = Clock(), Cpu()
     meter = NodeMeter(MODEL, clock, cpu, NOWHERE, by_hour=True)
     busy_ns = 0
@@ -119,7 +119,7 @@ def test_dies_that_part_after_hours_owe_an_hour_at_most(tmp_path: Path) -> None:
 
 
 def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) -> None:
-    """The node has no processes, and so ends no epoch, for two hours."""
+    """Counters are polled even though an empty node settles no epochs for two hours."""
     node = Month(tmp_path, by_hour=True, range_uj=RANGE_UJ)
     clock = SimpleNamespace(is_virtual=False, elapsed_ns=0)
     living = SimpleNamespace(current={})

@@ -1,4 +1,4 @@
-"""The node's meter: modelled, measured, and in virtual time."""
+"""Tests `NodeMeter` with modelled energy, RAPL counters and virtual time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOWHERE = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
 
 
 class Cpu:
-    """CPU times that the test sets."""
+    """A CPU time source that returns values set by the test."""
 
     def __init__(self) -> None:
         self.times = CpuTimes(cells_ns=0)
@@ -105,7 +105,7 @@ def test_a_gap_is_filled_by_the_model_and_said_so(tmp_path: Path) -> None:
     machine.add("intel-rapl:0", 10 * J)
     reading = meter.read()
     assert (reading.metered_uj, reading.filled_uj, reading.gaps) == (17 * J, 7 * J, 1)
-    assert reading.provenance == "modelled"  # a figure with filled parts stays modelled
+    assert reading.provenance == "modelled"  # the total still includes an estimate
     assert reading.interval_uj == J + 7 * J * 2 // 5
 
 

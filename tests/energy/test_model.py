@@ -19,7 +19,7 @@ def test_deterministic_is_a_constant() -> None:
     assert model.picoseconds_per_fuel == 20
     assert (model.core_power_mw, model.idle_power_mw) == (5_000, 2_000)
     assert model.provenance == "simulated"
-    # A quantum of 800,000 fuel is 16 us of a 5 W core, and a switch one microsecond of it.
+    # On a 5 W core, 800,000 fuel takes 16 us and a context switch takes 1 us.
     assert model.slice_pj(fuel=800_000, ns=123) == 80_000_000 + 5_000_000
     assert EnergyModel.deterministic(10_000, 500).idle_power_mw == 500
 
@@ -34,7 +34,7 @@ def test_modelled_is_power_times_time() -> None:
     assert "assumed, not measured" in model.source
     assert "given" in EnergyModel.modelled(4_000).source
     assert model.slice_pj(fuel=10**9, ns=10**9, bytes_=5, calls=7) == 5 * 10**12 + 3_500_000
-    # Deterministic charges do not depend on what this machine's calibration found.
+    # Deterministic charges are independent of host calibration.
     assert model.alpha_deterministic_pj_per_fuel == 100
 
 

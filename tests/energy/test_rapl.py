@@ -1,4 +1,4 @@
-"""Counters: a difference is exact or unknown; zones cover the machine once."""
+"""Tests RAPL counter deltas, and that zone selection avoids double counting."""
 
 from __future__ import annotations
 
@@ -177,7 +177,7 @@ def test_sockets_that_start_alike_lose_nothing(
     else:
         expected = first
         assert abs(apart + second - first) <= 1_000 * W * TICK_NS // 10**6
-    # Steps without any energy are gaps, in which nothing is lost.
+    # Zero-energy steps are reported as gaps and do not affect the total.
     assert sum(energy or 0 for energy in seen) == expected
 
 

@@ -1,4 +1,4 @@
-"""Fixtures: one made-up run on disk, made once."""
+"""Fixtures that provide a synthetic run directory and its report."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the events and the report of eight processes."""
+    """A run directory with the event log and report of eight synthetic processes."""
     folder = tmp_path_factory.mktemp("run")
     Report(write_run(folder), run_dir=folder).save(folder)
     return folder
@@ -23,5 +23,5 @@ def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def report(run_dir: Path) -> Report:
-    """The report of the made-up run, read back from disk."""
+    """The synthetic run's report, loaded from disk."""
     return Report.load(run_dir)

@@ -29,7 +29,7 @@ RENT_S = 2_000
 
 @dataclass
 class Guest:
-    """One process of the made-up run."""
+    """Parameters and accounting state of one synthetic process."""
 
     name: str
     appetite: float
@@ -95,7 +95,7 @@ def large_fleet(count: int, seed: int) -> list[Guest]:
 
 
 class SyntheticRun:
-    """Steps a fleet through its run and remembers what an observer sees."""
+    """Simulates a fleet epoch by epoch, producing snapshots, events and a run record."""
 
     def __init__(
         self, guests: list[Guest] | None = None, *, seconds: float = 75.0, seed: int = 7
@@ -115,7 +115,7 @@ class SyntheticRun:
         self.elapsed_ns = 0
 
     def views(self, log: EventLog | None = None) -> Iterator[NodeView]:
-        """Runs the fleet; yields what is seen at the end of each epoch."""
+        """Runs the simulation and yields a snapshot after each epoch."""
         self._open(log)
         for epoch in range(1, self.epochs + 1):
             self.elapsed_ns = epoch * EPOCH_NS
@@ -144,7 +144,7 @@ class SyntheticRun:
             log.write("run_finished", self.elapsed_ns, conservation_ok=True)
 
     def record(self, warnings: tuple[str, ...] = ()) -> RunRecord:
-        """Returns the figures after `views` has ended."""
+        """Returns the run record. Call this after exhausting `views`."""
         processes = tuple(self._process_record(guest) for guest in self.guests)
         cells = tuple(
             CellRecord(
@@ -388,7 +388,7 @@ class SyntheticRun:
 def write_run(
     folder: Path, guests: list[Guest] | None = None, *, seconds: float = 75.0
 ) -> RunRecord:
-    """Writes the events of a made-up run into a folder and returns its figures."""
+    """Writes a synthetic run's event log to a directory and returns its run record."""
     run = SyntheticRun(guests, seconds=seconds)
     with EventLog(folder / "events.jsonl") as log:
         for _ in run.views(log):

@@ -29,7 +29,7 @@ def test_a_bill_names_all_that_was_paid_for(module: str, funds: str) -> None:
     units = {"µJ": 1, "mJ": 1_000, "J": 1_000_000}
     amounts = [part.split()[-2:] for part in parts[1].split(", ")]
     total = sum(float(number) * units[unit] for number, unit in amounts)
-    # Three digits each.
+    # Each amount is rounded to three significant digits.
     assert total == pytest.approx(record.paid_credits, rel=0.01)
     assert "admission" in line
 

@@ -68,7 +68,7 @@ def test_memory_is_named_where_rent_was_a_real_cost(report: Report) -> None:
 
 
 def test_more_money_would_have_bought_what_is_claimed(report: Report) -> None:
-    """The claim is checked against the run itself: at its late rate, x J last x / rate."""
+    """The spending rate behind the funding advice is within 2x of the lifetime mean."""
     explanation = explain_process(report, "leech")
     process = report.process("leech")
     lived_s = (process.died_ns - process.born_ns) / 1e9

@@ -84,7 +84,7 @@ def test_names_say_what_is_counted() -> None:
         assert re.fullmatch(r"maxwell(_[a-z]+)+", name)
         assert family.documentation
         assert name.endswith((*UNITS, *COUNTS)), name
-        # The parser takes `_total` off the names of counters, and finds no counter without it.
+        # The parser requires the `_total` suffix on counters and strips it.
         assert family.type in ("counter", "gauge", "histogram"), name
         assert family.samples, name
 

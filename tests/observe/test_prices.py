@@ -1,4 +1,4 @@
-"""`prices.svg`: well formed, deterministic, readable with one process and with a hundred."""
+"""Tests that `prices.svg` is valid, deterministic and legible for large fleets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def texts(svg: bytes) -> str:
-    """Returns all text of a picture."""
+    """Returns the text content of an SVG document."""
     return " ".join("".join(node.itertext()) for node in ElementTree.fromstring(svg).iter())
 
 

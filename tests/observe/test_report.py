@@ -40,7 +40,7 @@ PROCESS = RECORD.processes[0]
 
 @st.composite
 def processes(draw: st.DrawFn) -> ProcessRecord:
-    """Processes with any figures, without regard to their sums."""
+    """Generates process records with arbitrary values that need not add up."""
     return msgspec.structs.replace(
         PROCESS,
         name=draw(names),
@@ -56,7 +56,7 @@ def processes(draw: st.DrawFn) -> ProcessRecord:
 
 @st.composite
 def records(draw: st.DrawFn) -> RunRecord:
-    """Runs with any figures."""
+    """Generates run records with arbitrary values."""
     part, cell_ns = draw(amounts), draw(amounts)
     return msgspec.structs.replace(
         RECORD,
@@ -93,7 +93,7 @@ def test_the_made_up_report_is_of_the_documented_schema(report: Report) -> None:
 
 
 def test_the_schema_lets_no_unknown_and_no_missing_key_pass(report: Report) -> None:
-    """The schema is exact: what the builder writes and what the schema names are the same."""
+    """The schema lists exactly the keys that the serializer writes."""
     data: dict[str, Any] = dict(report.to_json())
     with pytest.raises(jsonschema.ValidationError):
         validator().validate({**data, "joules": 1})
@@ -145,7 +145,7 @@ def test_save_and_load(tmp_path: Path) -> None:
     report = Report(record)
     report.save(tmp_path)
     assert Report.load(tmp_path).record == Report.load(str(tmp_path)).record == record
-    # No history, no picture; and nothing half-written stays behind.
+    # No chart is written without history, and no temporary files remain.
     assert sorted(path.name for path in tmp_path.iterdir()) == ["processes.csv", "report.json"]
 
 

@@ -60,7 +60,7 @@ def test_what_is_too_large_is_not_read(tmp_path: Path, name: str) -> None:
     before = bytes_read()
     with pytest.raises(MaxwellError, match=f"larger than {limit}"):
         read(file)
-    # Modules that are imported for it are read too.
+    # Allow for bytes read by lazy imports.
     assert bytes_read() - before < 16 << 20
 
 

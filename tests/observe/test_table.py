@@ -1,4 +1,4 @@
-"""Tables: every figure of a process in its row, and never wider than the terminal."""
+"""Tests the content and width of the live table and the final report table."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_the_live_table_shows_every_promised_column() -> None:
 
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 140])
 def test_the_live_table_keeps_its_shape(width: int) -> None:
-    """Over a whole run every title and every column stays where it was in the first epoch."""
+    """Column positions and table height do not change during a run."""
     heads: set[str] = set()
     shapes: set[int] = set()
     for view in SyntheticRun(seconds=30).views():

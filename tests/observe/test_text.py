@@ -1,4 +1,4 @@
-"""Numbers for tables: always readable, never wider than their column, examples that run."""
+"""Tests the accuracy and width of formatted numbers and text plots."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from maxwell.records.events import EVENTS, Event, EventLog, as_integer, read_eve
 
 
 class FailingSink:
-    """A file that takes `room` bytes and then fails; it keeps what it took."""
+    """An in-memory file whose writes fail once it holds `room` bytes."""
 
     def __init__(self, room: int, *, code: int = errno.ENOSPC, can_truncate: bool = True) -> None:
         self.data = bytearray()
@@ -95,7 +95,7 @@ def test_lines_reach_the_file_once_a_second_of_the_runs_clock(tmp_path: Path) ->
 
 
 def test_a_full_disk_stops_the_log_and_not_the_run() -> None:
-    """`/dev/full` is a real file that answers every write with ENOSPC."""
+    """Every write to `/dev/full` fails with ENOSPC."""
     log = EventLog(Path("/dev/full"))
     log.write("started", 0, process="a")
     log.flush()
@@ -187,7 +187,7 @@ def test_a_missing_file_is_a_config_error(tmp_path: Path) -> None:
 
 @given(cut=st.integers(0, 300))
 def test_any_cut_of_a_file_is_readable(tmp_path_factory: pytest.TempPathFactory, cut: int) -> None:
-    """A killed run leaves a prefix of the file: every whole line in it must come back."""
+    """Every complete line is readable from a log truncated by a killed run."""
     path = tmp_path_factory.getbasetemp() / "cut.jsonl"
     with EventLog(path) as log:
         for index in range(5):

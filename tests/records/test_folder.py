@@ -168,7 +168,7 @@ def test_bytes_that_the_cell_dropped_are_counted_too(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_fails_loses_output_and_not_the_run(tmp_path: Path) -> None:
-    """The file's place is taken by a link to `/dev/full`, which answers ENOSPC to each write."""
+    """The output file is a symlink to `/dev/full`, so every write fails with ENOSPC."""
     folder = folder_at(tmp_path / "run")
     folder.output_file("a", "stdout").symlink_to("/dev/full")
     outputs = OutputFiles(folder)

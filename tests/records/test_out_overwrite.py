@@ -40,7 +40,7 @@ def killed_in_its_first_line(folder: Path) -> None:
 
 @cache
 def finished_run() -> dict[str, bytes]:
-    """The files of a run, drawn once."""
+    """Returns the files of a finished run, cached to render the chart only once."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         Report(write_run(folder, seconds=2), run_dir=folder).save(folder)

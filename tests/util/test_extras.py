@@ -1,4 +1,4 @@
-"""Hints name a command that adds a package where Maxwell runs, with pip or without."""
+"""Tests the pip and uv install commands suggested for missing optional packages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_an_extra_is_its_packages(extra: str, package: str) -> None:
 
 
 def test_an_environment_without_pip_is_one_of_uv() -> None:
-    """Without the packages of the environment there is no pip."""
+    """`python -S` hides site-packages, which makes pip unavailable."""
     code = "from maxwell.util.extras import install_command; print(install_command('a b', 'c'))"
     done = subprocess.run(
         [sys.executable, "-S", "-c", code],
