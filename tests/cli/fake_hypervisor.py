@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.engine.core.workload import Compiling
 
 OUTCOMES = get_args(Outcome)
 

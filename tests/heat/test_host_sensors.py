@@ -14,7 +14,7 @@ import pytest
 
 from maxwell.cli.doctor_checks import check_temperature
 from maxwell.energy import HostPaths
-from maxwell.engine.subsystems.thermal_control import sensor_reader
+from maxwell.engine.subsystems.thermal import sensor_reader
 from maxwell.heat.host_sensors import processor_thermometer
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from maxwell.cli import main
 from maxwell.config import HeatConfig
-from maxwell.engine.subsystems.thermal_control import BLIND_CAP_PPM, PPM, NodeHeat, sensor_reader
+from maxwell.engine.subsystems.thermal import BLIND_CAP_PPM, PPM, NodeHeat, sensor_reader
 from maxwell.errors import ConfigError, EnergyError
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import PowerMint

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from maxwell.cli import main
 from maxwell.config import FleetConfig, HeatConfig, fleet_warnings, parse_fleet
-from maxwell.engine.subsystems.thermal_control import PPM, NodeHeat
+from maxwell.engine.subsystems.thermal import PPM, NodeHeat
 from maxwell.errors import ConfigError
 from maxwell.heat.simulated_cpu import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedCpu
 from maxwell.observe.prometheus import prometheus_lines

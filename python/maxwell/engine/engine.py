@@ -47,10 +47,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.hooks import Subsystem
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.protocol import CellEvent, EpochReport, Message
+    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.model_calls import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
-    from maxwell.engine.drivers.wasm.admission import Admitted
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.inference import Inferences
     from maxwell.engine.subsystems.stdin import Inputs

@@ -24,13 +24,14 @@ from maxwell.errors import ConfigError, MaxwellError
 from maxwell.observe.report import Report
 from maxwell.runner.job_control import stops
 from maxwell.runner.loop import FleetRunner
+from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping, Sequence
     from types import FrameType
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.engine.core.workload import Compiling
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import ProcessRecord, RunRecord
@@ -468,6 +469,7 @@ def _run(
             node.end("what it was run for is done")
 
     journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
+    enable_receipts(journal, out)
     try:
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
         if started is not None:

@@ -21,6 +21,7 @@ from maxwell.config.prices import settle_prices
 from maxwell.config.proof_options import is_proof
 from maxwell.config.question_options import is_question
 from maxwell.config.schema import AccountConfig, SponsorConfig
+from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
 from maxwell.market.resolvers import CallableResolver
@@ -49,7 +50,6 @@ FUNDS_UJ: Final = 10**12
 ESCROW_UJ: Final = 10**15
 COPY_BYTES_MAX: Final = 1 << 30
 """Limit on the total size of the writable directories copied for a trial."""
-KIND: Final = "trial"
 _log = logging.getLogger(__name__)
 _UNIT_Q32: Final = 1 << 32
 _MACS_PER_UNIT: Final = 1_000_000
@@ -128,7 +128,9 @@ def price_fleet(
         key, inputs = trial_key(fleet, reward, worker), Inputs(worker)
         # A custom resolver can depend on any state of the caller, so skip the cache.
         is_kept = not any(name in (resolvers or {}) for name in worker.rewards)
-        alone = measurement_cache.load_measurement(KIND, key, TrialResult) if is_kept else None
+        alone = (
+            measurement_cache.load_measurement(TRIAL_KIND, key, TrialResult) if is_kept else None
+        )
         if alone is None or alone.units_q32 <= 0 or alone.inputs != inputs.stamp(alone.written):
             if on_trial is not None:
                 on_trial(Trying(reward=reward.name, worker=worker.name))
@@ -143,7 +145,7 @@ def price_fleet(
                 work_uj_max=model.cpu_energy_uj(TRIAL_CPU_NS_MAX),
             )
             if is_kept:
-                measurement_cache.store_measurement(KIND, key, alone)
+                measurement_cache.store_measurement(TRIAL_KIND, key, alone)
         costs[reward.name] = alone.unit_uj(model)
     return settle_prices(fleet, costs)
 

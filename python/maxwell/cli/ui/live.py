@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from maxwell.cli.options.settings import Settings
-    from maxwell.engine.drivers.wasm.admission import Compiling
+    from maxwell.engine.core.workload import Compiling
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.view import HeatView, NodeView, ProcessView
     from maxwell.runner.trial import Trying

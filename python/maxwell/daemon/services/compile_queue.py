@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.config.schema import Metering
-    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.engine.core.workload import Admitted
 
 CACHE_SIZE: Final = 1_024
 """Maximum number of modules cached by path. A cache hit does not read the file."""

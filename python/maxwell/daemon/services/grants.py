@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.engine import Engine
 
 GRANTS_MAX: Final = 10_000

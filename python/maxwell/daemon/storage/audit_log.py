@@ -14,7 +14,8 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.daemon.storage.lost import lost_receipt_values
-from maxwell.engine.subsystems.receipts import Accounting, figures_of, identity_of
+from maxwell.engine.core.receipt_hooks import Accounting
+from maxwell.engine.subsystems.receipts import figures_of, identity_of
 from maxwell.receipts.cbor import encode
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter

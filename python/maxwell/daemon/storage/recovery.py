@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.meters import MeterFiles
     from maxwell.daemon.storage.processes import ExitedProcess
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
-    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.engine.core.workload import Admitted
     from maxwell.records.credits import ProcessStatement
 
 CRASH_REASON: Final = "its node ended without settling"

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell import _native
+from maxwell.engine.core.power import CellTotals
 from maxwell.engine.core.protocol import (
     MESSAGES_PER_FRAME_MAX,
     EpochReport,
@@ -41,18 +42,6 @@ RESTARTS_MAX: Final = 16
 """Maximum number of restarts of a cell within `RESTART_WINDOW_NS`."""
 RESTART_WINDOW_NS: Final = 3_600_000_000_000
 """Window for the cell restart limit. The node continues without a cell that exceeds it."""
-
-
-class CellTotals(msgspec.Struct):
-    """Counters of one cell, summed across restarts."""
-
-    cpu_ns: int = 0
-    startup_cpu_ns: int = 0
-    slice_ns: int = 0
-    overhead_ns: int = 0
-    idle_ns: int = 0
-    stolen_ns: int = 0
-    slices: int = 0
 
 
 class Cell:

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.energy import EnergySplit, NodeReading
-    from maxwell.engine.drivers.wasm.admission import Compiling
-    from maxwell.engine.subsystems.receipts import Accounting
+    from maxwell.engine.core.receipt_hooks import Accounting
+    from maxwell.engine.core.workload import Compiling
     from maxwell.market.ledger import Credits
     from maxwell.records.view import NodeView
 
@@ -43,11 +43,8 @@ class Journal:
         on_start: called after all validation has passed, before the first event.
 
     Attributes:
-        receipts: the receipt signer; None without a run directory.
+        receipts: the receipt writer, if the journal's owner has set one.
         warnings: warnings for the run report.
-
-    Raises:
-        ConfigError: the node's key cannot be read.
     """
 
     def __init__(
@@ -63,13 +60,6 @@ class Journal:
         self._log: EventLog | None = None
         self.receipts: Accounting | None = None
         self.warnings: list[str] = []
-        if out is not None:
-            from maxwell.engine.subsystems.receipts import Receipts
-            from maxwell.records.run_directory import RunDirectory
-
-            self.receipts = receipts = Receipts(RunDirectory(out))
-            if receipts.warning is not None:
-                self.warnings.append(receipts.warning)
         self._on_start = on_start
         self._on_view = on_view
         self._on_output = on_output

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
@@ -19,10 +19,30 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.energy import EnergyModel, EnergySplit, NodeReading
-    from maxwell.engine.cells.handle import Cell, CellTotals
 
-LITTLE_NS: Final = 20_000_000
+TOLERANCE_NS: Final = 20_000_000
 """Unattributed CPU time tolerated per cell, to cover process startup and exit."""
+
+
+class CellTotals(msgspec.Struct):
+    """Counters of one cell, summed across restarts."""
+
+    cpu_ns: int = 0
+    startup_cpu_ns: int = 0
+    slice_ns: int = 0
+    overhead_ns: int = 0
+    idle_ns: int = 0
+    stolen_ns: int = 0
+    slices: int = 0
+
+
+class MeteredCell(Protocol):
+    """The counters of a cell that the energy meter reads."""
+
+    @property
+    def pid(self) -> int: ...
+
+    def totals(self) -> CellTotals: ...
 
 
 class NodeEnergy:
@@ -44,7 +64,7 @@ class NodeEnergy:
         by_hour: bool = False,
     ) -> None:
         self._model = model
-        self._cells: list[Cell] = []
+        self._cells: list[MeteredCell] = []
         self._virtual_ns = virtual_ns
         self._cpu = CpuMeter()
         self._charged_uj: Callable[[], int] = int
@@ -74,7 +94,7 @@ class NodeEnergy:
         """Counts the CPU time of commands."""
         self._cpu.watch_trees(trees_ns)
 
-    def watch(self, cell: Cell) -> None:
+    def watch(self, cell: MeteredCell) -> None:
         """Starts metering a new cell."""
         self._cells.append(cell)
         self._cpu.add_cell(cell.pid)
@@ -112,7 +132,7 @@ class NodeEnergy:
 
     def warning(self, split: EnergySplit, *, provenance: str) -> str | None:
         """Returns a warning if much energy is unattributed, ignoring cell startup and exit."""
-        if abs(split.unattributed) < self._model.cpu_energy_uj(LITTLE_NS * len(self._cells)):
+        if abs(split.unattributed) < self._model.cpu_energy_uj(TOLERANCE_NS * len(self._cells)):
             return None
         return unattributed_warning(split, provenance=provenance)
 

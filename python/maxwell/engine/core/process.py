@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
-    from maxwell.engine.drivers.process.call_billing import ModelCalls
-    from maxwell.engine.drivers.wasm.admission import Admitted
+    from maxwell.engine.core.call_account import CallAccount
+    from maxwell.engine.core.workload import Admitted
     from maxwell.gateway.bill import ModelBill
 
 STATES: Final[dict[int, ProcessState]] = {
@@ -116,7 +116,7 @@ class ProcessEntry:
         """The base directory for relative paths of a process submitted to the daemon."""
         self.is_attached = False
         """Whether a daemon client supplies the process's standard input."""
-        self.calls: ModelCalls | None = None
+        self.calls: CallAccount | None = None
         """A command's model gateway, if it has one."""
         self.models: tuple[ModelBill, ...] = ()
         """The settled model calls of this attempt."""
@@ -323,4 +323,4 @@ class ProcessEntry:
             prior=None if self.prior == NO_USAGE else self.prior,
             warnings=tuple(self.warnings),
         )
-        return record if self.calls is None else self.calls.note(record)
+        return record if self.calls is None else self.calls.annotate(record)

@@ -14,6 +14,7 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.workdir import encode_names
 from maxwell.receipts.fields import (
     CREDITS,
@@ -63,49 +64,6 @@ LATER_KEYS: Final = (
 LATER_NODE_KEYS: Final = {"metering": "counted", "slice_ns": None}
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 _NS: Final = 1_000_000_000
-
-
-class Accounting:
-    """Hooks through which the engine reports leases and settlements to a receipt writer."""
-
-    def open(self, fleet: FleetConfig) -> None:
-        """Starts recording, after the run has passed validation."""
-
-    def placed(self, entry: ProcessEntry) -> None:
-        """Records a newly opened lease."""
-
-    def turn(self) -> None:
-        """Performs pending work between epochs."""
-
-    def epoch(
-        self,
-        t_ns: int,
-        entries: list[ProcessEntry],
-        slots: Mapping[int, Slot],
-        ledger: Ledger,
-        reading: NodeReading,
-    ) -> None:
-        """Issues receipts for the live processes if they are due. Call after settlement."""
-
-    def end(
-        self,
-        t_ns: int,
-        entry: ProcessEntry,
-        slot: Slot,
-        ledger: Ledger,
-        reading: NodeReading,
-        ending: str,
-    ) -> None:
-        """Makes the last receipt of a process, after its lease was closed."""
-
-    def finish(self, totals: Totals) -> None:
-        """Signs the last batch."""
-
-    def close(self) -> str | None:
-        """Closes the file; returns a warning when it is incomplete."""
-
-    def write_summary(self, report: bytes) -> str | None:
-        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
 
 
 class Receipts(Accounting):

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel, EnergySplit
+    from maxwell.engine.core.call_account import CallAccount
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.drivers.process.call_billing import ModelCalls
+    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.process.call_refusals import Mode
-    from maxwell.engine.drivers.wasm.admission import Admitted
 
 EPOCH_NS: Final = 100_000_000
 PID: Final = 1
@@ -182,7 +182,7 @@ class CommandAccount:
         """Puts credits that the lease has received into the purse."""
         self._slot.fund(admit_credits(self.ledger, entry, credits))
 
-    def peers(self, entry: ProcessEntry) -> tuple[ModelCalls, ...]:
+    def peers(self, entry: ProcessEntry) -> tuple[CallAccount, ...]:
         """Returns no peers, because a standalone command does not share its account."""
         del entry
         return ()

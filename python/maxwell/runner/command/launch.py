@@ -15,6 +15,7 @@ import msgspec
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import Streams, SupervisorHandle, chosen_meter
 from maxwell.executor.program import cannot_start, check_program
+from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -125,6 +126,7 @@ def run_command(
             cwd=command.cwd,
         )
         journal = Journal(command.out, None, None, on_start=on_start)
+        enable_receipts(journal, command.out)
         stack.callback(journal.close)
         program = admitted_program(command.argv[0], environ)
         account = CommandAccount(fleet, journal, model=command_model(fleet.node), program=program)
@@ -134,7 +136,7 @@ def run_command(
             stack.callback(entry.calls.close)
         argv = command.argv
         if command.confinement is not None:
-            gateway_address = None if entry.calls is None else entry.calls.door
+            gateway_address = None if entry.calls is None else entry.calls.address
             inherited = dict(environ) if given is None else given
             argv, given = command.confinement.wrap(
                 argv, environ=inherited, cwd=command.cwd, door=gateway_address

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.drivers.process.call_billing import ModelCalls
+    from maxwell.engine.core.call_account import CallAccount
     from maxwell.executor.handle import SupervisorHandle
     from maxwell.executor.protocol import Message
     from maxwell.records.run import RunRecord
@@ -177,7 +177,7 @@ class CommandLoop:
         """Sends the affordable CPU time ceiling to the supervisor."""
         self._supervisor.allow(*self._account.ceilings_ns())
 
-    def _serve_calls(self, calls: ModelCalls) -> None:
+    def _serve_calls(self, calls: CallAccount) -> None:
         """Processes the gateway's reservations and settlements."""
         self._now_ns()
         calls.gateway.poll()

@@ -21,6 +21,7 @@ from maxwell.observe.model_calls import overrun_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from maxwell.engine.core.call_account import CallAccount
     from maxwell.engine.core.hooks import UsageStore
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process import ProcessEntry
@@ -55,7 +56,7 @@ class CallContext(PurseAccess, Protocol):
         """Persists usage."""
         ...
 
-    def peers(self, entry: ProcessEntry) -> Iterable[ModelCalls]:
+    def peers(self, entry: ProcessEntry) -> Iterable[CallAccount]:
         """Returns the gateways of the other processes that draw on the same account."""
         ...
 
@@ -95,7 +96,11 @@ class ModelCalls(PurseOwner):
         self._is_closed = False
 
     @property
-    def door(self) -> GatewayAddress:
+    def reserved_microusd(self) -> int:
+        return self.dollars.reserved
+
+    @property
+    def address(self) -> GatewayAddress:
         """The gateway's address for a confined command."""
         from maxwell.executor.confine.policy import GatewayAddress
 
@@ -118,7 +123,7 @@ class ModelCalls(PurseOwner):
         busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
         return Amount(
             self.energy.gain(sum(peer.energy.account_held for peer in busy)),
-            self.dollars.gain(sum(peer.dollars.reserved for peer in busy)),
+            self.dollars.gain(sum(peer.reserved_microusd for peer in busy)),
         )
 
     def is_committed(self) -> bool:
@@ -165,7 +170,7 @@ class ModelCalls(PurseOwner):
         cost = Amount(billed.energy_uj, billed.cost_microusd)
         return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
 
-    def note(self, process: ProcessRecord) -> ProcessRecord:
+    def annotate(self, process: ProcessRecord) -> ProcessRecord:
         """Adds a grant's dollar limit and the hint for a refused call to a process's record."""
         if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
             process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)

@@ -167,7 +167,7 @@ class ProcessDriver(Subsystem):
 
             names = tuple(name for name, _ in config.env)
             confinement = Confinement(env=names, kept=(), env_files=config.env_files)
-            door = None if entry.calls is None else entry.calls.door
+            door = None if entry.calls is None else entry.calls.address
             argv, inner = confinement.wrap(argv, environ=environ, cwd=cwd, door=door)
         is_fed = self._inputs is not None and self._inputs.path_of(entry) is not None
         with nullcontext() if config.stdin is None else config.stdin.open("rb") as given:

@@ -14,10 +14,10 @@ from maxwell.gateway.environment import GATEWAY_VARIABLE, is_set_up
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from maxwell.engine.core.call_account import CallAccount
     from maxwell.engine.core.hooks import EngineContext, UsageStore
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.protocol import CellEvent
-    from maxwell.engine.drivers.process.call_billing import ModelCalls
     from maxwell.engine.drivers.process.call_refusals import Mode
 
 CALLERS_MAX: Final = 1_000
@@ -41,7 +41,7 @@ class CommandCalls(Subsystem):
         self.journal = host.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
-        self._open: dict[int, tuple[ProcessEntry, ModelCalls]] = {}
+        self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """By the gateway's descriptor."""
         self._waiting: dict[int, None] = {}
         """Descriptors of the gateways with a waiting call, oldest first."""
@@ -126,7 +126,7 @@ class CommandCalls(Subsystem):
         """Persists usage."""
         return self._host.usage_store
 
-    def peers(self, entry: ProcessEntry) -> Iterator[ModelCalls]:
+    def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:
         """Yields the gateways of the other processes that draw on the same account or grant."""
         payer = self.ledger.grants.root_account(entry.config.account)
         for other, calls in self._open.values():

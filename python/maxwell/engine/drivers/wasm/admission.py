@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.drivers.wasm.code_cache import CodeCache, ModuleInfo
+from maxwell.engine.core.workload import Admitted, Compiling, ModuleInfo
+from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.modules import CACHE_VARIABLE, make_cache
 from maxwell.util.files import size_text
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 
 ADMISSION_S_MAX: Final = 1_500
 """Wall-clock timeout for one admission. The subprocess limits its CPU time to 1,200 s."""
-BYTES_PER_CREDIT: Final = 64
 MODULE_BYTES_MAX: Final = 256 << 20
 """Mirrors the kernel's module size limit, so oversized files are rejected unread."""
 REPLY_BYTES_MAX: Final = 1 << 20
@@ -71,33 +71,6 @@ _replies: Final = msgspec.json.Decoder(AdmissionReply)
 """Created before any thread starts: msgspec inspects a struct on first decode, and crashes if two
 threads do so concurrently.
 """
-
-
-class Admitted(msgspec.Struct, frozen=True):
-    """A validated and compiled module."""
-
-    path: Path
-    digest: str
-    """`sha256:` and hex digits."""
-    artifact: Path
-    info: ModuleInfo
-
-    @property
-    def admission_credits(self) -> int:
-        """The price of admission: 1 credit per 64 bytes of module, rounded up."""
-        return -(-self.info.module_bytes // BYTES_PER_CREDIT)
-
-
-class Compiling(msgspec.Struct, frozen=True, kw_only=True):
-    """Progress information for a slow compilation."""
-
-    file: str
-    """The module's file name."""
-    number: int
-    """The module's position among the `total` modules, starting at 1."""
-    total: int
-    cache: Path | None
-    """The directory in which the compiled code is cached."""
 
 
 class Admissions:

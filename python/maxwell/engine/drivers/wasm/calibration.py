@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.journal import Journal
 
 KIND: Final = "calibration"
+TRIAL_KIND: Final = "trial"
+"""Cache category of trial runs, which a new calibration invalidates."""
 AGE_S_MAX: Final = 30 * 86_400
 AGE_DISTURBED_S_MAX: Final = 3_600
 DISTURBED: Final = 0.1
@@ -107,9 +109,7 @@ def _agree(kept: Calibration, found: Calibration) -> bool:
 
 def recalibrate(*, on_measure: Callable[[], None] | None = None) -> Calibration:
     """Clears cached calibrations and pricing trials, then recalibrates."""
-    from maxwell.runner.trial import KIND as TRIALS
-
-    clear_measurements(TRIALS)
+    clear_measurements(TRIAL_KIND)
     clear_measurements(KIND)
     return calibration(anew=True, on_measure=on_measure)
 

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from maxwell.engine.core.workload import ModuleInfo
 from maxwell.measurement_cache import machine_id, write_atomic
 
 FOLDER: Final = "ready"
@@ -23,22 +24,6 @@ CODE_BYTES_MAX: Final = 64 << 20
 """Largest cached artifact. Larger modules use the compiler's cache, at about a second more."""
 FOLDER_BYTES_MAX: Final = 512 << 20
 """Cache size limit. The least recently used files are evicted first."""
-
-
-class ModuleInfo(msgspec.Struct, frozen=True):
-    """Module metadata collected during admission; mirrors `maxwell._native.ModuleInfo`."""
-
-    module_bytes: int
-    functions: int
-    function_bytes_max: int
-    memory_bytes_min: int
-    memory_bytes_max: int | None
-    has_start: bool
-    imports: list[str]
-    counted: list[str]
-    """Names of the deallocation functions that are instrumented to count freed memory."""
-    artifact_bytes: int
-    cached: bool
 
 
 class _CacheEntry(msgspec.Struct, frozen=True, array_like=True):

@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
+from maxwell.engine.core.workload import ModuleInfo
 from maxwell.engine.drivers.wasm.admission import AdmissionReply
-from maxwell.engine.drivers.wasm.code_cache import ModuleInfo
 
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
 """Compiling the largest known module (69 MB) takes about 4 GiB; reservations count as well."""

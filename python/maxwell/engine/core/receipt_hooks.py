@@ -1,0 +1,58 @@
+"""The interface between the engine and a receipt writer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell._native import Slot
+    from maxwell.config import FleetConfig
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.market.ledger import Ledger
+    from maxwell.receipts.run_writer import Totals
+
+
+class Accounting:
+    """Hooks through which the engine reports leases and settlements to a receipt writer."""
+
+    def open(self, fleet: FleetConfig) -> None:
+        """Starts recording, after the run has passed validation."""
+
+    def placed(self, entry: ProcessEntry) -> None:
+        """Records a newly opened lease."""
+
+    def turn(self) -> None:
+        """Performs pending work between epochs."""
+
+    def epoch(
+        self,
+        t_ns: int,
+        entries: list[ProcessEntry],
+        slots: Mapping[int, Slot],
+        ledger: Ledger,
+        reading: NodeReading,
+    ) -> None:
+        """Issues receipts for the live processes if they are due. Call after settlement."""
+
+    def end(
+        self,
+        t_ns: int,
+        entry: ProcessEntry,
+        slot: Slot,
+        ledger: Ledger,
+        reading: NodeReading,
+        ending: str,
+    ) -> None:
+        """Makes the last receipt of a process, after its lease was closed."""
+
+    def finish(self, totals: Totals) -> None:
+        """Signs the last batch."""
+
+    def close(self) -> str | None:
+        """Closes the file; returns a warning when it is incomplete."""
+
+    def write_summary(self, report: bytes) -> str | None:
+        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
