@@ -25,14 +25,14 @@ WHOLE = {
     "startup",
     "streams",
 }
-"""Their shortest runs take a while: `make test-whole` has them."""
+"""Benchmarks whose smoke runs are too slow for `make test`."""
 BENCHES_MARKED = [
     pytest.param(path, marks=[pytest.mark.slow, pytest.mark.whole] if path.stem in WHOLE else [])
     for path in BENCHES
 ]
 
 TIMES = {"ns", "us", "ms", "s"}
-"""What takes a tenth of it on another processor is promised beside a peer only."""
+"""Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
 
 
 def test_there_is_a_bench_for_every_promise() -> None:
@@ -57,7 +57,7 @@ def test_bench_runs_and_prints_result_lines(path: Path) -> None:
     assert results
     for result in results:
         assert result.keys() >= KEYS, result
-        if not result["bench"].endswith(".breakeven_batch"):  # there need not be one
+        if not result["bench"].endswith(".breakeven_batch"):  # a break-even point may not exist
             assert isinstance(result["value"], int | float)
         assert isinstance(result["ok"], bool)
         assert result["target"] is not None or result["ok"], "report-only lines are always ok"

@@ -1,4 +1,4 @@
-"""Fixtures: the command line in this process, and as a process of its own."""
+"""Fixtures that run the CLI in-process or as a subprocess."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Maxwell = Callable[..., Done]
 
 @pytest.fixture
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty current folder, and an environment without settings of ours."""
+    """Changes to an empty working directory and clears Maxwell's environment variables."""
     monkeypatch.chdir(tmp_path)
     for name in [name for name in os.environ if name.startswith("MAXWELL_")]:
         monkeypatch.delenv(name)
@@ -62,7 +62,7 @@ def maxwell(here: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> Maxwell:
 
 @pytest.fixture
 def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
-    """Replaces `maxwell.runner.hypervisor` by a made-up one."""
+    """Replaces `maxwell.runner.hypervisor` with a fake."""
     fake = FakeHypervisor()
     monkeypatch.setitem(sys.modules, "maxwell.runner.hypervisor", fake)
     return fake
@@ -70,7 +70,7 @@ def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
 
 @pytest.fixture(scope="session")
 def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A finished run of eight made-up processes."""
+    """The directory of a finished run with eight synthetic processes."""
     folder = tmp_path_factory.mktemp("run")
     Report(write_run(folder), run_dir=folder).save(folder)
     return folder
@@ -79,7 +79,7 @@ def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def subprocess_maxwell(
     *arguments: str, cwd: Path, env: dict[str, str] | None = None, errors: str = "strict"
 ) -> subprocess.CompletedProcess[str]:
-    """Runs the command line as a process of its own."""
+    """Runs the CLI in a subprocess."""
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "python"), **(env or {})}
     code = "import sys; from maxwell.cli import main; sys.exit(main())"
     return subprocess.run(

@@ -1,8 +1,7 @@
 """A fake `run_fleet` for CLI tests.
 
-It has the signature of `run_fleet` and runs a made-up fleet (`observe.synthetic_run`): every
-process of the configuration lives a made-up life, and outcomes are given by name: a process named
-`bankrupt`, `trapped` and so on ends like that.
+It simulates the configured processes with `SyntheticRun`. A process's name selects its outcome: one
+named `bankrupt` goes bankrupt, one named `trapped` traps, and so on.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ OUTCOMES = get_args(Outcome)
 
 
 class FakeHypervisor(ModuleType):
-    """A module with `run_fleet`; its attributes say how the run goes."""
+    """A fake hypervisor module whose attributes control the result of `run_fleet`."""
 
     def __init__(self) -> None:
         super().__init__("maxwell.runner.hypervisor")
@@ -59,7 +58,7 @@ class FakeHypervisor(ModuleType):
         on_start: Callable[[], None],
         **told_of: object,
     ) -> Report:
-        """Runs made-up guests under the configuration's names."""
+        """Simulates one synthetic guest per configured process."""
         del told_of
         self.seen = config
         if self.compiling is not None:
@@ -93,7 +92,7 @@ class FakeHypervisor(ModuleType):
 
 
 def _guest(name: str, funds: int) -> Guest:
-    """Makes a guest whose end is in its name."""
+    """Creates a synthetic guest whose outcome is selected by its name prefix."""
     outcome: Outcome = next((o for o in OUTCOMES if name.startswith(o)), "finished")
     if outcome == "bankrupt" or name.startswith(("leech", "loop")):
         return Guest(name, 1.4, 1, funds=funds)

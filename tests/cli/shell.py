@@ -1,4 +1,4 @@
-"""Commands of the manual, typed into a shell as they stand."""
+"""Extracts commands from the manual and runs them verbatim in a shell."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cli.conftest import REPOSITORY
 DOCS = REPOSITORY / "docs"
 C_PAGE = "how-to/write-a-guest-in-c.md"
 PAID_UP = {0, 120, 124}
-"""Exit codes of runs that went as they should: an unpaid guest dies, and a duration ends."""
+"""Exit codes accepted from `maxwell run`: success, bankruptcy and deadline."""
 MARK = "\x1e"
 
 
@@ -25,7 +25,7 @@ def blocks(page: str | Path, language: str) -> list[str]:
 
 
 C_PAGE_FILES = {"agent.c": blocks(C_PAGE, "c")[0], "fleet.toml": blocks(C_PAGE, "toml")[0]}
-"""What the reader of that page has written when the first command comes."""
+"""Files that the C how-to asks the reader to create before its first command."""
 
 
 class Typed(NamedTuple):
@@ -33,13 +33,13 @@ class Typed(NamedTuple):
 
     command: str
     shown: str
-    """What the page shows below it."""
+    """The output that the page shows for the command."""
     code: int = 0
     output: str = ""
 
     @property
     def fault(self) -> bool:
-        """Whether it did not end as the page says."""
+        """Whether the command's result differs from the documented one."""
         if self.command.startswith("echo "):
             return self.output != self.shown
         if "error: " in self.shown:
@@ -70,7 +70,7 @@ def person(binaries: Path, home: Path | None = None) -> dict[str, str]:
     # Do not connect to a real daemon on this host.
     variables["MAXWELL_NODE"] = os.environ["MAXWELL_NODE"]
     if home is not None:
-        # Only the C library, which takes a minute to compile, is kept between tests.
+        # Share only the C library cache between tests; it takes a minute to compile.
         caches = Path(variables.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         variables = {name: value for name, value in variables.items() if name[:4] != "XDG_"}
         variables |= {"HOME": str(home), "ZIG_GLOBAL_CACHE_DIR": str(caches / "zig")}
@@ -80,7 +80,7 @@ def person(binaries: Path, home: Path | None = None) -> dict[str, str]:
 def follow(
     page: str, folder: Path, environment: Mapping[str, str], without: Collection[str] = ()
 ) -> list[Typed]:
-    """Types a page's commands into one shell, in their order, and returns what each did."""
+    """Runs a page's commands in order in one shell and returns their results."""
     steps = [step for step in typed(page) if step.command not in without]
     lines = [
         f"{step.command}\ncode=$?; printf '{MARK}%d{MARK}' $code; (exit $code)" for step in steps

@@ -53,7 +53,7 @@ def test_every_verb_has_help_and_the_common_options(maxwell: Maxwell, verb: str)
     assert done.err == ""
     for option in ("--debug", "--no-progress", "--quiet", "--verbose"):
         assert option in done.out
-    # A raw docstring would show click's mark for a block as it is written.
+    # A raw docstring would print click's no-rewrap marker literally.
     assert "\\" not in done.out
 
 

@@ -49,7 +49,7 @@ def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Pope
 
 
 def asked(node: ApiFixture, kind: type, check: Callable[[object], object] = lambda _: True) -> None:
-    """Waits until the engine was asked something."""
+    """Waits until the engine has received a request of type `kind` that passes `check`."""
     await_true(
         kind.__name__, lambda: any(isinstance(v, kind) and check(v) for v in node.engine.requests)
     )
@@ -128,7 +128,7 @@ def test_a_new_bid_is_shown_before_it_is_made(node: ApiFixture, maxwell: Maxwell
     node.engine.holds = messages.Rebid
 
     def answer() -> None:
-        """Says how the process stood in its last slice, as a node does."""
+        """Responds with the state before the new bid, as a real daemon does."""
         await_true("the node was asked", lambda: node.engine.held)
         number = node.engine.held.pop()
         node.engine.do(lambda: node.engine.respond(number, messages.ProcessList([before])))
@@ -320,7 +320,7 @@ def test_why_and_logs_mean_the_newer_of_process_and_run(
     assert "leech lives" not in newer.out
     assert maxwell("why", "leech", "--node", str(node.path)).out == "leech lives\n"
     assert maxwell("why", "leech", "--node", str(node.path), "--run", "runs/demo-1").code == 2
-    # The run has no process of this name, however new it is.
+    # The run is newer, but has no process with this name.
     node.engine.add("elsewhere", submitted_at="2020-01-01T00:00:00Z")
     assert maxwell("why", "elsewhere").out == "elsewhere lives\n"
     for verb in ("why", "logs"):
@@ -387,7 +387,7 @@ def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
         reader.start()
 
         def shows(text: bytes, *, without: bytes = b"nothing") -> None:
-            """Waits for a whole frame with one text and without another."""
+            """Waits for a complete frame that contains `text` but not `without`."""
 
             def look() -> bool:
                 sample()
@@ -439,7 +439,7 @@ def test_top_sorts_filters_and_keeps_its_choice() -> None:
     view.update(api.Sample(node=node, processes=processes))
 
     def order() -> str:
-        """The rows from the first to the last, each chosen once."""
+        """Returns the process names in display order by moving the selection down."""
         kept, names = view.selected, ""
         view.move(-99)
         for _ in processes:

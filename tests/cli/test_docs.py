@@ -1,4 +1,4 @@
-"""The how-to pages do what they say, and read as well in a repository browser as on their site."""
+"""Checks the manual's links, Markdown rendering and fleet file examples."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ def test_no_formula_is_broken_into_a_list() -> None:
 
 
 def test_the_steps_of_the_fleet_page_add_up(tmp_path: Path) -> None:
-    """Steps 1 to 3 in one file are a fleet within its budget; step 4 is another one."""
+    """Steps 1 to 3 combine into a valid fleet file; step 4 is a separate one."""
     first, rivals, sponsor, power, *_ = blocks("how-to/write-a-fleet-file.md", "toml")
     (tmp_path / "data").mkdir()
-    # The rivals' funds come on top of what the page's budget is for: they are an aside.
+    # The rivals example is parsed separately: the page's budget does not cover its funds.
     for text in (first, first + sponsor, rivals, power + first.partition("\n\n")[2]):
         tables = tomllib.loads(text, parse_float=Decimal)
         fleet = parse_fleet(tables, tmp_path, source=Source("page", text))

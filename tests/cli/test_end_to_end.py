@@ -56,7 +56,7 @@ funds = "1 J"
 
 
 def report_of(folder: Path) -> dict[str, Any]:
-    """Reads a run's report and checks that its books balance, and that its receipts hold."""
+    """Reads a run's report after verifying its receipts and its credit and energy totals."""
     audit = subprocess_maxwell("audit", ".", "--json", cwd=folder)
     assert json.loads(audit.stdout)["violation"] is None
     assert audit.returncode == 0, audit.stderr
@@ -108,7 +108,7 @@ def test_the_demo(tmp_path: Path) -> None:
     assert int(scientist["earned_credits"]) > 0
     assert (tmp_path / "run/prices.svg").stat().st_size > 10_000
     assert (tmp_path / "run/output/leech.stdout").exists()
-    # Every death is announced, those of the last epoch too.
+    # Every exit is printed, including those in the last epoch.
     for name, outcome in outcomes.items():
         assert f"{name} {outcome.replace('_', ' ')}" in done.stderr
 
@@ -174,7 +174,7 @@ def test_what_is_no_program_is_not_runnable(tmp_path: Path, content: bytes, code
 
 
 def test_a_fleet_that_is_refused_has_not_run(tmp_path: Path) -> None:
-    """No line says that it runs, and no folder is left."""
+    """A rejected fleet prints no start message and leaves no run directory."""
     (tmp_path / "x").mkdir()
     (tmp_path / "text.wasm").write_text("not wasm")
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "x"\nmodule = "x/../text.wasm"\n')
@@ -185,7 +185,7 @@ def test_a_fleet_that_is_refused_has_not_run(tmp_path: Path) -> None:
 
 
 def test_runs_at_the_same_time_keep_apart(tmp_path: Path) -> None:
-    """Three runs without a folder get one each; of two in one folder the second is refused."""
+    """Concurrent runs get separate directories; a directory in use is rejected."""
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC.replace('"3 s"', '"500 ms"'))
 
     def start(*arguments: str) -> subprocess.Popen[str]:
@@ -216,7 +216,7 @@ def test_runs_at_the_same_time_keep_apart(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_does_not_stop_a_run(tmp_path: Path) -> None:
-    """The event file is a link to `/dev/full`: each write fails, the run and the report do not."""
+    """The run completes with a warning when the event log is a symlink to `/dev/full`."""
     out = tmp_path / "run"
     out.mkdir()
     code = (
@@ -265,7 +265,7 @@ def test_a_cache_that_cannot_be_written_is_the_users_to_mend(tmp_path: Path, kin
 
 
 def test_verbose_says_what_is_done(tmp_path: Path) -> None:
-    """Once compiling, once from the cache; -vv tells of each event too."""
+    """`-v` logs compilation and cache hits; `-vv` also logs each event."""
     environment = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     arguments = ("run", "samples:hello.wasm", "--deterministic", "--out", "run")
     cold, warm = (
@@ -283,7 +283,7 @@ def test_verbose_says_what_is_done(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_cold_cache_is_no_silence(tmp_path: Path) -> None:
-    """Compiling CPython takes seconds; the line says so before the run starts."""
+    """Compiling CPython takes seconds, so a progress line is printed before the run."""
     module = REPOSITORY / ".cache/maxwell/fleet/cpython/python3.11.wasm"
     if not module.exists():
         pytest.skip("`make fleet` has not run")

@@ -88,7 +88,7 @@ def test_checkpoints_are_files(maxwell: Maxwell, here: Path) -> None:
 def test_nobody_pays_by_mistake_for_a_grant_that_is_none(
     node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
-    """At the owner's socket, another token is no reason to refuse anything."""
+    """The owner's socket accepts any token, so the client must reject a malformed grant."""
     monkeypatch.setenv("MAXWELL_GRANT", text)
     refused = maxwell("submit", "samples:hello.wasm")
     assert refused.code == 2

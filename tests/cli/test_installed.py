@@ -36,12 +36,12 @@ INSIDE = (
         and not {"_build", "runs"} & set(file.parts)
     ),
 )
-"""What a reader, a C compiler and an example look for."""
+"""Data files that the package must include: stubs, the manual, C headers and examples."""
 
 
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A git repository with what this working tree would commit."""
+    """A temporary git repository with the working tree's non-ignored files."""
     folder = tmp_path_factory.mktemp("clone")
     listed = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
@@ -80,7 +80,7 @@ def environment(
         else f"git+file://{request.getfixturevalue('repository')}"
     )
     subprocess.run([sys.executable, "-m", "venv", folder / "venv"], check=True)
-    # The pinned versions of what it needs: the ones that are tested.
+    # Constrain dependencies to the tested versions.
     constraints = REPOSITORY / "requirements/run.txt"
     pip = [folder / "venv/bin/pip", "install", "--quiet", "--constraint", constraints]
     subprocess.run([*pip, what], check=True)
@@ -89,12 +89,12 @@ def environment(
 
 
 def shell_environment(environment: Path, home: Path) -> dict[str, str]:
-    """Returns the variables of a user who has the environment and no Rust."""
+    """Returns environment variables with the virtualenv on PATH and no Rust toolchain."""
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     variables = {
         "PATH": f"{environment}/bin:/usr/bin:/bin",
         "HOME": str(home),
-        # Only what is downloaded and the C library, which take minutes, are kept between tests.
+        # Share only the download and C library caches between tests; they take minutes to fill.
         "PIP_CACHE_DIR": os.environ.get("PIP_CACHE_DIR") or str(caches / "pip"),
         "PIP_CONSTRAINT": str(REPOSITORY / "requirements/run.txt"),
         "ZIG_GLOBAL_CACHE_DIR": str(caches / "zig"),
@@ -122,7 +122,7 @@ def test_a_source_distribution_has_sources_only_and_all_of_them(
         names = {name.partition("/")[2] for name in tar.getnames()}
     needed = {f"python/{name}" for name in INSIDE}
     needed |= {"tools/build_backend.py", "guests/build.py", "guests/hello.c", "Cargo.lock"}
-    # They are committed, so that who builds it needs no C compiler.
+    # The samples are prebuilt, so that building the package needs no C compiler.
     samples = "python/maxwell/samples/"
     needed |= {f"{samples}hello.wasm", f"{samples}samples.sums"}
     assert needed - names == set()

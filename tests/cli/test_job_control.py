@@ -32,7 +32,7 @@ LOOP = ("run", "samples:spin.wasm", "--budget", "9kJ", "--duration", "1h", "--ou
 
 @contextmanager
 def job(folder: Path) -> Generator[subprocess.Popen[bytes]]:
-    """Starts an endless guest in a process group of its own, and awaits that it runs."""
+    """Starts a busy-looping guest in a new process group and waits until it runs."""
     with (folder / "log").open("wb") as log:
         child = subprocess.Popen(
             [sys.executable, "-c", CODE, *LOOP],
@@ -57,7 +57,7 @@ def state(pid: int) -> str:
 
 
 def press(child: subprocess.Popen[bytes], number: signal.Signals) -> None:
-    """Stops or continues a job as its terminal does, and awaits that all have followed."""
+    """Signals the process group and waits until all processes have stopped or resumed."""
     everybody = child.pid, *cells_of(child.pid)
     assert len(everybody) == 2
     os.killpg(child.pid, number)

@@ -103,7 +103,7 @@ def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, column
 
 
 def test_frames_are_whole_and_overwrite_each_other(tmp_path: Path) -> None:
-    """Each frame lies between the marks of synchronised output and erases no line it will draw."""
+    """Each frame uses synchronised output and overwrites lines without clearing them."""
     _, shown = run_on_a_terminal(tmp_path, "demo")
     frames = shown.split("\x1b[?2026h")[1:]
     assert len(frames) > 3

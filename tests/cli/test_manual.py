@@ -51,7 +51,7 @@ WHOLE = {
     "how-to/read-and-audit-a-run.md",
     "tutorial/first-run.md",
 }
-"""Pages that take a while to follow: `make test-whole` does."""
+"""Pages whose commands are too slow for `make test`."""
 
 MODELS = REPOSITORY / "examples/models"
 SAMPLES = REPOSITORY / "python/maxwell/samples"
@@ -72,7 +72,7 @@ HAS: dict[str, dict[str, str | Path]] = {
         "x.npy": MODELS / "digits_calibration.npy",
     },
 }
-"""Files that a page's reader has, besides the examples."""
+"""Files that each page assumes to exist, in addition to the examples."""
 
 
 OPTIONS = {
@@ -80,12 +80,12 @@ OPTIONS = {
     AWAY_PAGE: ("--power", "12W", "--http", "127.0.0.1:0"),
     GRANT_PAGE: ("--budget", "1MJ"),
 }
-"""Of the nodes that readers have."""
+"""`maxwell up` options for the pages that assume a running daemon."""
 
 
 @contextmanager
 def node(environment: dict[str, str], *options: str) -> Generator[None]:
-    """Starts a node where the commands of a page look for one."""
+    """Starts a daemon and points `MAXWELL_NODE` in `environment` at it."""
     with tempfile.TemporaryDirectory(prefix="mx-") as folder:
         environment["MAXWELL_NODE"] = folder
         options = ("--state", folder, "--no-page", *options)
@@ -112,7 +112,7 @@ def check(page: str, folder: Path, without: dict[str, str]) -> None:
         else:
             (here / name).write_text(content, encoding="utf-8")
     environment = person(Path(sys.executable).parent, home)
-    # What a page installs is here already, and nobody is asked for it.
+    # Packages that a page installs are already present, so pip needs no index.
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
     with ExitStack() as there:
         if page == GRANT_PAGE:

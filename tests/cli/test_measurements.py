@@ -92,7 +92,7 @@ def test_quantities_have_three_digits(value: float, unit: str, text: str) -> Non
 
 
 def test_what_is_kept_is_shipped_and_shown() -> None:
-    """Each bench of the file makes a table."""
+    """Each benchmark in the results file renders as a table."""
     kept = FIGURES.read_text(encoding="utf-8").splitlines() if FIGURES.exists() else []
     for name in {json.loads(line)["of"] for line in kept}:
         assert any("|---|" in line for line in measured(name))

@@ -1,4 +1,4 @@
-"""The README's first command does what is shown there, in a shell that knows nothing of Make.
+"""Checks the README's first command against its documented output, outside Make.
 
 The manual's commands are run by `test_manual.py`.
 """
@@ -44,7 +44,7 @@ def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A folder that holds what a person's checkout holds, and nothing of ours."""
+    """A clean directory with the virtualenv, the examples and an agent script."""
     if not (REPOSITORY / ".venv/bin/maxwell").exists():
         pytest.skip("no .venv in this checkout")
     for name in (".venv", "examples"):
@@ -65,7 +65,7 @@ def test_the_fleets_that_are_named_are_found_with_their_inputs(checkout: Path) -
 
 
 def test_the_first_command_ends_as_the_readme_says(checkout: Path) -> None:
-    """The same words as there; only the figures are the machine's own."""
+    """The output matches the README except for host-dependent timings."""
     text = README.read_text(encoding="utf-8")
     shown = text.partition("```console\n")[2].partition("```")[0].splitlines()[1:]
     done = run_here(shlex.split(commands(README)[0]), checkout)

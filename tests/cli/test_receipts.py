@@ -1,4 +1,4 @@
-"""`maxwell audit`, `receipt` and `key`: what they print, how they fail."""
+"""Tests the output and errors of `maxwell audit`, `receipt` and `key`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ KEY = f"ed25519:{signer().public_key.hex()}"
 
 @pytest.fixture
 def folder(here: Path) -> Path:
-    """A made-up run with receipts and without a report."""
+    """A synthetic run directory with receipts but no report."""
     write_run(here / "run")
     return here / "run"
 

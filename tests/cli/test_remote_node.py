@@ -41,7 +41,7 @@ SHOW: Final = """
     (i32.store (i32.const 20) (i32.load (i32.const 32)))
     (drop (call $write (i32.const 1) (i32.const 16) (i32.const 1) (i32.const 32)))))
 """
-"""Prints `x.txt` of the first folder that it sees."""
+"""A module that prints `x.txt` from its first preopened directory."""
 
 
 @pytest.fixture(scope="module")
@@ -215,7 +215,7 @@ def test_a_whole_node_keeps_its_address_when_it_starts_again(tmp_path: Path) -> 
             cut = {"MAXWELL_NODE": found[1][:-9]}
             assert_refused(program("ps", cwd=tmp_path, env=cut), 2, "not a fingerprint")
             if number == 0:
-                # What came from elsewhere is there for its next life, too.
+                # An uploaded module must still be available after the daemon restarts.
                 spin = write(tmp_path, "agent", guest(SLEEP_FOREVER))
                 done = program("submit", spin, "--restart", "lost", cwd=tmp_path, env=env)
                 assert (done.code, done.out) == (0, b"agent\n"), done.err

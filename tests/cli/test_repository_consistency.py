@@ -72,7 +72,7 @@ def test_the_makefile_offers_what_the_readme_names() -> None:
 
 
 def test_what_the_specification_names_exists() -> None:
-    """Each path in it is there, unless it says that it is pending."""
+    """Every path in SPECIFICATION.md exists unless it is marked as pending."""
     text = (REPOSITORY / "SPECIFICATION.md").read_text()
     named = re.findall(r"`((?:tests|crates|docs|\.ci)[^` ]*)`(?: \(slow\))?( \*pending\*)?", text)
     assert len(named) > 20

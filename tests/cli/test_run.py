@@ -168,7 +168,7 @@ def test_what_a_power_cap_minted_is_shown(
 def test_a_compilation_that_is_waited_for_is_a_line(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str
 ) -> None:
-    """And the line that the fleet runs comes after what could still refuse it."""
+    """The start message follows compilation, which can still reject the fleet."""
     hypervisor.compiling = Compiling(file="a.wasm", number=3, total=6, cache=here)
     lines = maxwell("run", fleet).err.splitlines()
     assert lines[0] == f"compiling a.wasm (3 of 6, kept in {here})"
@@ -331,6 +331,6 @@ def test_the_demo(maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path) -> N
 
 
 def test_the_demo_is_the_example(maxwell: Maxwell) -> None:
-    """The wheel carries its own copy of an example; they must not part ways."""
+    """The demo fleet bundled in the wheel must match the example it was copied from."""
     assert demo_text() == (REPOSITORY / "examples/scientist.toml").read_text()
     assert maxwell("demo", "--print-fleet").out == demo_text()

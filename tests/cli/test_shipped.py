@@ -19,7 +19,7 @@ OF_A_CHECKOUT = re.compile(
 
 
 def messages() -> list[tuple[str, str]]:
-    """Returns every text of the source but docstrings, with where it is."""
+    """Returns the location and text of every string literal other than docstrings."""
     found: list[tuple[str, str]] = []
     for file in sorted(ROOT.rglob("*.py")):
         if {"docs", "examples"} & set(file.relative_to(ROOT).parts[:1]):

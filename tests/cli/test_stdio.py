@@ -94,7 +94,7 @@ def test_the_report_stands_before_its_hints_in_one_file(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [6, 1_000_000])
 def test_streams_that_do_not_block_lose_nothing(tmp_path: Path, size: int) -> None:
-    """Another program at the other end of a pipe or terminal may have set them so."""
+    """Another program that shares a pipe or terminal may have set `O_NONBLOCK` on it."""
     data = os.urandom(size)
     (input_end, to_child), (from_child, output_end) = os.pipe(), os.pipe()
     os.set_blocking(input_end, False)
@@ -113,7 +113,7 @@ def test_streams_that_do_not_block_lose_nothing(tmp_path: Path, size: int) -> No
 
     def write() -> None:
         with os.fdopen(to_child, "wb") as file:
-            # The guest has asked for input before there is any.
+            # Let the guest start reading before any input is available.
             events = tmp_path / "run/events.jsonl"
             await_true("an epoch", lambda: events.is_file() and b'"sample"' in events.read_bytes())
             file.write(data)
@@ -131,7 +131,7 @@ def test_streams_that_do_not_block_lose_nothing(tmp_path: Path, size: int) -> No
 
 
 def on_a_terminal(folder: Path, *arguments: str) -> tuple[int, bytes]:
-    """Runs the program on a terminal of its own; returns its exit code and what it showed."""
+    """Runs the CLI on a new pseudo-terminal and returns its exit code and output."""
     screen, terminal = os.openpty()
     child = subprocess.Popen(
         [sys.executable, "-c", CODE, *arguments],
@@ -151,7 +151,7 @@ def on_a_terminal(folder: Path, *arguments: str) -> tuple[int, bytes]:
 
 
 def test_logs_on_a_terminal_keep_characters_whole(tmp_path: Path) -> None:
-    """Also where the file is read in pieces."""
+    """Multibyte characters survive when the log file is read in chunks."""
     text = "a" + "é" * 600_000
     (tmp_path / "in").write_text(text, encoding="utf-8")
     (tmp_path / "fleet.toml").write_text(
@@ -162,7 +162,7 @@ def test_logs_on_a_terminal_keep_characters_whole(tmp_path: Path) -> None:
 
 
 def test_the_receipt_begins_a_line_of_the_terminal(tmp_path: Path) -> None:
-    """Though the guest ended within one, and only where both are on one screen."""
+    """A newline is added after the guest's unterminated output, but only on a terminal."""
     code, shown = on_a_terminal(tmp_path, "run", STREAMER, "--", "turns", "2")
     assert code == 0
     assert b"0\r\n1\r\nName: \r\nmaxwell: streamer finished" in shown

@@ -47,7 +47,7 @@ def test_why_as_json(maxwell: Maxwell, run_dir: Path) -> None:
 def test_why_takes_the_newest_run_and_names_it(
     maxwell: Maxwell, run_dir: Path, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From the folder above `runs`, from `runs`, and from a run's own folder."""
+    """The run is found from the parent of `runs`, from `runs` and from the run directory."""
     for number, t in ((1, 2_000_000_000), (2, 1_000_000_000)):
         shutil.copytree(run_dir, here / f"runs/fleet-{number}")
         os.utime(here / f"runs/fleet-{number}/report.json", (t, t))
@@ -62,7 +62,7 @@ def test_why_takes_the_newest_run_and_names_it(
 
 
 def test_why_tells_times_and_energies_in_one_form(maxwell: Maxwell, run_dir: Path) -> None:
-    """The time of death is the same text wherever it stands."""
+    """The exit time is formatted identically throughout; energies have three digits."""
     text = maxwell("why", "leech", "--run", str(run_dir)).out
     end = re.match(r"leech: bankrupt at ([0-9.]+ s) ", text)
     assert end is not None
@@ -94,7 +94,7 @@ def test_logs_of_nothing(maxwell: Maxwell, run_dir: Path) -> None:
 
 
 def test_a_run_that_was_killed_is_told_as_one(maxwell: Maxwell, run_dir: Path, here: Path) -> None:
-    """Its events stop in the middle: no cell died, and no figure is invented."""
+    """With a truncated event log, `why` neither blames a cell nor invents totals."""
     folder = here / "run"
     folder.mkdir()
     lines = (run_dir / "events.jsonl").read_text().splitlines(keepends=True)

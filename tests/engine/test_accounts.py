@@ -1,8 +1,8 @@
-"""Goal: shares follow money. Equal funds get equal shares, one account is one bidder whatever its
-number of processes, and urgency, bids, deadlines and incomes do what they say.
+"""Tests how funds, urgency, bids, deadlines and income determine CPU shares.
 
-Method: deterministic runs on one cell; what is compared are figures of one run, or of two runs
-that differ in one thing.
+Equal funds get equal shares, and an account is one bidder however many processes it has. The tests
+use deterministic single-cell runs and compare results within a run or between two runs that differ
+in one setting.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def test_equal_funds_share_equally(seed: int) -> None:
 
 @pytest.mark.parametrize("count", [2, 5])
 def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
-    """The same money on more processes buys no more of the core, and is split evenly."""
+    """Splitting funds across more processes buys no extra CPU time; they share it evenly."""
     result = run(
         [
             process("one", SPIN, account="a", funds="20 J", horizon="5 J"),
@@ -82,7 +82,7 @@ def test_money_orders() -> None:
 
 
 def test_nobody_is_shut_out_by_a_higher_bid() -> None:
-    """The auction has a temperature: a bidder at cost price gets slices beside one at twice it."""
+    """The auction is randomised, so a bidder still wins some slices against twice its bid."""
     result = run(
         [
             process("low", SPIN, funds="9 J", bid_ppm=1_000_000),
@@ -104,7 +104,7 @@ def test_a_bid_below_the_reserve_waits_and_dies_of_rent() -> None:
     )
     miser = result["miser"]
     assert (miser.outcome, miser.slices, miser.energy_uj) == ("bankrupt", 0, 0)
-    # It never ran, so nothing was resident: 2,000 credits a second for its place.
+    # It never ran and has no resident memory, so it pays only base rent: 2,000 credits/s.
     assert miser.rent_credits + miser.admission_credits == 4_000
     assert miser.died_ns == pytest.approx((4_000 - miser.admission_credits) / 2_000 * 1e9, rel=1e-3)
 
@@ -128,7 +128,7 @@ def test_price_never_exceeds_the_bid() -> None:
     )
     for number, record in enumerate(result.report.record.processes):
         bid_ppm = 1_000_000 + 300_000 * number
-        # A charge is rounded up, so that each slice may be one credit dearer than the ratio.
+        # Charges are rounded up, which adds at most one credit per slice.
         most = (record.energy_uj * bid_ppm) // 1_000_000 + record.slices
         assert record.energy_uj + record.premium_credits <= most
         assert record.last_price_ppm <= bid_ppm
@@ -166,7 +166,7 @@ def test_a_run_ends_when_everything_has_ended() -> None:
 
 
 def test_the_purse_goes_back_to_the_account_and_on_to_the_next() -> None:
-    """Two processes one after the other share an account that could pay for one only."""
+    """Unspent credits of two consecutive processes return to their shared account."""
     result = run(
         [
             process("first", "samples:hello.wasm", account="a", funds="100 mJ"),
@@ -217,7 +217,7 @@ def test_income_tops_up_only_who_asked() -> None:
 
 
 def test_power_mints_what_the_cap_leaves() -> None:
-    """(P − idle)·t, in deterministic mode exactly, for the share that is claimed."""
+    """A deterministic run mints exactly (cap − idle power) × time × claimed shares."""
     result = run(
         [
             process("worker", SPIN, account="a", funds="100 mJ", top_up=True),
@@ -233,7 +233,7 @@ def test_power_mints_what_the_cap_leaves() -> None:
     model, credits = result.report.record.model, result.report.credits
     net_uj = (3_000 - model.idle_power_mw) * 2_000
     assert credits.minted == 200_000 + net_uj * 3 // 4
-    # Who lives on an income does not die, and spends in proportion to it.
+    # Processes funded by income avoid bankruptcy and spend in proportion to their share.
     worker, other = result["worker"], result["other"]
     assert worker.outcome == other.outcome == "deadline"
     assert worker.energy_uj > 1.3 * other.energy_uj
@@ -255,7 +255,7 @@ def test_power_mints_no_more_on_the_real_clock() -> None:
 
 
 def test_an_empty_escrow_refuses_reports() -> None:
-    """The sponsor can pay for three primes; the guest is told at the end of the epoch."""
+    """The escrow covers three primes; the guest learns it is empty at the end of the epoch."""
     result = run(
         [
             process(
@@ -304,21 +304,21 @@ def test_a_prime_is_paid_once(tmp_path: Path) -> None:
 
 
 def test_an_idle_insolvent_dies_at_its_time(tmp_path: Path) -> None:
-    """A sleeper holds 16 MiB of memory that it never touches; rent alone ends it, to the epoch."""
+    """Rent alone bankrupts a sleeping process that holds 16 MiB of untouched memory."""
     code = f"(drop (memory.grow (i32.const 255))) {SLEEP_FOREVER}"
     module = write(tmp_path, "holder", program(code))
     result = run([process("holder", module, funds="90 mJ")], duration="60 s")
     holder = result["holder"]
     assert holder.outcome == "bankrupt"
     assert holder.memory_bytes_max == 16 << 20
-    # Never written to, so that the whole bond comes back, and the tax is at most a page or two.
+    # The memory was never written, so the bond is refunded and at most two pages are taxed.
     assert holder.returned_credits > 60_000
     assert holder.tax_credits <= 32
     assert holder.rent_unpaid <= 8_400
 
 
 def test_funds_below_the_price_of_admission(tmp_path: Path) -> None:
-    """It never runs and pays nothing; its account holds all of its money at the end."""
+    """A process that cannot pay the admission fee never runs and is charged nothing."""
     result = run(
         [
             process("poor", "samples:hello.wasm", account="a", funds="10 uJ"),
@@ -348,7 +348,7 @@ def test_a_process_waits_until_an_income_can_pay_for_it() -> None:
     late = result["late"]
     assert late.outcome == "deadline"
     assert late.energy_uj > 0
-    # 0.5 of 2 W fill up 200 mJ in 200 ms, or a little less with the basic income.
+    # Half of 2 W yields the missing 200 mJ in 200 ms, or slightly sooner with basic income.
     assert 100e6 <= late.born_ns <= 300e6
 
 

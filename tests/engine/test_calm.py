@@ -1,6 +1,7 @@
-"""Goal: who says that it is calm leaves contested slices to others, and still gets the idle ones.
+"""Tests that a guest that lowers its urgency yields contested slices but gets idle ones.
 
-Method: fleets in virtual time on one cell; poor spinners, whose bids the node raises to the floor.
+The fleets run in virtual time on one cell. Their funds are so low that the node raises all bids to
+the reserve price.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ POOR = {"funds": "20 J", "horizon": "40 J"}
 
 
 def shares(folder: Path, *names: str, **terms: object) -> dict[str, int]:
-    """Runs spinners for a tenth of a virtual second; returns their joules."""
+    """Runs busy loops for 100 ms of virtual time and returns each one's microjoules."""
     write(folder, "usual", program(SPIN_FOREVER))
     write(folder, "calm", program(CALM + SPIN_FOREVER))
     fleet = [process(name, f"{name}.wasm", **POOR, **terms) for name in names]

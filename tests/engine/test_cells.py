@@ -1,4 +1,4 @@
-"""The parent's end of a cell's pipe: bounded turns, room asked for only when it is needed."""
+"""Tests the engine's connection to a cell: bounded reads, buffered writes and restarts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from maxwell.engine.core.protocol import EpochReport, encode_frame
 
 
 class PipeOnly(Cell):
-    """A cell without a process: the test holds the other end."""
+    """A cell with no child process; the test holds the other end of the socket."""
 
     other: socket.socket
 

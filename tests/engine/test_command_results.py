@@ -1,6 +1,4 @@
-"""Goal: a command earns like a module, by what it hands in.
-
-Method: commands of a fleet that report primes; what is no prime, or too long, pays nothing."""
+"""Tests that commands, like modules, earn rewards for the valid results they report."""
 
 from __future__ import annotations
 

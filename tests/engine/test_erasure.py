@@ -1,7 +1,7 @@
-"""Goal: erasing is taxed by tier, giving pages back lowers rent, and keeping memory is the dearer
-one beyond the break-even time.
+"""Tests the erasure tax and its trade-off with memory rent, in virtual time.
 
-Method: guests in virtual time, whose bills are compared with what contracts 7 says of them.
+Erasure is taxed by tier, discarding pages lowers rent, and beyond the break-even time keeping
+memory costs more than discarding it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def test_a_churner_pays_for_what_it_frees_and_a_tidy_program_does_not(tmp_path: 
         living = (one.freed_bits + one.discarded_bits) // 2048
         assert one.tax_credits == living + by_tier["death"] // 2048
     assert churner.tax_credits > 5 * tidy.tax_credits
-    # The price of a slice is the auction's; cost price, rent and tax are their own.
+    # Exclude the auction premium: only energy, rent and tax depend on the program itself.
     bills = [one.paid_credits - one.premium_credits for one in (tidy, churner)]
     assert bills[1] > 1.3 * bills[0], bills
     facts = " ".join(explain_process(both.report, "churner").what_happened)
@@ -77,13 +77,13 @@ def test_hoarding_is_dearer_beyond_the_break_even_time(
         bills[kind] = alone["hoarder"]
     keep, discard = bills["keep"], bills["discard"]
     assert keep.discarded_bits == 0
-    # The cache is whole pages but for its ends, and is given back once a pause.
+    # The cache is discarded once per pause, except for partial pages at its ends.
     given_back = discard.discarded_bits / 8 / MIB
     assert pauses * mib * 0.99 < given_back <= pauses * mib
     saved_rent = keep.rent_credits - discard.rent_credits
     expected = pauses * seconds * mib * RENT_PER_MIB_S
     assert 0.9 * expected < saved_rent <= 1.01 * expected
-    # Who keeps the cache is taxed for it once, at the end; the other one after each use.
+    # A retained cache is taxed once, at exit; a discarded one after each use.
     more_tax = discard.tax_credits - keep.tax_credits
     assert more_tax == pytest.approx((pauses - 1) * mib * TAX_PER_MIB, rel=0.02)
     per_use = (saved_rent / pauses, given_back / pauses * TAX_PER_MIB)
@@ -108,8 +108,11 @@ GROW = "(drop (memory.grow (i32.const 32)))"
 
 
 def test_discarded_pages_count_again_when_they_are_touched(tmp_path: Path) -> None:
-    """Goal: rent falls with a discard and rises again with use. Method: 1 MiB is filled, given
-    back, and after ten seconds filled again for ten more; or stays given back."""
+    """Rent falls after a discard and rises when the pages are reused.
+
+    Three guests fill 1 MiB and sleep for 20 s. One discards the memory, one discards it and refills
+    it after 10 s, and one keeps it.
+    """
     sleep = "(drop (call $sleep (i64.const {}000000000)))"
     discard = "(drop (call $discard (i32.const 65536) (i32.const 1048576)))"
     fill = "(memory.fill (i32.const 65536) (i32.const 7) (i32.const 1048576))"
@@ -124,13 +127,12 @@ def test_discarded_pages_count_again_when_they_are_touched(tmp_path: Path) -> No
         assert alone[name].outcome == "finished", alone[name].reason
         rents.append(alone[name].rent_credits)
     assert rents[2] - rents[0] == pytest.approx(20 * RENT_PER_MIB_S, rel=0.01)
-    # Counted again from the first look on, a second after the touch at the latest.
+    # Rent resumes at the next residency check, at most one second after the write.
     assert 8.8 * RENT_PER_MIB_S <= rents[1] - rents[0] <= 10.1 * RENT_PER_MIB_S
 
 
 def test_a_discard_of_zeros_is_free_and_data_stays_zero(tmp_path: Path) -> None:
-    """Goal: what is given back reads as zero, the module's own data included. Method: a guest whose
-    data lies in the discarded pages exits with what it reads there."""
+    """Discarded pages read as zero, including the module's data segments."""
     discard = "(drop (call $discard (i32.const 0) (i32.const 65536)))"
     code = f"{discard} {discard} (call $exit (i32.load (i32.const 5000)))"
     path = write(tmp_path, "data", program(code, data='(data (i32.const 5000) "abcd")'))
@@ -188,7 +190,7 @@ def test_the_example_runs_and_shows_both_sides() -> None:
 
 @pytest.mark.parametrize("wait", ["sleep", "bid"])
 def test_pages_touched_again_are_rent_while_their_guest_waits(tmp_path: Path, wait: str) -> None:
-    """Goal: discarding fresh pages, writing them and waiting is no way to keep them for nothing."""
+    """A guest cannot avoid rent by discarding pages, writing to them and then sleeping."""
     waiting = {
         "sleep": "(drop (call $sleep (i64.const 8000000000)))",
         "bid": "(drop (call $bid (i64.const 1))) (drop (call $sleep (i64.const 8000000000)))",
@@ -241,7 +243,7 @@ def constants(at: int, pages: int) -> str:
     ids=["constants", "far apart", "beside others", "wiped", "none"],
 )
 def test_both_modes_tax_the_same_pages(tmp_path: Path, data: str, code: str, pages: int) -> None:
-    """Goal: what a module brought along is taxed whether or not the machine had to back it."""
+    """Data segments are taxed whether or not the host ever paged them in."""
     module = f'(module (memory (export "memory") 80) {data} (func (export "_start") {code}))'
     path = write(tmp_path, "guest", wasm(module))
     for deterministic in (True, False):

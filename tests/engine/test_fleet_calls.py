@@ -1,7 +1,6 @@
-"""Goal: the model calls of a fleet's commands are counted, paid and limited, each for itself.
+"""Tests that model calls in a fleet are metered, billed and limited per command.
 
-Method: agents in a fleet of one cell, and a provider of this test that follows the published
-formats. No other host is contacted.
+Agents run in a single-cell fleet against a local mock provider.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from support.fleets import run
 pytestmark = pytest.mark.native
 
 CHAT_MICROUSD = 450
-"""1,000 tokens at 0.15 and 500 at 0.60 USD a million."""
+"""Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
 AGENT = """
 import json, os, sys, urllib.request
 for _ in range(int(sys.argv[1])):
@@ -50,7 +49,7 @@ def test_an_account_pays_for_joules_and_a_limit_holds_for_one(provider: Provider
     report = run(
         [
             agent(provider, "frugal", 2, account="lab"),
-            # The most that a call may cost is 0.00045 USD and what a long question would add.
+            # A call costs at most 0.00045 USD, plus the cost of a longer prompt.
             agent(provider, "greedy", 20, account="lab", spend_max="0.002 USD"),
         ],
         accounts=[{"name": "lab", "funds": "50 kJ"}],
@@ -66,7 +65,7 @@ def test_an_account_pays_for_joules_and_a_limit_holds_for_one(provider: Provider
 
 
 def test_an_empty_account_pays_for_no_call(provider: Provider) -> None:
-    # By itself: what others pay for their calls would come back to its account as income.
+    # Run it alone, so that it receives no basic income from other processes' payments.
     poor = run([agent(provider, "poor", 1)], budget="20 J", deterministic=False)["poor"]
     assert poor.outcome == "bankrupt"
     assert "may need" in poor.reason

@@ -1,6 +1,4 @@
-"""Goal: a node that stays up keeps nothing of who has ended, however that came about.
-
-Method: an engine with two cells; what is asked of the ledger is every number that it ever gave."""
+"""Tests that the engine releases all state of an exited process, whatever its outcome."""
 
 from __future__ import annotations
 
@@ -25,11 +23,11 @@ pytestmark = pytest.mark.native
 
 FUNDS_UJ = 1_000_000
 WAITS_PPM = 1
-"""A bid that is never enough: who waits with it does not begin."""
+"""A bid below the reserve price, so that the process is never scheduled."""
 
 
 class Small:
-    """An engine, and a driver that only hears."""
+    """A two-cell engine with a minimal event loop that the test steps manually."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         node = NodeConfig(cells=2, budget_uj=10**9, core_power_mw=5_000, idle_power_mw=1_000)

@@ -1,7 +1,7 @@
-"""Goal: what guests of a deterministic run do to a folder reaches it, and costs nobody else a file.
+"""Tests that deterministic runs write guest file changes back without losing data.
 
-Method: real guests that write, move and remove by steps; the user's part is played from `on_view`,
-which is called while they live.
+Guests perform scripted file operations on a copy of a host directory. Concurrent changes by the
+user are made from the `on_view` callback.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.native
 
 @pytest.fixture
 def shared(tmp_path: Path) -> Path:
-    """A folder of the user's."""
+    """A host directory with files, a subdirectory and a symlink."""
     folder = tmp_path / "shared"
     (folder / "sub").mkdir(parents=True)
     for name in ("same", "changed", "moved", "removed", "sub/inner"):
@@ -44,7 +44,7 @@ def guest(folder: Path, name: str, *steps: tuple[str, ...], **keys: object) -> d
 
 
 def once(action: Callable[[], object]) -> Callable[[NodeView], None]:
-    """Does something at the first epoch, when all that start at once are at work."""
+    """Returns an `on_view` callback that runs `action` once, in the first epoch."""
     todo = [action]
 
     def on_view(view: NodeView) -> None:
@@ -143,7 +143,7 @@ def test_who_starts_after_another_ended_finds_its_files(tmp_path: Path, shared: 
 
 
 def test_two_that_write_one_file_both_keep_their_text(tmp_path: Path, shared: Path) -> None:
-    """The order is that in which they end; equal texts are no conflict."""
+    """Changes are written back in exit order; identical contents do not conflict."""
     tables = [
         guest(tmp_path, "late", ("write", "f", "late"), ("write", "g", "=="), ("sleep", "500")),
         guest(
@@ -192,7 +192,7 @@ def test_what_the_user_changed_meanwhile_stays(tmp_path: Path, shared: Path) -> 
 def test_no_link_leads_out_of_the_folder(
     tmp_path: Path, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The user puts a link in a folder's place while a guest works below it."""
+    """The user replaces a directory with a symlink while a guest writes inside it."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     outside = tmp_path / "outside"
     outside.mkdir()
@@ -213,7 +213,7 @@ def test_no_link_leads_out_of_the_folder(
 def test_a_folder_that_cannot_be_looked_into_costs_nothing(
     tmp_path: Path, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The user puts a link that leads to itself in a folder's place."""
+    """The user replaces a directory with a symlink loop during the run."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
     def work() -> None:
@@ -241,7 +241,7 @@ def test_what_is_no_file_is_named_and_stays(tmp_path: Path, shared: Path) -> Non
 
 @contextmanager
 def room(size: int) -> Generator[None]:
-    """Files that this process writes end at a size, as on a full disk."""
+    """Limits the size of files that this process writes, to simulate a full disk."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
     try:
@@ -281,7 +281,7 @@ def test_no_room_for_a_copy_refuses_the_run_before_it_costs_an_earlier_one(
 
 
 def test_the_command_line_and_equal_runs(tmp_path: Path, shared: Path) -> None:
-    """Equal folders before give equal folders after."""
+    """Two runs on identical directories leave identical directories."""
     write(tmp_path, "w", file_guest(("append", "log", "line\n"), ("rename", "moved", "there")))
     found: list[dict[str, str]] = []
     for name in ("a", "b"):
@@ -295,7 +295,7 @@ def test_the_command_line_and_equal_runs(tmp_path: Path, shared: Path) -> None:
 
 
 def test_a_hole_in_a_file_costs_no_room(tmp_path: Path) -> None:
-    """As in the image of a disk, which is longer than any disk here."""
+    """Copies a 4 TiB sparse file, such as a disk image, without allocating its holes."""
     folder, size = tmp_path / "images", 1 << 42
     folder.mkdir()
     with (folder / "disk").open("wb") as file:
@@ -318,7 +318,7 @@ def test_a_hole_in_a_file_costs_no_room(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("names", [1, 2])
 def test_a_hole_stays_one_on_the_way_back(tmp_path: Path, names: int) -> None:
-    """With a second name the file itself is written; what stood in its holes goes."""
+    """A hard-linked file is rewritten in place, so old data in its new holes is cleared."""
     folder, size = tmp_path / "images", 1 << 28
     folder.mkdir()
     with (folder / "disk").open("wb") as file:

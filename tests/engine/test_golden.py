@@ -1,8 +1,8 @@
-"""Goal: moving code changes nothing that a deterministic run writes.
+"""Checks that the output files of deterministic runs match the hashes in `golden.json`.
 
-Method: six fleets that use every part of the node in virtual time, signed with a key that is only
-here; the hashes of what they write are those of `golden.json`. A deliberate change records them
-anew, in a commit of its own: `MAXWELL_RECORD=1 pytest tests/engine/test_golden.py -n 0`.
+Six fleets exercise every engine subsystem in virtual time and sign with a fixed test key. After a
+deliberate change, update the hashes in a separate commit:
+`MAXWELL_RECORD=1 pytest tests/engine/test_golden.py -n 0`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ PRIMES = {"name": "primes", "sponsor": "theory", "resolver": "prime", "pays": "5
 
 
 def market(tmp_path: Path) -> dict[str, Any]:
-    """Workers and parasites on two cores, under a budget."""
+    """Returns a fleet of productive and wasteful guests on two cells with a fixed budget."""
     del tmp_path
     return {
         "processes": [
@@ -51,7 +51,7 @@ def market(tmp_path: Path) -> dict[str, Any]:
 
 
 def income(tmp_path: Path) -> dict[str, Any]:
-    """A power cap, shared accounts, purses that are topped up, and transfers."""
+    """Returns a fleet with a power cap, shared accounts, top-ups and transfers."""
     giver = program(
         "(drop (call $transfer (i32.const 2) (i64.const 40000)))"
         "(loop $again (drop (call $sleep (i64.const 50000000))) (br $again))"
@@ -77,7 +77,7 @@ def income(tmp_path: Path) -> dict[str, Any]:
 
 
 def information(tmp_path: Path) -> dict[str, Any]:
-    """Beliefs, stakes, and the weight of bits per joule."""
+    """Returns a fleet with staked predictions and bids weighted by bits per joule."""
     del tmp_path
     text = {"file": "information/devil.txt", "pays": "36 uJ", "limit": 8_000}
     names = ("learner", "copier", "noise", "looper")
@@ -94,7 +94,7 @@ def information(tmp_path: Path) -> dict[str, Any]:
 
 
 def inferences(tmp_path: Path) -> dict[str, Any]:
-    """Orders, runs of a model, and proofs that are paid."""
+    """Returns a fleet that takes inference orders and is paid for proofs."""
     del tmp_path
     order = {
         "name": "read", "sponsor": "office", "resolver": "proof", "model": "digits",
@@ -115,7 +115,7 @@ def inferences(tmp_path: Path) -> dict[str, Any]:
 
 
 def heat(tmp_path: Path) -> dict[str, Any]:
-    """A simulated temperature moves the reserve and the cap."""
+    """Returns a fleet whose reserve price and power cap follow a simulated temperature."""
     del tmp_path
     return {
         "accounts": [{"name": "lab", "funds": "4 J", "income_share": 1.0}],
@@ -131,7 +131,7 @@ def heat(tmp_path: Path) -> dict[str, Any]:
 
 
 def files(tmp_path: Path) -> dict[str, Any]:
-    """Folders, input, arguments, errors and traps."""
+    """Returns a fleet that exercises directories, stdin, arguments, errors and traps."""
     work = tmp_path / "work"
     work.mkdir()
     write(tmp_path, "trap", program("(unreachable)"))

@@ -1,6 +1,8 @@
-"""Goal: a guest gets the memory that it can pay for, however long its slices take.
-Method: a hog of dear slices takes all that it can get; what its purse then holds is compared with
-the second of rent that must stay in it."""
+"""Tests that a guest can allocate all the memory it can pay for, even with costly slices.
+
+A guest allocates until it is refused. Its remaining balance is then compared with the one second of
+rent that it must keep in reserve.
+"""
 
 import pytest
 
@@ -24,8 +26,8 @@ def test_memory_is_refused_only_when_the_purse_is_empty(tmp_path):
     after = next((event for event in events[held:] if event.name == "sample"), None)
     assert done.outcomes == {"hog": "bankrupt"}
     if after is None or not after.fields["processes"]:
-        return  # its last credit went into memory
+        return  # it spent its entire balance on memory
     ((_, _, _, _, balance_credits, _),) = after.fields["processes"]
     runway_credits = RENT_PER_MIB * (done["hog"].memory_bytes_max >> 20)
-    # What the slice that asks may need is held: half of the purse, or the touching of 16 MiB.
+    # The allocating slice also reserves half the purse, or the cost of touching 16 MiB.
     assert int(balance_credits) <= 2 * runway_credits + 300_000

@@ -1,8 +1,8 @@
-"""Goal: a node that programs attack for an hour is as it was before: nobody crashed it, its memory
-is what it was, honest modules compute beside them as ever, and each attacker has its receipt.
+"""Soak test: the daemon survives an hour of hostile modules without leaking memory.
 
-Method: a living node of timed modules. In each round all of the hostile set that admission lets in,
-exceptions and deep recursion among it, run beside two honest modules and end at random moments.
+Each round runs every hostile module that passes admission, with timed metering and random budgets
+and deadlines, beside two well-behaved modules. The latter must produce correct output, and every
+process must get a receipt.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ pytestmark = pytest.mark.native
 
 ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
 HOUR_S = int(os.environ.get("MAXWELL_HOSTILE_S", "3600"))
-"""Who has changed how modules are interrupted may want a shorter one."""
+"""Duration of the soak test. Override it for a quicker check of changes to preemption."""
 PRIMES_BELOW_2_000_000 = "148933"
 
 WARM_ROUNDS = 100
-"""Until then the engine fills its pool: 64 memories and heaps stay resident for those to come."""
+"""Warm-up rounds, during which the instance pool grows to 64 resident memories and heaps."""
 MEMORY_KIB_MORE_MAX = 16 << 10
 
 
@@ -40,7 +40,7 @@ def resident_kib(pid: int) -> int:
 
 
 def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) -> None:
-    """Runs every attack once, and checks how each ends and what the honest two print."""
+    """Runs each hostile module once; checks outcomes and the well-behaved modules' output."""
     submit = node.client.submit
     honest = [
         submit("samples:sieve.wasm", args=["2000000", "100"], funds="100 J", bid=2.0)

@@ -1,8 +1,8 @@
-"""Information per joule from the fleet file to the report, in virtual time.
+"""Tests information rewards from the fleet file to the report, in virtual time.
 
-Goal: who knows what comes next is paid by the bit, nobody else is, nobody is in debt, and whoever
-has the events can recompute every bit. Method: the learner and its three controls on a real text;
-small guests that offend every rule of beliefs; figures compared with the text by exact arithmetic.
+Only good predictions are paid, per bit; no process goes into debt; and all scores can be recomputed
+from the event log. A learner and three controls predict a real text, and their scores are checked
+with exact arithmetic. Small guests cover each kind of invalid belief.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def asked(name: str, module: str, **keys: object) -> dict[str, object]:
 
 @pytest.fixture(scope="module")
 def market(tmp_path_factory: pytest.TempPathFactory) -> Run:
-    """The example's four processes on the first 8,000 bytes."""
+    """A run of the example's four processes on the first 8,000 bytes of the text."""
     return four(tmp_path_factory.mktemp("market"))
 
 
@@ -74,7 +74,7 @@ def four(out: Path) -> Run:
 
 
 def exact_bits(event: Event) -> tuple[Decimal, int]:
-    """The bits of a block in 60 digits, and the symbols that count."""
+    """Returns a block's score in bits, to 60 digits, and the number of scored symbols."""
     import base64
 
     own, public = (base64.b64decode(event.text(key)) for key in ("own", "public"))
@@ -96,7 +96,7 @@ def test_the_learner_is_paid_and_ranks_first(market: Run) -> None:
     )
     rates = {p.name: p.bits_q32 / p.energy_uj for p in (learner, copier, noise, looper)}
     assert max(rates, key=lambda name: rates[name]) == "learner"
-    # The excerpt is English: a bit a byte less than order 0 is what any model of context saves.
+    # On English text, any context model saves at least one bit per byte over order 0.
     assert learner.bits_q32 > 8_000 * ONE
     assert learner.earned_credits == learner.information_credits > learner.energy_uj
     assert (copier.bits_q32, copier.beliefs, copier.earned_credits) == (0, 8_000, 0)
@@ -136,7 +136,7 @@ def test_recomputing_from_the_events_gives_the_numbers_of_the_report(market: Run
 
 
 def test_the_recorded_bits_are_those_of_exact_arithmetic(market: Run) -> None:
-    """Each symbol is off by less than 2^-32 bit, and the public beliefs are those of the text."""
+    """The error per symbol is below 2^-32 bit, and the public beliefs match the text."""
     text = TEXT.read_bytes()[:8_000]
     events = market.events("belief")
     for event in events[:: len(events) // 12]:
@@ -144,7 +144,7 @@ def test_the_recorded_bits_are_those_of_exact_arithmetic(market: Run) -> None:
         recorded = Decimal(event.integer("bits_q32")) / ONE
         assert abs(recorded - exact) <= Decimal(count + 1) / ONE
         assert check_public(event, text)
-    # What the sponsor paid for a block is at most kappa bits of the public's surprise.
+    # The check must fail for a different text.
     assert not check_public(events[-1], text[::-1])
 
 
@@ -185,7 +185,7 @@ def test_a_damaged_event_log_is_refused(market: Run) -> None:
 
 
 def test_a_second_learner_is_not_paid_for_the_same_bits() -> None:
-    """Whoever comes second with equal bits earns nothing; the sponsor buys a block once."""
+    """The sponsor pays for a block once, so a later process with equal bits earns nothing."""
     result = run(
         [
             asked("first", "samples:learner.wasm"),
@@ -294,7 +294,7 @@ def test_a_belief_without_its_stake_is_refused(tmp_path: Path) -> None:
 
 
 def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
-    """A true claim, a false one, a repeated one, and a text that is no number."""
+    """Reports a true claim, a false one, a duplicate and one with a NaN probability."""
     lines = ["1000003 0.999", "1000001", "1000003", "1000033 NaN"]
     data = "".join(f'(data (i32.const {64 * i}) "{line}")' for i, line in enumerate(lines))
     code = "".join(
@@ -327,7 +327,7 @@ def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
 
 
 def test_the_example_runs_as_its_page_says(tmp_path: Path) -> None:
-    """The command line, the example file and its text together."""
+    """Runs `examples/information.toml` through the CLI."""
     out = tmp_path / "out"
     done = maxwell(
         "run",
@@ -346,7 +346,7 @@ def test_the_example_runs_as_its_page_says(tmp_path: Path) -> None:
 
 
 def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
-    """With equal bids a loop and the learner share the core; with qualities the learner leads."""
+    """With equal bids, quality weighting gives the learner more CPU time than a busy loop."""
 
     def learnt(node: dict[str, Any], out: Path | None = None) -> Run:
         return run(
@@ -364,7 +364,7 @@ def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
     plain = learnt({})
     ranked = learnt({"quality_bits_per_joule": 10_000}, tmp_path / "out")
     assert plain["learner"].bits_q32 == ranked["learner"].bits_q32
-    # Half of the core until it has finished, against nearly all of it after the first settlement.
+    # Unweighted, the learner gets half the core; weighted, nearly all after the first epoch.
     assert ranked["learner"].died_ns < 0.85 * plain["learner"].died_ns
     qualities = {e.text("account"): e.integer("quality_ppm") for e in ranked.events("quality")}
     assert qualities["learner"] > 1_000_000

@@ -1,6 +1,8 @@
-"""Goal: what a guest opens does not depend on the host's kernel.
-Method: `openat2`, which resolves paths inside a folder, is missing before Linux 5.6 and behind some
-containers' filters; a filter of that kind takes it away from a whole run."""
+"""Tests that guest symlink resolution is the same with and without `openat2`.
+
+The system call is missing before Linux 5.6 and blocked in some containers. A seccomp filter
+simulates both cases.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ RUN = "import sys; from maxwell.cli import main; sys.exit(main(sys.argv[1:]))"
 
 
 def opener(path: str, lookup: int, oflags: int) -> bytes:
-    """Opens a path of its first folder to read, and exits with the errno."""
+    """Builds a module that opens `path` in its first preopen and exits with the errno."""
     return wasm(f"""(module
       (import "wasi_snapshot_preview1" "path_open"
         (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))

@@ -1,8 +1,8 @@
-"""Goal: nothing that a node keeps grows with the processes that it has ever seen, and no request
-leaves it before its price is kept.
+"""Tests that engine state does not grow with the number of processes that have exited.
 
-Method: short processes that use all that a node's file may offer, by the hundred; then every
-container that hangs on the engine is counted, whatever it is for."""
+Hundreds of short processes use every configurable subsystem; then all containers reachable from the
+engine are measured. Also tests that an outbound request is sent only after its charge is persisted.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ __all__ = ["server"]
 pytestmark = pytest.mark.native
 AT_ONCE = 8
 FIRST = 40
-"""Processes after which a node has made whatever it makes once."""
+"""Number of processes to run before measuring, so that one-time allocations are done."""
 MORE = 160
 CONTAINERS = (dict, list, set, deque)
 
 
 def everything(url: str) -> bytes:
-    """Takes an order, has a model run, makes a request, and reports a result."""
+    """Builds a module that takes an order, runs a model, sends a request and reports."""
     request = f"GET {url}/v1/chat"
     return guest(
         f"""(drop (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))
@@ -52,7 +52,7 @@ def everything(url: str) -> bytes:
 
 
 class LongLived:
-    """An engine as a node has it, and a driver that only hears."""
+    """An engine configured as in the daemon, with a manually stepped event loop."""
 
     def __init__(self, stack: ExitStack, folder: Path, fleet: FleetConfig, module: str) -> None:
         clock = RunClock(is_virtual=False)
@@ -70,12 +70,12 @@ class LongLived:
         self._started = 0
 
     def see(self, count: int) -> None:
-        """Starts so many processes, and waits for their ends."""
+        """Starts `count` processes and waits for them to exit."""
         last = self._started + count
         await_true("all have ended", lambda: self.turn(last))
 
     def turn(self, last: int) -> bool:
-        """Hears once; returns whether so many processes were seen, and all have ended."""
+        """Runs one loop iteration; returns whether `last` processes have started and exited."""
         engine = self.engine
         while self._started < last and len(engine.processes.known) < AT_ONCE:
             self._started += 1
@@ -105,7 +105,7 @@ class LongLived:
 
 
 def sizes(root: object) -> Counter[str]:
-    """Counts the elements of every container of ours that can be reached, by where it hangs."""
+    """Counts the elements of each container reachable from `root`, by attribute path."""
     found: Counter[str] = Counter()
     seen: set[int] = set()
     waiting: list[tuple[str, object]] = [("engine", root)]

@@ -1,7 +1,8 @@
-"""Goal: Linux commands and WebAssembly guests share one market: who earns or ends in time lives on
-what it has, who only spins dies.
+"""Tests that Linux commands and WebAssembly guests share one market.
 
-Method: the shipped example in real time, as its page says; the sums are those of the contracts."""
+In `examples/mixed.toml`, run in real time, workers of both kinds finish and busy loops of both
+kinds go bankrupt.
+"""
 
 from __future__ import annotations
 
@@ -37,5 +38,5 @@ def test_the_meter_sees_what_commands_use() -> None:
     command = {"name": "counter", "command": ["sh", "-c", loop], "funds": "40 J"}
     report = run([command], budget="40 J", deterministic=False).report
     assert report.processes["counter"].outcome == "finished"
-    # What was charged is there, and little that nobody explains; cells and parent are the system.
+    # Metered energy above idle covers the command's charge plus engine and cell overhead.
     assert report.energy.processes < report.energy.metered - report.energy.idle

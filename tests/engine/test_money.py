@@ -1,9 +1,7 @@
-"""Goal: whatever the fleet, no credit is made or lost, and nobody pays less than cost or more than
-it has.
+"""Property tests: credits are conserved, and charges cover cost without exceeding funds.
 
-Method: random fleets of samples and small guests, with rewards, incomes, transfers, deadlines and
-late starts, on one to three cells in virtual time for at most half a second. The sums are those of
-contracts 3, 4 and 8; each of them is checked after every epoch too.
+Random fleets with rewards, income, transfers, deadlines and delayed starts run on one to three
+cells for at most half a second of virtual time. Conservation is also checked after every epoch.
 """
 
 from __future__ import annotations
@@ -181,7 +179,7 @@ def test_power_never_mints_more_than_the_cap(shares: list[int], power_mw: int, s
 
 
 def test_the_whole_life_of_a_credit(tmp_path: Path) -> None:
-    """One run with every way a credit can go; the figures of the events sum to the report's."""
+    """In a run with every kind of credit flow, the events sum to the report's totals."""
     result = run(
         [
             process("scientist", "samples:scientist.wasm", args=["100000", "900000"],

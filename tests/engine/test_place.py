@@ -1,4 +1,4 @@
-"""Goal: a run clears what killed runs left in the folder for temporary files, and nothing else."""
+"""Tests that a run removes the temporary directories of killed runs, and no others."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_folder_of_the_users_with_such_a_name_stays(
     subprocess.run([sys.executable, "-c", code], env=environment, check=True)
     killed = list(tmp_path.iterdir())
     assert len(killed) == 1
-    # No process has such a number.
+    # This PID cannot exist.
     own = tmp_path / "maxwell-99999999-thesis_"
     own.mkdir()
     (own / "thesis.txt").write_text("precious")
@@ -36,10 +36,10 @@ def test_a_folder_of_the_users_with_such_a_name_stays(
 def test_a_run_in_another_container_keeps_its_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which shares the folder for temporary files, and counts its processes for itself."""
+    """Another container may share the temporary directory but not the PID namespace."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with WorkDir() as one:
-        # The number that it has there is nobody's here.
+        # Its PID does not exist in this namespace.
         there = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
         with WorkDir():
             assert there.is_dir()

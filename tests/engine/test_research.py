@@ -1,6 +1,6 @@
-"""Goal: the example shows by its bits who finds something out, and weighing them serves that agent.
+"""Tests that `examples/research.toml` ranks agents by the information they produce.
 
-Method: `examples/research.toml` as it stands, and half as long with weights.
+With quality weighting, the most informative agent also gets more energy.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def test_bits_tell_the_agents_apart(tmp_path: Any) -> None:
     assert bits["guesser"] <= 0
     assert found["repeater"].results <= 1
     refused = {event.text("process") for event in found.events("refused_result")}
-    assert refused >= {"copier", "guesser"}  # neither hides the other's
+    assert refused >= {"copier", "guesser"}  # rejections are logged per process
     recomputed = recompute_bits(found.events())
     assert {name: b for name, b in bits.items() if b} == {
         name: of.bits_q32 for name, of in recomputed.items() if of.bits_q32

@@ -1,7 +1,6 @@
-"""Standard streams: nothing that a guest reads or writes is lost, whoever stands still.
+"""Tests that guest stdin and stdout lose no data when a reader or writer stalls.
 
-Method: the program on real pipes, with a guest that reads and writes as C programs do
-(`guests/streamer.c`). Nothing here looks at a clock.
+The CLI runs `guests/streamer.c` on real pipes. No assertion depends on timing.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ def piped(
 def running(
     *arguments: str, cwd: Path, options: tuple[str, ...] = ()
 ) -> Generator[subprocess.Popen[bytes]]:
-    """A run whose three streams the test holds."""
+    """Starts a run with pipes for stdin, stdout and stderr."""
     child = subprocess.Popen(
         command(*arguments, options=options),
         cwd=cwd,
@@ -120,7 +119,7 @@ def test_a_file_is_read_from_where_it_stands(tmp_path: Path) -> None:
 
 
 def test_a_guest_that_waits_for_input_sleeps(tmp_path: Path) -> None:
-    """What came is answered while the writer pauses, and the pause is no work."""
+    """Input is echoed as it arrives, and waiting for more consumes no slices."""
     with running("cat", cwd=tmp_path, options=("--out", "run")) as child:
         assert child.stdin is not None
         assert child.stdout is not None
@@ -131,12 +130,12 @@ def test_a_guest_that_waits_for_input_sleeps(tmp_path: Path) -> None:
         child.stdin.close()
         assert child.wait(HANG_S) == 0
     (process,) = report_of(tmp_path / "run")["processes"]
-    # A guest that asked again and again would have thousands.
+    # A guest that busy-polled would use thousands of slices.
     assert int(process["slices"]) < 30
 
 
 def test_a_guest_that_has_read_enough_ends(tmp_path: Path) -> None:
-    """`yes | maxwell run first.wasm`: nobody waits for the rest of the input."""
+    """As in `yes | maxwell run first.wasm`, the run exits without waiting for EOF."""
     with running("first", cwd=tmp_path) as child:
         assert child.stdin is not None
         assert child.stdout is not None
@@ -175,7 +174,7 @@ def test_without_input_there_is_none(tmp_path: Path, redirection: str) -> None:
 
 
 def test_a_reader_that_was_told_not_to_wait_waits(tmp_path: Path) -> None:
-    """Whoever shares a pipe or a terminal with this program may have made it so: node.js does."""
+    """A program that shares the pipe or terminal may set `O_NONBLOCK`, as Node.js does."""
     given, taken = os.pipe(), os.pipe()
     os.set_blocking(given[0], False)
     os.set_blocking(taken[1], False)
@@ -193,7 +192,7 @@ def test_a_reader_that_was_told_not_to_wait_waits(tmp_path: Path) -> None:
         with os.fdopen(taken[0], "rb") as output:
             with os.fdopen(given[1], "wb", buffering=0) as source:
                 source.write(b"first\n")
-                # The guest has read all there is, and asks for more.
+                # The guest has consumed all available input and is reading again.
                 assert output.readline() == b"first\n"
                 source.write(data[:60_000])
                 writer = threading.Thread(target=lambda: source.write(data[60_000:]))
@@ -209,7 +208,7 @@ def test_a_reader_that_was_told_not_to_wait_waits(tmp_path: Path) -> None:
     [("<&-", "module"), (">&-", "module"), ("2>&-", "module"), ("<&- >&- 2>&-", "fleet")],
 )
 def test_a_stream_that_is_closed_is_an_empty_one(tmp_path: Path, closed: str, what: str) -> None:
-    """As a daemon starts programs; nothing else that is opened gets the stream's number."""
+    """Daemons may start programs with stdio closed; other files must not get those fds."""
     (tmp_path / "words").touch()
     fleet(tmp_path, '"words"')
     run = command("lines", "3", options=("--out", "run"))
