@@ -64,22 +64,22 @@ fn measure(plan: &Plan, mut operation: impl FnMut()) -> Cost {
 }
 
 /// A measurement's name, and its row and column in the manual's table.
-struct Figure<'a> {
+struct Metric<'a> {
     bench: &'a str,
     row: &'a str,
-    what: &'a str,
+    column: &'a str,
 }
 
 /// Prints a result. `bound` is the maximum allowed ratio to the baseline time.
-fn print(figure: &Figure<'_>, ours: Cost, bound: Option<f64>, peer: &str, peer_cost: Option<Cost>) {
-    let Figure { bench, row, what } = figure;
+fn print(metric: &Metric<'_>, ours: Cost, bound: Option<f64>, peer: &str, peer_cost: Option<Cost>) {
+    let Metric { bench, row, column } = metric;
     let target = bound.zip(peer_cost).map(|(bound, peer)| bound * peer.wall);
     let number = |value: f64| {
         if value.is_finite() { format!("{value:.1}") } else { "null".to_owned() }
     };
     println!(
         "{{\"bench\":\"{bench}\",\"value\":{},\"unit\":\"ns\",\"target\":{},\"peer\":\"{peer}\",\
-         \"peer_value\":{},\"ok\":{},\"target_times_peer\":{},\"row\":\"{row}\",\"what\":\"{what}\",\
+         \"peer_value\":{},\"ok\":{},\"target_times_peer\":{},\"row\":\"{row}\",\"what\":\"{column}\",\
          \"cpu_value\":{},\"peer_cpu_value\":{}}}",
         number(ours.wall),
         target.map_or("null".to_owned(), number),
@@ -203,10 +203,10 @@ fn decisions(count: usize, bound: Option<f64>, plan: &Plan) {
         }
     });
     let (bench, row) = (format!("auction_decide_n{count}"), bidders(count));
-    let figure = Figure { bench: &bench, row: &row, what: "decision" };
-    print(&figure, ours, bound, "BTreeMap", Some(tree));
-    let figure = Figure { bench: &format!("{bench}_fenwick"), ..figure };
-    print(&figure, ours, None, "Fenwick", Some(sampler));
+    let metric = Metric { bench: &bench, row: &row, column: "decision" };
+    print(&metric, ours, bound, "BTreeMap", Some(tree));
+    let metric = Metric { bench: &format!("{bench}_fenwick"), ..metric };
+    print(&metric, ours, None, "Fenwick", Some(sampler));
 }
 
 fn bidders(count: usize) -> String {
@@ -228,8 +228,8 @@ fn hot_winner(count: usize, plan: &Plan) {
         black_box(tree.decide());
     });
     let (bench, row) = (format!("auction_decide_hot_n{count}"), bidders(count));
-    let figure = Figure { bench: &bench, row: &row, what: "decision, one wins 9 in 10" };
-    print(&figure, ours, None, "BTreeMap", Some(tree));
+    let metric = Metric { bench: &bench, row: &row, column: "decision, one wins 9 in 10" };
+    print(&metric, ours, None, "BTreeMap", Some(tree));
 }
 
 fn changes(count: usize, bound: Option<f64>, plan: &Plan) {
@@ -259,27 +259,27 @@ fn changes(count: usize, bound: Option<f64>, plan: &Plan) {
         sampler.set(index as usize, (rate(bid) * (1u64 << 32) as f64) as u64);
     });
     let (bench, row) = (format!("auction_bid_change_n{count}"), bidders(count));
-    let figure = Figure { bench: &bench, row: &row, what: "change of a bid" };
-    print(&figure, ours, bound, "BTreeMap", Some(tree));
-    let figure = Figure { bench: &format!("{bench}_fenwick"), ..figure };
-    print(&figure, ours, None, "Fenwick", Some(sampler));
+    let metric = Metric { bench: &bench, row: &row, column: "change of a bid" };
+    print(&metric, ours, bound, "BTreeMap", Some(tree));
+    let metric = Metric { bench: &format!("{bench}_fenwick"), ..metric };
+    print(&metric, ours, None, "Fenwick", Some(sampler));
 }
 
 fn unchanged(plan: &Plan) {
     let (mut race, ids) = auction(&bids(1_000, &mut Random(3)));
     let id = ids[17];
     let _ = race.bid(id, 4_000_000);
-    let mut wobble = 0;
+    let mut jitter = 0;
     let ours = measure(plan, || {
-        wobble ^= 1;
-        let _ = black_box(race.bid(black_box(id), 4_000_000 + wobble));
+        jitter ^= 1;
+        let _ = black_box(race.bid(black_box(id), 4_000_000 + jitter));
     });
-    let figure = Figure {
+    let metric = Metric {
         bench: "auction_bid_unchanged",
         row: &bidders(1_000),
-        what: "change within a bid's step",
+        column: "change within a bid's step",
     };
-    print(&figure, ours, None, "none", None);
+    print(&metric, ours, None, "none", None);
 }
 
 fn main() {

@@ -7,14 +7,14 @@ mod tests;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::bidder::{Bidder, BidderId, Clock, Prices, Request, Terms};
-use crate::census::{Census, rate};
-use crate::clock::{Draws, RESIDUAL_MAX, Residual};
+use crate::bidder::{BidRequest, Bidder, BidderId, Clock, Prices, QuantizedBid};
+use crate::clock::{ClockSampler, RESIDUAL_MAX, Residual};
 use crate::decision::Decision;
 use crate::error::AuctionError;
-use crate::far::Far;
+use crate::far::FarSet;
 use crate::heap::{Node, RaceHeap};
-use crate::scale::{Depth, HORIZON, Scale, bucket};
+use crate::histogram::{RateHistogram, rate};
+use crate::scale::{HORIZON, RelativeRate, TickScale, bucket};
 use crate::statistics::Statistics;
 
 /// Largest `temperature_log2`: T = 1/16.
@@ -79,22 +79,22 @@ pub struct AuctionConfig {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Auction {
-    draws: Draws,
+    draws: ClockSampler,
     temperature_log2: u32,
     prices: Prices,
     /// Virtual time in the upper 96 bits (64-bit ticks, 32-bit fraction), zero below.
     now: u128,
-    scale: Scale,
+    scale: TickScale,
     /// Bidders whose clocks expire before the horizon.
     heap: RaceHeap,
     /// Bidders whose clocks expire after the horizon.
-    far: Far,
+    far: FarSet,
     /// Virtual time of the last rescan of far bidders. The horizon is this plus [`HORIZON`].
     far_since: u128,
-    census: Census,
+    histogram: RateHistogram,
     bidders: Vec<Bidder>,
     /// Each bidder's submitted bid and quality.
-    requests: Vec<Request>,
+    requests: Vec<BidRequest>,
     free: Vec<u32>,
     /// Reusable output buffer for the slow path of `decide`.
     scratch: Vec<Decision>,
@@ -115,15 +115,15 @@ impl Auction {
         }
         check_reserve(reserve_ppm)?;
         Ok(Self {
-            draws: Draws::new(seed, cell),
+            draws: ClockSampler::new(seed, cell),
             temperature_log2: u32::from(temperature_log2),
             prices: Prices { reserve_ppm, rho_ppm: 0 },
             now: u128::from(virtual_time_start) << 64,
-            scale: Scale::of_bucket(0),
+            scale: TickScale::from_bucket(0),
             heap: RaceHeap::new(),
-            far: Far::new(),
+            far: FarSet::new(),
             far_since: 0,
-            census: Census::new(),
+            histogram: RateHistogram::new(),
             bidders: Vec::new(),
             requests: Vec::new(),
             free: Vec::new(),
@@ -157,10 +157,10 @@ impl Auction {
         }
         let e_next = self.draws.draw(account, wins.wrapping_add(1));
         let mut bidder = Bidder::new(residual, e_next);
-        bidder.apply(self.prices, Request::NONE);
+        bidder.apply(self.prices, BidRequest::NONE);
         let index = if let Some(index) = self.free.pop() {
             self.bidders[index as usize] = bidder;
-            self.requests[index as usize] = Request::NONE;
+            self.requests[index as usize] = BidRequest::NONE;
             index
         } else {
             let index = u32::try_from(self.bidders.len()).map_err(|_| AuctionError::Full)?;
@@ -168,7 +168,7 @@ impl Auction {
                 return Err(AuctionError::Full);
             }
             self.bidders.push(bidder);
-            self.requests.push(Request::NONE);
+            self.requests.push(BidRequest::NONE);
             self.heap.grow(self.bidders.len());
             self.far.grow(self.bidders.len());
             // Reserve a free-list entry per bidder so that `remove` does not allocate.
@@ -186,7 +186,7 @@ impl Auction {
     /// [`AuctionError::UnknownBidder`].
     pub fn remove(&mut self, id: BidderId) -> Result<Residual, AuctionError> {
         let index = self.index_of(id)?;
-        self.change(index, |bidder| bidder.set_awake(false));
+        self.update_bidder(index, |bidder| bidder.set_awake(false));
         let bidder = &mut self.bidders[index as usize];
         bidder.set_absent();
         let residual =
@@ -216,15 +216,17 @@ impl Auction {
         };
         self.statistics.bids += 1;
         self.requests[index as usize].bid_ppm = bid_ppm;
-        let terms = Terms::new(bid_ppm, bidder.floor_ppm, self.prices.reserve_ppm);
-        if terms.level == bidder.level() && terms.is_entered() == (bidder.entered_ppm > 0) {
+        let quantized = QuantizedBid::new(bid_ppm, bidder.floor_ppm, self.prices.reserve_ppm);
+        if quantized.level == bidder.level()
+            && quantized.meets_floor() == (bidder.effective_ppm > 0)
+        {
             self.statistics.bids_unchanged += 1;
-            self.statistics.bids_below_floor += u64::from(!terms.is_entered());
-            return Ok(bidder.entered_ppm);
+            self.statistics.bids_below_floor += u64::from(!quantized.meets_floor());
+            return Ok(bidder.effective_ppm);
         }
-        self.change(index, |bidder| bidder.enter(terms));
-        self.statistics.bids_below_floor += u64::from(!terms.is_entered());
-        Ok(self.bidders[index as usize].entered_ppm)
+        self.update_bidder(index, |bidder| bidder.set_bid(quantized));
+        self.statistics.bids_below_floor += u64::from(!quantized.meets_floor());
+        Ok(self.bidders[index as usize].effective_ppm)
     }
 
     /// Takes a bidder out of the race; it keeps its bid and its clock. Idempotent, O(log n).
@@ -233,7 +235,7 @@ impl Auction {
     /// [`AuctionError::UnknownBidder`].
     pub fn sleep(&mut self, id: BidderId) -> Result<(), AuctionError> {
         let index = self.index_of(id)?;
-        self.change(index, |bidder| bidder.set_awake(false));
+        self.update_bidder(index, |bidder| bidder.set_awake(false));
         Ok(())
     }
 
@@ -243,7 +245,7 @@ impl Auction {
     /// [`AuctionError::UnknownBidder`].
     pub fn wake(&mut self, id: BidderId) -> Result<(), AuctionError> {
         let index = self.index_of(id)?;
-        self.change(index, |bidder| bidder.set_awake(true));
+        self.update_bidder(index, |bidder| bidder.set_awake(true));
         Ok(())
     }
 
@@ -257,10 +259,10 @@ impl Auction {
         if !(QUALITY_PPM_MIN..=QUALITY_PPM_MAX).contains(&quality_ppm) {
             return Err(AuctionError::QualityOutOfRange { quality_ppm });
         }
-        let request = Request { quality_ppm, ..self.requests[index as usize] };
+        let request = BidRequest { quality_ppm, ..self.requests[index as usize] };
         self.requests[index as usize] = request;
         let prices = self.prices;
-        self.change(index, |bidder| {
+        self.update_bidder(index, |bidder| {
             bidder.set_quality(quality_ppm);
             bidder.apply(prices, request);
         });
@@ -301,7 +303,7 @@ impl Auction {
     /// # Errors
     /// [`AuctionError::UnknownBidder`].
     pub fn bid_ppm(&self, id: BidderId) -> Result<u64, AuctionError> {
-        Ok(self.bidder(id)?.entered_ppm)
+        Ok(self.bidder(id)?.effective_ppm)
     }
 
     /// The bidder's floor f = max(reserve, rho / q), ppm.
@@ -327,7 +329,7 @@ impl Auction {
 
     /// Whether the bidder is awake and its bid reaches its floor; false for unknown ids.
     pub fn is_racing(&self, id: BidderId) -> bool {
-        self.bidder(id).is_ok() && self.races(id.index())
+        self.bidder(id).is_ok() && self.is_queued(id.index())
     }
 
     /// Returns the number of registered bidders.
@@ -352,7 +354,7 @@ impl Auction {
     /// Costs a few ns per racing bidder; do not call it per slice.
     pub fn rate_sum(&self) -> u128 {
         // Terms of 2^96 and at most 2^22 bidders: no overflow.
-        let x = |index: u32| self.bidders[index as usize].x(self.temperature_log2);
+        let x = |index: u32| self.bidders[index as usize].log_rate(self.temperature_log2);
         let all = self.heap.indices().chain(self.far.members().iter().copied());
         all.map(|index| rate(x(index), self.temperature_log2)).sum()
     }
@@ -375,7 +377,7 @@ impl Auction {
     pub fn assert_invariants(&self) {
         self.heap.assert_invariants();
         self.far.assert_invariants();
-        let mut census = Census::new();
+        let mut histogram = RateHistogram::new();
         for (index, bidder) in (0u32..).zip(&self.bidders) {
             let (near, far) = (self.heap.contains(index), self.far.contains(index));
             assert!(!(near && far), "BUG: two clocks");
@@ -384,17 +386,17 @@ impl Auction {
                 let mut fresh = bidder.clone();
                 fresh.apply(self.prices, self.requests[index as usize]);
                 assert!(fresh.floor_ppm == bidder.floor_ppm, "BUG: stale floor");
-                assert!(fresh.entered_ppm == bidder.entered_ppm, "BUG: stale bid");
+                assert!(fresh.effective_ppm == bidder.effective_ppm, "BUG: stale bid");
                 assert!(self.accounts[&bidder.account] == index, "BUG: accounts");
             }
             if near || far {
-                let x = bidder.x(self.temperature_log2);
-                census.enter(x);
+                let x = bidder.log_rate(self.temperature_log2);
+                histogram.insert(x);
                 assert!(bucket(x) <= self.scale.bucket(), "BUG: a rate above the anchor");
                 assert!(bidder.clock.residual() <= RESIDUAL_MAX, "BUG: residual");
             }
         }
-        assert!(census == self.census, "BUG: census");
+        assert!(histogram == self.histogram, "BUG: census");
         let far_age = self.now.wrapping_sub(self.far_since);
         assert!(self.far.is_empty() || far_age < HORIZON, "BUG: the horizon has passed");
         assert!(self.accounts.len() + self.free.len() == self.bidders.len(), "BUG: free list");
@@ -412,14 +414,14 @@ impl Auction {
         self.bidder(id).map(|_| id.index())
     }
 
-    fn races(&self, index: u32) -> bool {
+    fn is_queued(&self, index: u32) -> bool {
         self.heap.contains(index) || self.far.contains(index)
     }
 
     /// The rate of a bidder relative to the anchor.
     #[inline(always)]
-    fn depth(&self, index: u32) -> Depth {
-        self.scale.depth(self.bidders[index as usize].x(self.temperature_log2))
+    fn depth(&self, index: u32) -> RelativeRate {
+        self.scale.depth(self.bidders[index as usize].log_rate(self.temperature_log2))
     }
 
     /// Returns a racing bidder's residual at the current virtual time.
@@ -432,55 +434,55 @@ impl Auction {
     /// converted to a key at the new rate. The residual is still Exp(1), so later decisions are
     /// distributed as if the clock had always run at the new rate.
     #[inline(always)]
-    fn change(&mut self, index: u32, change: impl FnOnce(&mut Bidder)) {
+    fn update_bidder(&mut self, index: u32, change: impl FnOnce(&mut Bidder)) {
         let near = self.heap.contains(index);
         let bidder = &mut self.bidders[index as usize];
         if !near && !self.far.contains(index) {
             change(bidder);
             if bidder.is_eligible() {
-                self.enter(index);
+                self.activate(index);
             }
             return;
         }
-        let x_old = bidder.x(self.temperature_log2);
+        let x_old = bidder.log_rate(self.temperature_log2);
         let e = bidder.clock.residual_at(self.now, self.scale.depth(x_old));
         change(bidder);
-        let x = bidder.x(self.temperature_log2);
+        let x = bidder.log_rate(self.temperature_log2);
         if bidder.is_eligible() && x == x_old {
             return;
         }
         bidder.clock = Clock::new(e, self.now);
-        self.census.leave(x_old);
+        self.histogram.remove(x_old);
         if !bidder.is_eligible() {
-            self.take_out(index);
+            self.dequeue(index);
             return;
         }
         self.statistics.rescaled += 1;
         if near && bucket(x) <= self.scale.bucket() && self.scale.depth(x).is_shallow() {
-            self.census.enter(x);
+            self.histogram.insert(x);
             let delay = self.scale.depth(x).shallow_delay(e);
             self.heap.update(Node::new(self.now.wrapping_add(delay), index));
         } else {
-            self.take_out(index);
-            self.enter(index);
+            self.dequeue(index);
+            self.activate(index);
         }
     }
 
     /// Enters an eligible bidder into the race with its saved residual.
-    fn enter(&mut self, index: u32) {
+    fn activate(&mut self, index: u32) {
         let bidder = &mut self.bidders[index as usize];
         let e = bidder.clock.residual();
         bidder.clock = Clock::new(e, self.now);
-        let x = bidder.x(self.temperature_log2);
+        let x = bidder.log_rate(self.temperature_log2);
         if bucket(x) > self.scale.bucket() {
-            self.move_scale(bucket(x));
+            self.rescale(bucket(x));
         }
-        self.census.enter(x);
-        self.put_in(index, e);
+        self.histogram.insert(x);
+        self.enqueue(index, e);
     }
 
     /// Inserts a bidder with current residual `e` into the heap or the far set.
-    fn put_in(&mut self, index: u32, e: u64) {
+    fn enqueue(&mut self, index: u32, e: u64) {
         if self.far.is_empty() {
             self.far_since = self.now;
         }
@@ -491,14 +493,14 @@ impl Auction {
     }
 
     /// Returns the key for current residual `e`, or `None` if it is beyond the horizon.
-    fn near_key(&self, rate: Depth, e: u64) -> Option<u128> {
+    fn near_key(&self, rate: RelativeRate, e: u64) -> Option<u128> {
         let delay = rate.delay(e)?;
         let age = self.now.wrapping_sub(self.far_since);
         (age.wrapping_add(delay) <= HORIZON).then(|| self.now.wrapping_add(delay))
     }
 
     /// Removes a racing bidder from the heap or the far set.
-    fn take_out(&mut self, index: u32) {
+    fn dequeue(&mut self, index: u32) {
         if self.heap.contains(index) {
             self.heap.remove(index);
         } else {
@@ -513,7 +515,7 @@ impl Auction {
                 // Indices are below BIDDERS_MAX.
                 let index = crate::fixed::low32(index as u128);
                 let request = self.requests[index as usize];
-                self.change(index, |bidder| bidder.apply(prices, request));
+                self.update_bidder(index, |bidder| bidder.apply(prices, request));
             }
         }
     }
@@ -521,13 +523,13 @@ impl Auction {
     /// Moves the anchor of the tick scale and recomputes all keys from their residuals. O(racing
     /// bidders).
     #[cold]
-    fn move_scale(&mut self, top: u32) {
-        self.take_far_clocks();
-        let scale = Scale::of_bucket(top);
+    fn rescale(&mut self, top: u32) {
+        self.advance_far_clocks();
+        let scale = TickScale::from_bucket(top);
         let Self { bidders, heap, far, now, temperature_log2, scale: old, .. } = self;
         heap.rekey(|index| {
             let bidder = &mut bidders[index as usize];
-            let x = bidder.x(*temperature_log2);
+            let x = bidder.log_rate(*temperature_log2);
             let e = bidder.clock.residual_at(*now, old.depth(x));
             bidder.clock = Clock::new(e, *now);
             let delay = scale.depth(x).delay(e);
@@ -539,38 +541,38 @@ impl Auction {
         self.scale = scale;
         self.far_since = self.now;
         self.statistics.scale_moves += 1;
-        self.recall_far();
+        self.promote_far_bidders();
     }
 
     /// Advances the horizon and rescans far bidders. O(far bidders), once per 2^38 mean waits at
     /// the highest rate.
     #[cold]
-    fn move_horizon(&mut self) {
-        self.take_far_clocks();
+    fn advance_horizon(&mut self) {
+        self.advance_far_clocks();
         self.far_since = self.now;
-        self.recall_far();
+        self.promote_far_bidders();
     }
 
     /// Advances every far bidder's clock to the current virtual time.
-    fn take_far_clocks(&mut self) {
-        for place in 0..self.far.len() {
-            let index = self.far.members()[place];
+    fn advance_far_clocks(&mut self) {
+        for position in 0..self.far.len() {
+            let index = self.far.members()[position];
             let e = self.residual_now(index);
             self.bidders[index as usize].clock = Clock::new(e, self.now);
         }
     }
 
     /// Moves far bidders that expire before the horizon to the heap. Their clocks must be current.
-    fn recall_far(&mut self) {
-        let mut place = 0;
-        while let Some(&index) = self.far.members().get(place) {
+    fn promote_far_bidders(&mut self) {
+        let mut position = 0;
+        while let Some(&index) = self.far.members().get(position) {
             let e = self.bidders[index as usize].clock.residual();
             if let Some(key) = self.near_key(self.depth(index), e) {
                 // Removal swaps another member into this position.
                 self.far.remove(index);
                 self.heap.push(Node::new(key, index));
             } else {
-                place += 1;
+                position += 1;
             }
         }
     }

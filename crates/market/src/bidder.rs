@@ -3,7 +3,7 @@
 use crate::clock::Residual;
 use crate::fixed::{low32, low64};
 use crate::grid::{floor_ppm, level_floor, level_ppm, quality_level};
-use crate::scale::Depth;
+use crate::scale::RelativeRate;
 
 /// A dense bidder ID within one auction. IDs are reused after removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,7 +24,7 @@ impl BidderId {
 /// A quality of one, ppm.
 pub(crate) const QUALITY_PPM_ONE: u64 = 1_000_000;
 
-/// The bid cap as a multiple of the reserve; see [`Terms`].
+/// The bid cap as a multiple of the reserve; see [`QuantizedBid`].
 const BID_IN_RESERVES_MAX: u64 = 256;
 
 /// The prices that all bidders share.
@@ -36,12 +36,12 @@ pub(crate) struct Prices {
 
 /// A submitted bid after clamping and rounding to the grid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
-    /// The level of the bid on the grid; [`Terms::BELOW_FLOOR`] below the floor.
+pub(crate) struct QuantizedBid {
+    /// The level of the bid on the grid; [`QuantizedBid::BELOW_FLOOR`] below the floor.
     pub(crate) level: u16,
 }
 
-impl Terms {
+impl QuantizedBid {
     /// Sentinel for a bid below the floor. No clamped bid has this level.
     const BELOW_FLOOR: u16 = 0xFFFF;
 
@@ -59,14 +59,14 @@ impl Terms {
 
     /// Whether the bid reaches the floor.
     #[inline(always)]
-    pub(crate) const fn is_entered(self) -> bool {
+    pub(crate) const fn meets_floor(self) -> bool {
         self.level != Self::BELOW_FLOOR
     }
 
     /// Returns the effective bid: the grid value raised to the floor, or zero if ineligible.
     #[inline(always)]
-    pub(crate) fn entered_ppm(self, floor_ppm: u64) -> u64 {
-        if self.is_entered() { level_ppm(self.level).max(floor_ppm) } else { 0 }
+    pub(crate) fn effective_ppm(self, floor_ppm: u64) -> u64 {
+        if self.meets_floor() { level_ppm(self.level).max(floor_ppm) } else { 0 }
     }
 }
 
@@ -103,14 +103,14 @@ impl Clock {
 
     /// Returns the virtual time at which the clock expires at `rate`.
     #[cfg(test)]
-    pub(crate) fn key(self, rate: Depth) -> Option<u128> {
+    pub(crate) fn key(self, rate: RelativeRate) -> Option<u128> {
         let since = (u128::from(self.since_ticks) << 64) | (u128::from(self.since_fraction) << 32);
         rate.delay(self.e).map(|delay| since.wrapping_add(delay))
     }
 
     /// The residual at virtual time `now` of a clock that runs at a rate.
     #[inline(always)]
-    pub(crate) fn residual_at(self, now: u128, rate: Depth) -> u64 {
+    pub(crate) fn residual_at(self, now: u128, rate: RelativeRate) -> u64 {
         let since = (u128::from(self.since_ticks) << 64) | (u128::from(self.since_fraction) << 32);
         self.e.saturating_sub(rate.consumed(now.wrapping_sub(since)))
     }
@@ -129,7 +129,7 @@ pub(crate) struct Bidder {
     /// Quality level (offset) and flags.
     state: u16,
     /// The effective bid, or zero while the submitted bid is below the floor.
-    pub(crate) entered_ppm: u64,
+    pub(crate) effective_ppm: u64,
     /// The bidder's floor f = max(reserve, rho / q).
     pub(crate) floor_ppm: u64,
     pub(crate) account: u64,
@@ -146,7 +146,7 @@ impl Bidder {
             e_next,
             score: quality_level(QUALITY_PPM_ONE),
             state: PRESENT | quality_level(QUALITY_PPM_ONE),
-            entered_ppm: 0,
+            effective_ppm: 0,
             floor_ppm: 1,
             account: residual.account,
             wins: residual.wins,
@@ -155,7 +155,7 @@ impl Bidder {
 
     /// The rate lambda = (b q)^(1/T) as a logarithm; see [`crate::scale`].
     #[inline(always)]
-    pub(crate) fn x(&self, temperature_log2: u32) -> u32 {
+    pub(crate) fn log_rate(&self, temperature_log2: u32) -> u32 {
         u32::from(self.score) << (temperature_log2 & 7)
     }
 
@@ -205,32 +205,32 @@ impl Bidder {
     /// Whether the bidder may race.
     #[inline(always)]
     pub(crate) const fn is_eligible(&self) -> bool {
-        self.is_awake() && self.entered_ppm > 0
+        self.is_awake() && self.effective_ppm > 0
     }
 
     /// Applies changed prices, a changed bid or a changed quality.
-    pub(crate) fn apply(&mut self, prices: Prices, request: Request) {
+    pub(crate) fn apply(&mut self, prices: Prices, request: BidRequest) {
         self.floor_ppm = floor_ppm(prices.reserve_ppm, prices.rho_ppm, request.quality_ppm);
-        self.enter(Terms::new(request.bid_ppm, self.floor_ppm, prices.reserve_ppm));
+        self.set_bid(QuantizedBid::new(request.bid_ppm, self.floor_ppm, prices.reserve_ppm));
     }
 
     /// Updates the score and effective bid.
     #[inline(always)]
-    pub(crate) fn enter(&mut self, terms: Terms) {
-        let level = if terms.is_entered() { terms.level } else { 0 };
+    pub(crate) fn set_bid(&mut self, quantized: QuantizedBid) {
+        let level = if quantized.meets_floor() { quantized.level } else { 0 };
         self.score = level.wrapping_add(self.quality_level());
-        self.entered_ppm = terms.entered_ppm(self.floor_ppm);
+        self.effective_ppm = quantized.effective_ppm(self.floor_ppm);
     }
 }
 
 /// A bidder's submitted bid and quality. Stored separately because decisions do not read them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Request {
+pub(crate) struct BidRequest {
     pub(crate) bid_ppm: u64,
     pub(crate) quality_ppm: u64,
 }
 
-impl Request {
+impl BidRequest {
     /// No bid, and a quality of one.
     pub(crate) const NONE: Self = Self { bid_ppm: 0, quality_ppm: QUALITY_PPM_ONE };
 }
@@ -241,24 +241,24 @@ mod tests {
 
     // The effective bid is capped, on the grid, between floor and submitted bid, and idempotent.
     #[test]
-    fn terms_clamp_and_round_down() {
+    fn bids_are_clamped_and_rounded_down() {
         let reserve = 1_000_000;
         for submitted in (1_000_000u64..300_000_000).step_by(1_234_567) {
-            let entered = entered(submitted, reserve, reserve);
-            assert!(entered <= submitted.min(256 * reserve));
-            assert!(entered >= reserve);
-            assert!(entered as f64 * 1.0109 > submitted.min(256 * reserve) as f64);
-            assert_eq!(super::tests::entered(entered, reserve, reserve), entered);
+            let effective = effective(submitted, reserve, reserve);
+            assert!(effective <= submitted.min(256 * reserve));
+            assert!(effective >= reserve);
+            assert!(effective as f64 * 1.0109 > submitted.min(256 * reserve) as f64);
+            assert_eq!(super::tests::effective(effective, reserve, reserve), effective);
         }
-        assert_eq!(entered(999_999, reserve, reserve), 0);
-        assert_eq!(entered(reserve, reserve, reserve), reserve);
+        assert_eq!(effective(999_999, reserve, reserve), 0);
+        assert_eq!(effective(reserve, reserve, reserve), reserve);
         let high_floor = 257 * reserve;
-        assert_eq!(entered(u64::MAX, high_floor, reserve), high_floor);
+        assert_eq!(effective(u64::MAX, high_floor, reserve), high_floor);
         let top = crate::RESERVE_PPM_MAX;
-        assert_eq!(entered(u64::MAX, top, top), 256 * top);
+        assert_eq!(effective(u64::MAX, top, top), 256 * top);
     }
 
-    fn entered(submitted_ppm: u64, floor_ppm: u64, reserve_ppm: u64) -> u64 {
-        Terms::new(submitted_ppm, floor_ppm, reserve_ppm).entered_ppm(floor_ppm)
+    fn effective(submitted_ppm: u64, floor_ppm: u64, reserve_ppm: u64) -> u64 {
+        QuantizedBid::new(submitted_ppm, floor_ppm, reserve_ppm).effective_ppm(floor_ppm)
     }
 }

@@ -28,11 +28,11 @@ pub struct Residual {
 /// for the cell: the 128-bit SipHash-2-4 of the cell's little-endian bytes (4) under the
 /// committed seed. Anyone who learns the seed after the epoch can check each draw.
 #[derive(Clone, Debug)]
-pub(crate) struct Draws {
+pub(crate) struct ClockSampler {
     keyed: SipHasher13,
 }
 
-impl Draws {
+impl ClockSampler {
     pub(crate) fn new(seed: [u8; 16], cell: u32) -> Self {
         let key = sip128::SipHasher24::new_with_key(&seed).hash(&cell.to_le_bytes()).as_bytes();
         Self { keyed: SipHasher13::new_with_key(&key) }
@@ -56,7 +56,7 @@ mod tests {
     // Exp(1).
     #[test]
     fn draws_are_exponential() {
-        let draws = Draws::new(*b"maxwell's demon!", 3);
+        let draws = ClockSampler::new(*b"maxwell's demon!", 3);
         let count = 1u32 << 20;
         let (mut sum, mut squares, mut above) = (0.0, 0.0, 0.0);
         for wins in 0..count {
@@ -73,12 +73,12 @@ mod tests {
 
     // Every argument matters, and the same arguments give the same draw.
     #[test]
-    fn draws_depend_on_everything() {
-        let base = Draws::new([7; 16], 1).draw(5, 9);
-        assert_eq!(base, Draws::new([7; 16], 1).draw(5, 9));
-        assert_ne!(base, Draws::new([8; 16], 1).draw(5, 9));
-        assert_ne!(base, Draws::new([7; 16], 2).draw(5, 9));
-        assert_ne!(base, Draws::new([7; 16], 1).draw(6, 9));
-        assert_ne!(base, Draws::new([7; 16], 1).draw(5, 10));
+    fn draws_depend_on_every_input() {
+        let base = ClockSampler::new([7; 16], 1).draw(5, 9);
+        assert_eq!(base, ClockSampler::new([7; 16], 1).draw(5, 9));
+        assert_ne!(base, ClockSampler::new([8; 16], 1).draw(5, 9));
+        assert_ne!(base, ClockSampler::new([7; 16], 2).draw(5, 9));
+        assert_ne!(base, ClockSampler::new([7; 16], 1).draw(6, 9));
+        assert_ne!(base, ClockSampler::new([7; 16], 1).draw(5, 10));
     }
 }

@@ -14,22 +14,22 @@ use crate::fixed::{low32, neg_ln};
 const ABSENT: u32 = u32::MAX;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Far {
+pub(crate) struct FarSet {
     members: Vec<u32>,
     /// Maps a bidder index to its position in `members`.
-    places: Vec<u32>,
+    positions: Vec<u32>,
     first: Option<u32>,
 }
 
-impl Far {
+impl FarSet {
     pub(crate) const fn new() -> Self {
-        Self { members: Vec::new(), places: Vec::new(), first: None }
+        Self { members: Vec::new(), positions: Vec::new(), first: None }
     }
 
     /// Reserves capacity for bidder indices below `count`. No other method allocates.
     pub(crate) fn grow(&mut self, count: usize) {
-        if count > self.places.len() {
-            self.places.resize(count, ABSENT);
+        if count > self.positions.len() {
+            self.positions.resize(count, ABSENT);
             self.members.reserve(count - self.members.len());
         }
     }
@@ -44,7 +44,7 @@ impl Far {
     }
 
     pub(crate) fn contains(&self, index: u32) -> bool {
-        self.places[index as usize] != ABSENT
+        self.positions[index as usize] != ABSENT
     }
 
     pub(crate) fn members(&self) -> &[u32] {
@@ -54,19 +54,19 @@ impl Far {
     /// Adds a bidder that is not a member.
     pub(crate) fn insert(&mut self, index: u32) {
         debug_assert!(!self.contains(index), "a bidder has one clock");
-        self.places[index as usize] = low32(self.members.len() as u128);
+        self.positions[index as usize] = low32(self.members.len() as u128);
         self.members.push(index);
         self.first = None;
     }
 
     pub(crate) fn remove(&mut self, index: u32) {
-        let place = self.places[index as usize] as usize;
-        debug_assert!(self.members[place] == index, "only a member leaves");
-        self.members.swap_remove(place);
-        if let Some(&moved) = self.members.get(place) {
-            self.places[moved as usize] = low32(place as u128);
+        let position = self.positions[index as usize] as usize;
+        debug_assert!(self.members[position] == index, "only a member leaves");
+        self.members.swap_remove(position);
+        if let Some(&moved) = self.members.get(position) {
+            self.positions[moved as usize] = low32(position as u128);
         }
-        self.places[index as usize] = ABSENT;
+        self.positions[index as usize] = ABSENT;
         if self.first == Some(index) {
             self.first = None;
         }
@@ -76,26 +76,29 @@ impl Far {
     /// after an insertion or removal of the cached member, otherwise O(1).
     pub(crate) fn first(&mut self, clock: impl Fn(u32) -> (u64, u32)) -> Option<u32> {
         if self.first.is_none() {
-            let soonness = |&index: &u32| {
+            let neg_log_wait = |&index: &u32| {
                 let (e, x) = clock(index);
-                (soonness(e, x), core::cmp::Reverse(index))
+                (neg_log_wait(e, x), core::cmp::Reverse(index))
             };
-            self.first = self.members.iter().copied().max_by_key(soonness);
+            self.first = self.members.iter().copied().max_by_key(neg_log_wait);
         }
         self.first
     }
 
     pub(crate) fn assert_invariants(&self) {
-        for (place, &index) in self.members.iter().enumerate() {
-            assert!(self.places[index as usize] as usize == place, "BUG: far places are stale");
+        for (position, &index) in self.members.iter().enumerate() {
+            assert!(
+                self.positions[index as usize] as usize == position,
+                "BUG: far places are stale"
+            );
         }
-        let present = self.places.iter().filter(|&&place| place != ABSENT).count();
+        let present = self.positions.iter().filter(|&&position| position != ABSENT).count();
         assert!(present == self.members.len(), "BUG: a far place without a member");
     }
 }
 
 /// -64 log2 of the wait `e / lambda`, up to a constant, in Q57.
-fn soonness(e: u64, x: u32) -> u128 {
+fn neg_log_wait(e: u64, x: u32) -> u128 {
     /// 1 / ln 2 in Q62.
     const INV_LN2_Q62: u128 = 0x5C55_1D94_AE0B_F85D;
     debug_assert!(e > 0, "a spent clock is not far");
@@ -108,11 +111,11 @@ mod tests {
 
     // The first member minimises e / 2^(x / 64) after every insertion and removal.
     #[test]
-    fn the_first_member_is_found() {
+    fn first_returns_earliest_member() {
         let clocks =
             [(1u64 << 57, 640u32), (1 << 57, 641), (1 << 40, 0), ((1 << 57) + 1, 641), (9, 9)];
         let clock = |index: u32| clocks[index as usize];
-        let mut far = Far::new();
+        let mut far = FarSet::new();
         far.grow(5);
         assert_eq!(far.first(clock), None);
         for (index, expected) in [(0, 0), (3, 3), (1, 1), (2, 2), (4, 4)] {

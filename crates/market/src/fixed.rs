@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn neg_ln_at_its_ends() {
+    fn neg_ln_domain_boundaries() {
         assert!((as_f64(neg_ln(1)) - 64.0 * core::f64::consts::LN_2).abs() < 2f64.powi(-42));
         assert_eq!(neg_ln(u64::MAX), 0);
         assert!(neg_ln(1) <= crate::RESIDUAL_MAX);

@@ -79,9 +79,9 @@ pub(crate) static STEP: [u64; 64] = [
 
 /// For each of 128 equal parts of an octave: the level at its lower end, and where the next
 /// level begins.
-static GUESS: [(u16, u64); 128] = guesses();
+static LEVEL_LOOKUP: [(u16, u64); 128] = level_lookup();
 
-const fn guesses() -> [(u16, u64); 128] {
+const fn level_lookup() -> [(u16, u64); 128] {
     let mut table = [(0, u64::MAX); 128];
     let mut part = 0;
     let mut level = 0u16;
@@ -110,7 +110,7 @@ pub(crate) fn level_floor(ppm: u64) -> u16 {
     debug_assert!(ppm <= 1 << 62, "bids are clamped before they are levelled");
     let zeros = (ppm | 1).leading_zeros();
     let mantissa = (ppm | u64::from(ppm == 0)) << (zeros & 63);
-    let (guess, next) = GUESS[((mantissa >> 56) & 127) as usize];
+    let (guess, next) = LEVEL_LOOKUP[((mantissa >> 56) & 127) as usize];
     // A part spans less than one level, so the guess is at most one low.
     let bump = u16::from(mantissa >= next);
     let octave = low16(63u32.wrapping_sub(zeros).wrapping_mul(LEVELS_PER_OCTAVE));
@@ -195,7 +195,7 @@ mod tests {
 
     // The floor is the larger of reserve and rho / q, rounded against the bidder.
     #[test]
-    fn floors() {
+    fn floor_is_max_of_reserve_and_scaled_rho() {
         assert_eq!(floor_ppm(5, 0, 1_000_000), 5);
         assert_eq!(floor_ppm(5, 7, 1_000_000), 7);
         assert_eq!(floor_ppm(5, 7, 2_000_000), 5);

@@ -15,7 +15,7 @@ const ARITY: usize = 4;
 /// The slot of the root.
 const ROOT: usize = 3;
 /// Heaps of at least this size use bottom-up sifting.
-const DEEP_LEN: usize = if cfg!(test) { 32 } else { 1 << 15 };
+const BOTTOM_UP_SIFT_LEN: usize = if cfg!(test) { 32 } else { 1 << 15 };
 /// Marks a bidder that is not in the heap.
 const ABSENT: u32 = u32::MAX;
 
@@ -54,7 +54,7 @@ impl Node {
             cold();
             return self.tail < other.tail;
         }
-        is_sooner(self.ticks, other.ticks)
+        tick_precedes(self.ticks, other.ticks)
     }
 }
 
@@ -64,7 +64,7 @@ const fn cold() {}
 
 /// Whether tick `a` comes before tick `b`.
 #[inline(always)]
-const fn is_sooner(a: u64, b: u64) -> bool {
+const fn tick_precedes(a: u64, b: u64) -> bool {
     a.wrapping_sub(b).cast_signed() < 0
 }
 
@@ -72,12 +72,12 @@ const EMPTY: Node = Node { ticks: 0, tail: 0 };
 
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
-struct Line([Node; ARITY]);
+struct CacheLine([Node; ARITY]);
 
 /// An indexed min-heap with at most one node per bidder.
 #[derive(Clone, Debug)]
 pub(crate) struct RaceHeap {
-    lines: Vec<Line>,
+    lines: Vec<CacheLine>,
     /// One past the last used slot.
     end: usize,
     /// Bidder index to slot.
@@ -93,7 +93,7 @@ impl RaceHeap {
     pub(crate) fn grow(&mut self, count: usize) {
         if count > self.positions.len() {
             self.positions.resize(count, ABSENT);
-            self.lines.resize((ROOT + count).div_ceil(ARITY), Line([EMPTY; ARITY]));
+            self.lines.resize((ROOT + count).div_ceil(ARITY), CacheLine([EMPTY; ARITY]));
         }
     }
 
@@ -162,10 +162,10 @@ impl RaceHeap {
         match second {
             Some((slot, child)) if child.is_before(node) => {
                 self.put(ROOT, child);
-                if self.len() < DEEP_LEN {
+                if self.len() < BOTTOM_UP_SIFT_LEN {
                     self.sift_down(slot, node);
                 } else {
-                    self.sift_through(slot, node);
+                    self.sift_bottom_up(slot, node);
                 }
                 false
             }
@@ -248,7 +248,7 @@ impl RaceHeap {
     /// Bottom-up variant of [`Self::sift_down`]. The path to the leaf does not depend on `node`, so
     /// the CPU can prefetch it, which helps when the heap exceeds the cache.
     #[inline(never)]
-    fn sift_through(&mut self, mut slot: usize, node: Node) {
+    fn sift_bottom_up(&mut self, mut slot: usize, node: Node) {
         let Self { lines, positions, end } = self;
         while let Some((at, child)) = least_child(lines, *end, slot) {
             put(lines, positions, slot, child);
@@ -275,7 +275,7 @@ impl RaceHeap {
 }
 
 #[inline(always)]
-fn put(lines: &mut [Line], positions: &mut [u32], slot: usize, node: Node) {
+fn put(lines: &mut [CacheLine], positions: &mut [u32], slot: usize, node: Node) {
     lines[slot / ARITY].0[slot % ARITY] = node;
     // Slots are below BIDDERS_MAX + 3 < 2^32.
     positions[node.index() as usize] = low32(slot as u128);
@@ -284,14 +284,14 @@ fn put(lines: &mut [Line], positions: &mut [u32], slot: usize, node: Node) {
 /// Returns the slot and node of the smallest child. Selection is branchless because it is
 /// unpredictable; rare ties take a slow path.
 #[inline(always)]
-fn least_child(lines: &[Line], end: usize, slot: usize) -> Option<(usize, Node)> {
+fn least_child(lines: &[CacheLine], end: usize, slot: usize) -> Option<(usize, Node)> {
     let line = slot.wrapping_sub(2);
     let start = line.wrapping_mul(ARITY);
-    let Line(nodes) = lines.get(line)?;
+    let CacheLine(nodes) = lines.get(line)?;
     let [a, b, c, d] = [nodes[0].ticks, nodes[1].ticks, nodes[2].ticks, nodes[3].ticks];
-    let (left, right) = (is_sooner(b, a), is_sooner(d, c));
+    let (left, right) = (tick_precedes(b, a), tick_precedes(d, c));
     let (low, high) = (select_unpredictable(left, b, a), select_unpredictable(right, d, c));
-    let side = is_sooner(high, low);
+    let side = tick_precedes(high, low);
     let mut offset = select_unpredictable(side, 2 | usize::from(right), usize::from(left));
     if start.wrapping_add(ARITY) > end || a == b || c == d || high == low {
         if start >= end {

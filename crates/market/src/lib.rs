@@ -18,7 +18,6 @@ extern crate std;
 
 mod auction;
 mod bidder;
-mod census;
 mod clock;
 mod decision;
 mod error;
@@ -26,6 +25,7 @@ mod far;
 mod fixed;
 mod grid;
 mod heap;
+mod histogram;
 mod price;
 mod scale;
 mod statistics;

@@ -10,7 +10,7 @@ use crate::grid::{LEVELS_PER_OCTAVE, STEP};
 use crate::scale::POWER;
 
 /// Inputs for computing a critical price from heap keys.
-pub(crate) struct Threshold {
+pub(crate) struct KeyPriceInputs {
     /// Virtual time from the start of the decision to the winner's key.
     pub(crate) won: u128,
     /// Virtual time from the start of the decision to the runner-up's key.
@@ -24,8 +24,8 @@ pub(crate) struct Threshold {
 /// The critical price, ppm, before it is clamped to floor and bid. Relative error below
 /// 2^-30 T + 2^-36, plus T times a sub-tick in `won`; rounded down to whole ppm.
 #[inline(always)]
-pub(crate) fn critical_price(threshold: &Threshold) -> u64 {
-    let Threshold { won, lost, temperature_log2, level } = *threshold;
+pub(crate) fn critical_price(threshold: &KeyPriceInputs) -> u64 {
+    let KeyPriceInputs { won, lost, temperature_log2, level } = *threshold;
     debug_assert!(won <= lost, "the first key wins");
     if won == 0 {
         // A spent clock wins at any bid; equal keys are decided by id, not by bid.
@@ -42,33 +42,33 @@ pub(crate) fn critical_price(threshold: &Threshold) -> u64 {
     // Octaves over 2^m are whole levels, so only the mantissa needs a root.
     let shift = 6u32.wrapping_sub(temperature_log2) & 63;
     let level = i64::from(level).wrapping_sub((octaves << shift).cast_signed());
-    price_of(level, root(quotient << (32u64.wrapping_sub(carry) & 63), temperature_log2))
+    price_from_level(level, root(quotient << (32u64.wrapping_sub(carry) & 63), temperature_log2))
 }
 
 /// Computes the critical price when the runner-up is beyond the horizon, using the equivalent
 /// formula `(s_l / q_w) (e_w / e_l)^T`, where `s_l` is the runner-up's score.
-pub(crate) fn critical_price_of_residuals(residuals: &Residuals) -> u64 {
-    let Residuals { won, lost, temperature_log2, level } = *residuals;
+pub(crate) fn critical_price_from_residuals(residuals: &ResidualPriceInputs) -> u64 {
+    let ResidualPriceInputs { won, lost, temperature_log2, level } = *residuals;
     if won == 0 {
         return 0;
     }
     // won / lost = quotient 2^-32 2^(lifts), the quotient in (2^31, 2^33).
-    let (won_lift, lost_lift) = (won.leading_zeros(), lost.max(1).leading_zeros());
-    let divisor = ((lost.max(1) << (lost_lift & 63)) >> 32).max(1);
-    let quotient = (won << (won_lift & 63)) / divisor;
+    let (won_shift, lost_shift) = (won.leading_zeros(), lost.max(1).leading_zeros());
+    let divisor = ((lost.max(1) << (lost_shift & 63)) >> 32).max(1);
+    let quotient = (won << (won_shift & 63)) / divisor;
     let carry = quotient >> 32;
-    let octaves = i64::from(lost_lift) - i64::from(won_lift) + carry.cast_signed() - 1;
+    let octaves = i64::from(lost_shift) - i64::from(won_shift) + carry.cast_signed() - 1;
     let shift = 6u32.wrapping_sub(temperature_log2) & 63;
     let level = i64::from(level).wrapping_add(octaves << shift);
     let mantissa = root(quotient << (32u64.wrapping_sub(carry) & 63), temperature_log2);
     if level >= 62 * i64::from(LEVELS_PER_OCTAVE) {
         return u64::MAX;
     }
-    price_of(level, mantissa)
+    price_from_level(level, mantissa)
 }
 
 /// Inputs for computing a critical price from residuals.
-pub(crate) struct Residuals {
+pub(crate) struct ResidualPriceInputs {
     /// The winner's residual when the decision began.
     pub(crate) won: u64,
     /// The first loser's residual.
@@ -94,7 +94,7 @@ fn normalised(distance: u128) -> (u64, u32) {
 
 /// floor(2^(level / 64) * mantissa), with the mantissa in [1, 2) as Q62.
 #[inline(always)]
-fn price_of(level: i64, mantissa: u64) -> u64 {
+fn price_from_level(level: i64, mantissa: u64) -> u64 {
     // Below -2 octaves, a mantissa under 4 rounds down to zero.
     if level < -2 * i64::from(LEVELS_PER_OCTAVE) {
         return 0;
@@ -108,7 +108,7 @@ fn price_of(level: i64, mantissa: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::grid::{QUALITY_OFFSET, level_floor, level_ppm};
-    use crate::scale::Scale;
+    use crate::scale::TickScale;
     use std::vec::Vec;
 
     // Prices match b_w (delay_w / gap)^T within the error bound across temperatures, qualities and
@@ -126,7 +126,7 @@ mod tests {
 
     fn check(m: u32, level: u16, quality_level: u16) {
         let x = u32::from(level + quality_level) << m;
-        let rate = Scale::of_bucket(crate::scale::bucket(x)).depth(x);
+        let rate = TickScale::from_bucket(crate::scale::bucket(x)).depth(x);
         for e in [1u64 << 35, 1 << 50, 1 << 57, 1 << 61] {
             let won = rate.shallow_delay(e);
             for factor in [1u128, 2, 3, 17, 1000, 1 << 20] {
@@ -142,15 +142,15 @@ mod tests {
     }
 
     fn price(won: u128, lost: u128, temperature_log2: u32, level: u16) -> u64 {
-        critical_price(&Threshold { won, lost, temperature_log2, level })
+        critical_price(&KeyPriceInputs { won, lost, temperature_log2, level })
     }
 
     // With fixed clocks, the price is independent of the winner's bid and matches the residual
     // formula.
     #[test]
-    fn the_own_bid_cancels() {
+    fn price_is_independent_of_winning_bid() {
         for m in 0..=4u32 {
-            let scale = Scale::of_bucket(crate::scale::bucket(2_192 << m));
+            let scale = TickScale::from_bucket(crate::scale::bucket(2_192 << m));
             let (e, lost) = (1u64 << 52, 1u64 << 53);
             let lost_level = 1_850u16;
             let gap = scale.depth(u32::from(lost_level + 192) << m).delay(lost).unwrap();
@@ -162,7 +162,7 @@ mod tests {
             let (low, high) = (prices.iter().min().unwrap(), prices.iter().max().unwrap());
             assert!(prices.len() > 10 && high - low <= 1, "{m}: {low} {high}");
             let level = i32::from(lost_level);
-            let same = critical_price_of_residuals(&Residuals {
+            let same = critical_price_from_residuals(&ResidualPriceInputs {
                 won: e,
                 lost,
                 temperature_log2: m,
@@ -174,7 +174,7 @@ mod tests {
 
     // Covers expired clocks, equal keys and the largest gap.
     #[test]
-    fn ends() {
+    fn price_edge_cases() {
         assert_eq!(price(0, 1 << 90, 2, 1500), 0);
         assert_eq!(price(0, 0, 2, 1500), 0);
         assert_eq!(price(1, (1 << 126) - 1, 2, 1500), 0);
@@ -183,7 +183,12 @@ mod tests {
         assert!(bid - price(12_345, 12_345, 2, 1500) <= 1);
         assert_eq!(price(1 << 80, 1 << 80, 2, 0), 1);
         let residuals = |won, lost, level| {
-            critical_price_of_residuals(&Residuals { won, lost, temperature_log2: 0, level })
+            critical_price_from_residuals(&ResidualPriceInputs {
+                won,
+                lost,
+                temperature_log2: 0,
+                level,
+            })
         };
         assert_eq!(residuals(0, 5, 1000), 0);
         assert_eq!(residuals(1, crate::RESIDUAL_MAX, 1000), 0);

@@ -38,14 +38,14 @@ pub(crate) const fn bucket(x: u32) -> u32 {
 
 /// The anchor of the tick scale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Scale {
+pub(crate) struct TickScale {
     /// The anchor in units of x; a multiple of a bucket.
     anchor: u32,
 }
 
-impl Scale {
+impl TickScale {
     /// The scale whose top bucket is `bucket`.
-    pub(crate) const fn of_bucket(bucket: u32) -> Self {
+    pub(crate) const fn from_bucket(bucket: u32) -> Self {
         Self { anchor: (bucket + 1) * X_PER_BUCKET }
     }
 
@@ -56,21 +56,21 @@ impl Scale {
 
     /// How far the rate is under the anchor.
     #[inline(always)]
-    pub(crate) fn depth(self, x: u32) -> Depth {
+    pub(crate) fn depth(self, x: u32) -> RelativeRate {
         debug_assert!(x <= self.anchor, "the anchor is above every racing rate");
         let depth = self.anchor.wrapping_sub(x);
-        Depth { octaves: depth / X_PER_OCTAVE, step: (depth % X_PER_OCTAVE) as usize }
+        RelativeRate { octaves: depth / X_PER_OCTAVE, step: (depth % X_PER_OCTAVE) as usize }
     }
 }
 
 /// A rate relative to the anchor: octaves under it, and sixty-fourths.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Depth {
+pub(crate) struct RelativeRate {
     octaves: u32,
     step: usize,
 }
 
-impl Depth {
+impl RelativeRate {
     /// Whether every residual at this rate expires before the horizon.
     #[inline(always)]
     pub(crate) const fn is_shallow(self) -> bool {
@@ -178,7 +178,7 @@ mod tests {
     // Delay and consumption are inverse within rounding, over all depths.
     #[test]
     fn delay_then_consume_returns_the_residual() {
-        let scale = Scale::of_bucket(200);
+        let scale = TickScale::from_bucket(200);
         for e in [0, 1, 1 << 20, 1 << 40, 1 << 57, (1 << 57) + 12_345, RESIDUAL_MAX] {
             let mut was_far = false;
             for depth in 0..150 * 64 {
@@ -203,7 +203,7 @@ mod tests {
     // A higher rate never waits longer.
     #[test]
     fn delay_is_monotone_in_rate() {
-        let scale = Scale::of_bucket(40);
+        let scale = TickScale::from_bucket(40);
         for e in [1, 77, 1 << 30, 1 << 57, RESIDUAL_MAX] {
             let mut last = u128::MAX;
             for x in 0..=scale.anchor {
@@ -219,6 +219,6 @@ mod tests {
     fn buckets_cover_every_rate() {
         let x_max = (u32::from(crate::grid::level_floor(1 << 62)) + 2 * 192) << 4;
         assert!((bucket(x_max) as usize) < BUCKETS);
-        assert_eq!(Scale::of_bucket(7).bucket(), 7);
+        assert_eq!(TickScale::from_bucket(7).bucket(), 7);
     }
 }

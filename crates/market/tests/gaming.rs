@@ -37,9 +37,9 @@ trait Game {
     fn decide(&mut self) -> (usize, f64);
 }
 
-struct Ours(Auction, BidderId);
+struct AuctionAdapter(Auction, BidderId);
 
-impl Game for Ours {
+impl Game for AuctionAdapter {
     fn bid(&mut self, bid_ppm: u64) {
         self.0.bid(self.1, bid_ppm).unwrap();
     }
@@ -58,11 +58,11 @@ impl Game for Race {
     }
 }
 
-fn ours(seed: u64) -> Ours {
+fn ours(seed: u64) -> AuctionAdapter {
     let mut bids = vec![VALUE_PPM];
     bids.extend(OTHERS);
     let (auction, ids) = auction(1, seed, &bids);
-    Ours(auction, ids[0])
+    AuctionAdapter(auction, ids[0])
 }
 
 /// Mean utility of a decision, in values, for a player that bids `levels[1]` while the rule
@@ -101,7 +101,7 @@ const RULES: [Rule; 9] = [
 // P6. The best of 45 timing strategies beats truthful bidding by at most 1 %, roughly the sampling
 // noise.
 #[test]
-fn timing_does_not_pay() {
+fn bid_timing_is_unprofitable() {
     let truth = utility(&mut ours(1), RULES[0], [VALUE_PPM; 2], 2 * DECISIONS);
     let mut best = (0.0, None);
     for rule in RULES {
@@ -122,7 +122,7 @@ fn timing_does_not_pay() {
 // P5, P6. If keys were not rescaled, drawing the clock at eight times the value and then bidding
 // the value would pay many times over; the same strategy gains nothing here.
 #[test]
-fn unrescaled_keys_are_found() {
+fn missing_key_rescaling_is_detected() {
     let mut bids = vec![VALUE_PPM as f64];
     bids.extend(OTHERS.map(|bid| bid as f64));
     // Bid high for the one decision after a win, while the clock is drawn; then the value.
@@ -144,14 +144,14 @@ fn unrescaled_keys_are_found() {
         sum
     });
     assert!(mutated > 3.0, "shares multiply: {mutated}");
-    let lawful = gain(&mut |levels| utility(&mut ours(6), rule, levels, DECISIONS));
-    assert!(lawful <= 1.01, "{lawful}");
+    let actual_gain = gain(&mut |levels| utility(&mut ours(6), rule, levels, DECISIONS));
+    assert!(actual_gain <= 1.01, "{actual_gain}");
 }
 
 // P7. An account has one clock per cell regardless of its process count. A second bidder is
 // rejected, and changing the process at the head of its queue does not affect decisions.
 #[test]
-fn clones_do_not_pay() {
+fn cloning_processes_is_unprofitable() {
     let (mut single, mut many) = (ours(7), ours(7));
     assert_eq!(many.0.add(0), Err(AuctionError::AccountPresent { account: 0 }));
     let mut random = Random(8);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// A linear congruential generator that selects scenario events.
-struct Script(u64);
+struct Lcg(u64);
 
-impl Script {
+impl Lcg {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -22,7 +22,7 @@ struct Trace {
     auction: Auction,
     config: AuctionConfig,
     ids: BTreeMap<u64, BidderId>,
-    away: BTreeMap<u64, Residual>,
+    saved_residuals: BTreeMap<u64, Residual>,
     wins: BTreeMap<u64, u64>,
     events: Vec<String>,
 }
@@ -47,11 +47,11 @@ fn scenario(temperature_log2: u8) -> String {
         auction: Auction::new(config).unwrap(),
         config,
         ids: BTreeMap::new(),
-        away: BTreeMap::new(),
+        saved_residuals: BTreeMap::new(),
         wins: BTreeMap::new(),
         events: Vec::new(),
     };
-    let mut script = Script(u64::from(temperature_log2) + 1);
+    let mut script = Lcg(u64::from(temperature_log2) + 1);
     for account in 0..ACCOUNTS {
         trace.enter(account);
         trace.bid(account, 1_000_000 + script.below(6_000_000));
@@ -64,7 +64,7 @@ fn scenario(temperature_log2: u8) -> String {
 }
 
 impl Trace {
-    fn step(&mut self, script: &mut Script) {
+    fn step(&mut self, script: &mut Lcg) {
         let account = script.below(ACCOUNTS);
         let present = self.ids.contains_key(&account);
         match script.below(20) {
@@ -94,7 +94,7 @@ impl Trace {
     }
 
     fn enter(&mut self, account: u64) {
-        let id = match self.away.remove(&account) {
+        let id = match self.saved_residuals.remove(&account) {
             Some(residual) => self.auction.add_with_residual(residual).unwrap(),
             None => self.auction.add(account).unwrap(),
         };
@@ -105,13 +105,13 @@ impl Trace {
     fn leave(&mut self, account: u64) {
         let residual = self.auction.remove(self.ids[&account]).unwrap();
         self.ids.remove(&account);
-        self.away.insert(account, residual);
+        self.saved_residuals.insert(account, residual);
         self.push(format!("[\"leave\",{account},\"{}\",{}]", residual.e, residual.wins));
     }
 
     fn bid(&mut self, account: u64, bid: u64) {
-        let entered = self.auction.bid(self.ids[&account], bid).unwrap();
-        self.push(format!("[\"bid\",{account},{bid},{entered}]"));
+        let effective = self.auction.bid(self.ids[&account], bid).unwrap();
+        self.push(format!("[\"bid\",{account},{bid},{effective}]"));
     }
 
     fn sleep(&mut self, account: u64) {

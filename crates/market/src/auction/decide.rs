@@ -6,7 +6,9 @@ use super::Auction;
 use crate::bidder::{BidderId, Clock};
 use crate::decision::Decision;
 use crate::heap::Node;
-use crate::price::{Residuals, Threshold, critical_price, critical_price_of_residuals};
+use crate::price::{
+    KeyPriceInputs, ResidualPriceInputs, critical_price, critical_price_from_residuals,
+};
 use crate::scale::HORIZON;
 
 /// If far bidders exist, the anchor is lowered once it is this many buckets (4 to 8 octaves) above
@@ -17,7 +19,7 @@ const SLACK_BUCKETS: u32 = 2;
 const AGE_MAX: u128 = HORIZON / 4;
 
 /// The losing bidder with the earliest key.
-struct Losing {
+struct RunnerUp {
     index: u32,
     /// The bidder's heap node, if it is on the same scale as the winners' nodes.
     node: Option<Node>,
@@ -35,19 +37,19 @@ impl Auction {
     #[inline]
     pub fn decide(&mut self) -> Option<Decision> {
         let Some(first) = self.heap.first() else {
-            return self.decide_slowly();
+            return self.decide_slow_path();
         };
         let index = first.index();
         let bidder = &self.bidders[index as usize];
-        let rate = self.scale.depth(bidder.x(self.temperature_log2));
+        let rate = self.scale.depth(bidder.log_rate(self.temperature_log2));
         if !rate.is_shallow() || !self.far.is_empty() {
-            return self.decide_slowly();
+            return self.decide_slow_path();
         }
         let key = first.key();
         let node = Node::new(key.wrapping_add(rate.shallow_delay(bidder.e_next)), index);
         let second = self.heap.second();
-        self.book(index, key);
-        let critical_ppm = second.map_or(0, |(_, losing)| self.price_of_distances(first, losing));
+        self.record_win(index, key);
+        let critical_ppm = second.map_or(0, |(_, losing)| self.price_from_keys(first, losing));
         let runner_up = second.map(|(_, losing)| losing.index());
         let decision = self.decision(index, critical_ppm, runner_up);
         self.now = key;
@@ -72,40 +74,40 @@ impl Auction {
         self.prepare();
         let scale = self.scale;
         while decisions.len() < slots
-            && let Some(first) = self.next_first()
+            && let Some(first) = self.peek_or_rescale()
         {
             let index = first.index();
             decisions.push(Decision::placeholder(first, self.residual_now(index)));
-            self.census.leave(self.bidders[index as usize].x(self.temperature_log2));
+            self.histogram.remove(self.bidders[index as usize].log_rate(self.temperature_log2));
             self.heap.remove(index);
         }
         let Some(end) = decisions.last().map(|last| last.unpack().0.key()) else {
             self.statistics.decisions_idle += 1;
             return;
         };
-        let losing = self.losing(self.scale == scale);
+        let losing = self.find_runner_up(self.scale == scale);
         for decision in decisions.iter_mut() {
             let (node, residual) = decision.unpack();
             let critical_ppm =
                 losing.as_ref().map_or(0, |losing| self.price(node, residual, losing));
             let runner_up = losing.as_ref().map(|losing| losing.index);
-            self.book(node.index(), end);
+            self.record_win(node.index(), end);
             *decision = self.decision(node.index(), critical_ppm, runner_up);
             self.statistics.decisions += 1;
         }
         self.now = end;
         if !self.far.is_empty() && self.now.wrapping_sub(self.far_since) >= AGE_MAX {
-            self.move_horizon();
+            self.advance_horizon();
         }
         for decision in decisions.iter() {
-            self.enter(decision.winner.index());
+            self.activate(decision.winner.index());
         }
     }
 
     /// Slow path for one slot: handles far bidders, very low rates and an empty race.
     #[cold]
     #[inline(never)]
-    fn decide_slowly(&mut self) -> Option<Decision> {
+    fn decide_slow_path(&mut self) -> Option<Decision> {
         let mut decisions = core::mem::take(&mut self.scratch);
         self.decide_many(1, &mut decisions);
         let decision = decisions.pop();
@@ -119,49 +121,49 @@ impl Auction {
         if self.far.is_empty() {
             return;
         }
-        if let Some(top) = self.census.top_bucket()
+        if let Some(top) = self.histogram.top_bucket()
             && self.scale.bucket() >= top + SLACK_BUCKETS
         {
-            self.move_scale(top);
+            self.rescale(top);
         }
         if self.now.wrapping_sub(self.far_since) >= AGE_MAX {
-            self.move_horizon();
+            self.advance_horizon();
         }
         debug_assert!(self.heap.len() > 0, "the top rate rings before the horizon");
     }
 
     /// Returns the earliest remaining node, rescaling first if only far bidders remain.
-    fn next_first(&mut self) -> Option<Node> {
+    fn peek_or_rescale(&mut self) -> Option<Node> {
         if self.heap.len() == 0
-            && let Some(top) = self.census.top_bucket()
+            && let Some(top) = self.histogram.top_bucket()
         {
-            self.move_scale(top);
+            self.rescale(top);
         }
         self.heap.first()
     }
 
     /// Returns the runner-up. The winners must already have been removed.
-    fn losing(&mut self, same_scale: bool) -> Option<Losing> {
+    fn find_runner_up(&mut self, same_scale: bool) -> Option<RunnerUp> {
         if let Some(node) = self.heap.first() {
-            return Some(Losing { index: node.index(), node: same_scale.then_some(node) });
+            return Some(RunnerUp { index: node.index(), node: same_scale.then_some(node) });
         }
         let Self { far, bidders, scale, now, temperature_log2, .. } = self;
         let first = far.first(|index| {
             let bidder = &bidders[index as usize];
-            let x = bidder.x(*temperature_log2);
+            let x = bidder.log_rate(*temperature_log2);
             (bidder.clock.residual_at(*now, scale.depth(x)), x)
         });
-        first.map(|index| Losing { index, node: None })
+        first.map(|index| RunnerUp { index, node: None })
     }
 
     /// Computes a winner's critical price from keys if comparable, otherwise from residuals.
-    fn price(&self, winner: Node, residual: u64, losing: &Losing) -> u64 {
+    fn price(&self, winner: Node, residual: u64, losing: &RunnerUp) -> u64 {
         if let Some(node) = losing.node {
-            return self.price_of_distances(winner, node);
+            return self.price_from_keys(winner, node);
         }
         let lost = &self.bidders[losing.index as usize];
         let quality_level = self.bidders[winner.index() as usize].quality_level();
-        critical_price_of_residuals(&Residuals {
+        critical_price_from_residuals(&ResidualPriceInputs {
             won: residual,
             lost: self.residual_now(losing.index),
             temperature_log2: self.temperature_log2,
@@ -170,8 +172,8 @@ impl Auction {
     }
 
     #[inline(always)]
-    fn price_of_distances(&self, winner: Node, losing: Node) -> u64 {
-        critical_price(&Threshold {
+    fn price_from_keys(&self, winner: Node, losing: Node) -> u64 {
+        critical_price(&KeyPriceInputs {
             won: winner.key().wrapping_sub(self.now),
             lost: losing.key().wrapping_sub(self.now),
             temperature_log2: self.temperature_log2,
@@ -181,7 +183,7 @@ impl Auction {
 
     /// Records a win, starts the winner's new clock at virtual time `next` and prefetches a draw.
     #[inline(always)]
-    fn book(&mut self, index: u32, next: u128) {
+    fn record_win(&mut self, index: u32, next: u128) {
         let bidder = &mut self.bidders[index as usize];
         bidder.clock = Clock::new(bidder.e_next, next);
         bidder.wins = bidder.wins.wrapping_add(1);
@@ -192,7 +194,7 @@ impl Auction {
     #[inline(always)]
     fn decision(&self, index: u32, critical_ppm: u64, runner_up: Option<u32>) -> Decision {
         let bidder = &self.bidders[index as usize];
-        let (floor_ppm, bid_ppm) = (bidder.floor_ppm, bidder.entered_ppm);
+        let (floor_ppm, bid_ppm) = (bidder.floor_ppm, bidder.effective_ppm);
         assert!(floor_ppm <= bid_ppm, "BUG: a winner below its floor");
         Decision {
             winner: BidderId::from_index(index),

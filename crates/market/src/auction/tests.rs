@@ -27,18 +27,18 @@ enum Op {
 const ACCOUNTS: u32 = 24;
 
 fn op() -> impl Strategy<Value = Op> {
-    let who = 0..ACCOUNTS;
+    let bidder_index = 0..ACCOUNTS;
     prop_oneof![
-        6 => (who.clone(), 0..1000u32).prop_map(|(i, step)| {
+        6 => (bidder_index.clone(), 0..1000u32).prop_map(|(i, step)| {
             // Log-uniform over half a reserve to 400 reserves.
             Op::Bid(i, (5e5 * 800f64.powf(f64::from(step) / 1000.0)) as u64)
         }),
-        1 => (who.clone(), any::<u64>()).prop_map(|(i, bid)| Op::Bid(i, bid)),
-        1 => who.clone().prop_map(Op::Sleep),
-        3 => who.clone().prop_map(Op::Wake),
-        1 => who.clone().prop_map(Op::Leave),
-        2 => who.clone().prop_map(Op::Return),
-        2 => (who, 125_000..=8_000_000u64).prop_map(|(i, q)| Op::Quality(i, q)),
+        1 => (bidder_index.clone(), any::<u64>()).prop_map(|(i, bid)| Op::Bid(i, bid)),
+        1 => bidder_index.clone().prop_map(Op::Sleep),
+        3 => bidder_index.clone().prop_map(Op::Wake),
+        1 => bidder_index.clone().prop_map(Op::Leave),
+        2 => bidder_index.clone().prop_map(Op::Return),
+        2 => (bidder_index, 125_000..=8_000_000u64).prop_map(|(i, q)| Op::Quality(i, q)),
         1 => (500_000..20_000_000u64).prop_map(Op::Reserve),
         1 => (0..20_000_000u64).prop_map(Op::Rho),
         12 => Just(Op::Decide),
@@ -78,7 +78,7 @@ fn sorted_nodes(auction: &Auction) -> Vec<Node> {
 fn sorted_racers(auction: &Auction) -> Vec<u32> {
     let mut far: Vec<u32> = auction.far.members().to_vec();
     let log_wait = |index: u32| {
-        let x = auction.bidders[index as usize].x(auction.temperature_log2);
+        let x = auction.bidders[index as usize].log_rate(auction.temperature_log2);
         (auction.residual_now(index) as f64).log2() - f64::from(x) / 64.0
     };
     far.sort_by(|&a, &b| log_wait(a).total_cmp(&log_wait(b)));
@@ -105,11 +105,11 @@ fn expected(auction: &Auction, slots: usize) -> Vec<(Decision, f64)> {
             let t = 1.0 / f64::from(1u32 << auction.temperature_log2);
             (score(losing) - quality + ratio.log2() * t).exp2()
         });
-        let price = critical.min(bidder.entered_ppm as f64).max(bidder.floor_ppm as f64);
+        let price = critical.min(bidder.effective_ppm as f64).max(bidder.floor_ppm as f64);
         let decision = Decision {
             winner: BidderId::from_index(winner),
             price_ppm: 0,
-            bid_ppm: bidder.entered_ppm,
+            bid_ppm: bidder.effective_ppm,
             floor_ppm: bidder.floor_ppm,
             runner_up: losing.map(BidderId::from_index),
             wins: bidder.wins + 1,
@@ -147,10 +147,10 @@ impl Harness {
         match *op {
             Op::Bid(i, bid) => {
                 if let Some(id) = id(&self.ids, i) {
-                    let entered = auction.bid(id, bid).unwrap();
-                    assert_eq!(auction.bid_ppm(id), Ok(entered));
-                    assert!(entered <= bid);
-                    assert!(entered == 0 || entered >= auction.floor_ppm(id).unwrap());
+                    let effective = auction.bid(id, bid).unwrap();
+                    assert_eq!(auction.bid_ppm(id), Ok(effective));
+                    assert!(effective <= bid);
+                    assert!(effective == 0 || effective >= auction.floor_ppm(id).unwrap());
                 }
             }
             Op::Sleep(i) => {
@@ -224,7 +224,7 @@ proptest! {
     // P13, P14, P15, P2. For any operation sequence, the heap matches the sorting reference, prices
     // lie between floor and bid, and all invariants hold.
     #[test]
-    fn lazy_equals_eager(
+    fn heap_matches_sorting_reference(
         m in 0..=4u8,
         start in any::<u64>(),
         ops in prop::collection::vec(op(), 1..300),
@@ -313,7 +313,7 @@ proptest! {
 
 // Removing and re-adding a bidder with its residual is equivalent to sleeping and waking it.
 #[test]
-fn residuals_survive_leaving() {
+fn residual_is_preserved_across_removal() {
     let build = || {
         let mut auction = Auction::new(config(2, 0)).unwrap();
         let ids: Vec<BidderId> = (0..5).map(|i| auction.add(i).unwrap()).collect();
@@ -327,24 +327,24 @@ fn residuals_survive_leaving() {
         (auction, ids)
     };
     let (mut asleep, ids) = build();
-    let (mut gone, _) = build();
+    let (mut removed_auction, _) = build();
     asleep.sleep(ids[3]).unwrap();
-    let residual = gone.remove(ids[3]).unwrap();
+    let residual = removed_auction.remove(ids[3]).unwrap();
     for _ in 0..25 {
-        assert_eq!(asleep.decide(), gone.decide());
+        assert_eq!(asleep.decide(), removed_auction.decide());
     }
     asleep.wake(ids[3]).unwrap();
-    assert_eq!(gone.add_with_residual(residual), Ok(ids[3]));
-    gone.bid(ids[3], 2_000_000 + 3 * 700_000).unwrap();
-    gone.wake(ids[3]).unwrap();
+    assert_eq!(removed_auction.add_with_residual(residual), Ok(ids[3]));
+    removed_auction.bid(ids[3], 2_000_000 + 3 * 700_000).unwrap();
+    removed_auction.wake(ids[3]).unwrap();
     for _ in 0..200 {
-        assert_eq!(asleep.decide(), gone.decide());
+        assert_eq!(asleep.decide(), removed_auction.decide());
     }
 }
 
 // Every error is returned, and leaves the auction as it was.
 #[test]
-fn errors_change_nothing() {
+fn errors_leave_state_unchanged() {
     for (m, reserve) in [(5, 1), (0, 0), (0, (1 << 54) + 1), (255, 1)] {
         let config = AuctionConfig { reserve_ppm: reserve, ..config(m, 0) };
         assert!(Auction::new(config).is_err());
@@ -380,7 +380,7 @@ fn errors_change_nothing() {
 
 // A sole bidder pays its floor, and an empty race yields no decision.
 #[test]
-fn alone_and_empty() {
+fn sole_bidder_pays_floor_and_empty_auction_idles() {
     let mut auction = Auction::new(config(2, 0)).unwrap();
     assert_eq!(auction.decide(), None);
     let id = auction.add(1).unwrap();

@@ -37,7 +37,7 @@ pub fn auction(temperature_log2: u8, seed: u64, bids: &[u64]) -> (Auction, Vec<B
 }
 
 /// Returns the effective bids.
-pub fn entered(auction: &Auction, ids: &[BidderId]) -> Vec<f64> {
+pub fn effective(auction: &Auction, ids: &[BidderId]) -> Vec<f64> {
     ids.iter().map(|&id| auction.bid_ppm(id).unwrap() as f64).collect()
 }
 
@@ -68,7 +68,7 @@ pub fn pearson_z(counts: &[u64], probabilities: &[f64]) -> f64 {
 }
 
 /// Returns the scaled two-sample Kolmogorov-Smirnov statistic. Above 2.0 means p < 0.001.
-pub fn smirnov(mut a: Vec<f64>, mut b: Vec<f64>) -> f64 {
+pub fn ks_statistic(mut a: Vec<f64>, mut b: Vec<f64>) -> f64 {
     a.sort_by(f64::total_cmp);
     b.sort_by(f64::total_cmp);
     let (mut i, mut j, mut largest) = (0, 0, 0.0f64);

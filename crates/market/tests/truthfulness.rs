@@ -91,12 +91,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn truth_is_dominant(instance in instance(), who in any::<prop::sample::Index>()) {
+    fn truthful_bidding_is_dominant(instance in instance(), bidder_index in any::<prop::sample::Index>()) {
         let (auction, ids) = build(&instance);
-        let id = ids[who.index(ids.len())];
+        let id = ids[bidder_index.index(ids.len())];
         // An on-grid value can be bid exactly. An off-grid value can be bid to within one step,
         // 2^(1/64) - 1 < 1.1 %.
-        let raw = instance.bids[who.index(ids.len())];
+        let raw = instance.bids[bidder_index.index(ids.len())];
         let on_grid = auction.bid_ppm(id).unwrap();
         for (value, step) in [(on_grid, 0), (raw.min(256 * RESERVE_PPM), raw / 90)] {
             if value == 0 {
@@ -117,11 +117,11 @@ proptest! {
     #[test]
     fn raising_a_bid_never_loses_and_never_moves_the_price(
         instance in instance(),
-        who in any::<prop::sample::Index>(),
+        bidder_index in any::<prop::sample::Index>(),
     ) {
         let (auction, ids) = build(&instance);
-        let id = ids[who.index(ids.len())];
-        let mut bids = deviations(instance.bids[who.index(ids.len())]);
+        let id = ids[bidder_index.index(ids.len())];
+        let mut bids = deviations(instance.bids[bidder_index.index(ids.len())]);
         bids.sort_unstable();
         let mut price: Option<u64> = None;
         for bid in bids {
@@ -140,7 +140,7 @@ proptest! {
 
     // The price is critical: just below it the winner loses, just above it wins.
     #[test]
-    fn the_price_is_critical(instance in instance()) {
+    fn price_is_minimum_winning_bid(instance in instance()) {
         let (auction, _) = build(&instance);
         let mut decided = auction.clone();
         let mut decisions = Vec::new();
@@ -162,7 +162,7 @@ proptest! {
 
     // P15: one slot is k slots with k = 1; more slots than racers all sell at the floor.
     #[test]
-    fn one_slot_and_too_many(instance in instance()) {
+    fn single_and_surplus_slots(instance in instance()) {
         let (auction, ids) = build(&instance);
         let (mut one, mut many) = (auction.clone(), auction.clone());
         let mut decisions = Vec::new();

@@ -12,18 +12,18 @@ const RATE_BITS_MAX: u32 = 96;
 
 /// The number of racing bidders in each rate bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Census {
+pub(crate) struct RateHistogram {
     buckets: [u32; BUCKETS],
 }
 
-impl Census {
+impl RateHistogram {
     pub(crate) const fn new() -> Self {
         Self { buckets: [0; BUCKETS] }
     }
 
     /// Adds a bidder with log rate `x`.
     #[inline(always)]
-    pub(crate) fn enter(&mut self, x: u32) {
+    pub(crate) fn insert(&mut self, x: u32) {
         let count = &mut self.buckets[bucket(x) as usize];
         // At most 2^22 bidders.
         *count = count.wrapping_add(1);
@@ -31,7 +31,7 @@ impl Census {
 
     /// Removes a bidder with log rate `x`.
     #[inline(always)]
-    pub(crate) fn leave(&mut self, x: u32) {
+    pub(crate) fn remove(&mut self, x: u32) {
         let count = &mut self.buckets[bucket(x) as usize];
         debug_assert!(*count > 0, "only a racing rate leaves");
         *count = count.wrapping_sub(1);
@@ -81,16 +81,16 @@ mod tests {
     }
 
     #[test]
-    fn leaving_undoes_entering() {
-        let mut census = Census::new();
+    fn remove_reverses_insert() {
+        let mut histogram = RateHistogram::new();
         for (x, top) in [(0, 0), (5_000, 19), (10_000, 39), (9_000, 39)] {
-            census.enter(x);
-            assert_eq!(census.top_bucket(), Some(top));
+            histogram.insert(x);
+            assert_eq!(histogram.top_bucket(), Some(top));
         }
         for x in [0, 5_000, 9_000, 10_000] {
-            census.leave(x);
+            histogram.remove(x);
         }
-        assert_eq!(census, Census::new());
-        assert_eq!(census.top_bucket(), None);
+        assert_eq!(histogram, RateHistogram::new());
+        assert_eq!(histogram.top_bucket(), None);
     }
 }

@@ -15,7 +15,7 @@ mod common;
 use common::fenwick::Fenwick;
 use common::race::{Mutation, Race};
 use common::random::Random;
-use common::{auction, chi_square_z, entered, pearson_z, shares, smirnov};
+use common::{auction, chi_square_z, effective, ks_statistic, pearson_z, shares};
 use maxwell_market::{Auction, BidderId};
 
 const DECISIONS: usize = 1_000_000;
@@ -28,9 +28,9 @@ trait Mechanism {
     fn bids(&self) -> Vec<f64>;
 }
 
-struct Ours(Auction, Vec<BidderId>);
+struct AuctionAdapter(Auction, Vec<BidderId>);
 
-impl Mechanism for Ours {
+impl Mechanism for AuctionAdapter {
     fn set_bid(&mut self, i: usize, bid: f64) {
         self.0.bid(self.1[i], bid as u64).unwrap();
     }
@@ -39,7 +39,7 @@ impl Mechanism for Ours {
         (decision.winner.index() as usize, decision.price_ppm as f64)
     }
     fn bids(&self) -> Vec<f64> {
-        entered(&self.0, &self.1)
+        effective(&self.0, &self.1)
     }
 }
 
@@ -62,9 +62,9 @@ impl Mechanism for Model {
 const BIDS: [u64; 8] =
     [1_500_000, 2_000_000, 2_100_000, 2_500_000, 2_600_000, 3_000_000, 3_300_000, 1_010_000];
 
-fn ours(m: u8, seed: u64) -> Ours {
+fn ours(m: u8, seed: u64) -> AuctionAdapter {
     let (auction, ids) = auction(m, seed, &BIDS);
-    Ours(auction, ids)
+    AuctionAdapter(auction, ids)
 }
 
 fn model(mutation: Mutation, m: u8, seed: u64) -> Model {
@@ -75,7 +75,7 @@ fn model(mutation: Mutation, m: u8, seed: u64) -> Model {
 
 /// With constant bids, winners should be independent with softmax probabilities. Returns z-scores
 /// for single winners and consecutive pairs.
-fn standing_law(mechanism: &mut impl Mechanism, m: u8) -> (f64, f64) {
+fn constant_bid_z_scores(mechanism: &mut impl Mechanism, m: u8) -> (f64, f64) {
     let shares = shares(&mechanism.bids(), m);
     let n = shares.len();
     let mut counts = vec![0u64; n];
@@ -94,7 +94,7 @@ fn standing_law(mechanism: &mut impl Mechanism, m: u8) -> (f64, f64) {
 
 /// Bids change at random between decisions: each decision has the softmax probabilities of its
 /// own bids. Returns the statistic of the sums of (won - probability), bidder by bidder.
-fn changing_law(mechanism: &mut impl Mechanism, m: u8, seed: u64) -> f64 {
+fn changing_bid_z_score(mechanism: &mut impl Mechanism, m: u8, seed: u64) -> f64 {
     let mut random = Random(seed);
     let n = BIDS.len();
     let (mut sums, mut variances) = (vec![0.0; n], vec![0.0; n]);
@@ -120,7 +120,7 @@ fn changing_law(mechanism: &mut impl Mechanism, m: u8, seed: u64) -> f64 {
 #[test]
 fn winners_follow_the_softmax() {
     for m in [0, 1, 2, 3] {
-        let (single, pairs) = standing_law(&mut ours(m, 11), m);
+        let (single, pairs) = constant_bid_z_scores(&mut ours(m, 11), m);
         assert!(single.abs() < 4.0 && pairs.abs() < 4.0, "m {m}: {single} {pairs}");
     }
 }
@@ -128,24 +128,24 @@ fn winners_follow_the_softmax() {
 #[test]
 fn winners_follow_the_softmax_of_changing_bids() {
     for m in [0, 2, 4] {
-        let z = changing_law(&mut ours(m, 12), m, 99);
+        let z = changing_bid_z_score(&mut ours(m, 12), m, 99);
         assert!(z < 4.0, "m {m}: {z}");
     }
 }
 
 // P5. The control passes both tests; each mutation fails one, by far.
 #[test]
-fn the_law_test_finds_mutations() {
-    let (single, pairs) = standing_law(&mut model(Mutation::None, 2, 13), 2);
+fn distribution_test_detects_mutations() {
+    let (single, pairs) = constant_bid_z_scores(&mut model(Mutation::None, 2, 13), 2);
     assert!(single.abs() < 4.0 && pairs.abs() < 4.0, "{single} {pairs}");
-    let changing = changing_law(&mut model(Mutation::None, 2, 13), 2, 98);
+    let changing = changing_bid_z_score(&mut model(Mutation::None, 2, 13), 2, 98);
     assert!(changing < 4.0, "{changing}");
 
-    let (single, pairs) = standing_law(&mut model(Mutation::NaiveGumbel, 2, 13), 2);
+    let (single, pairs) = constant_bid_z_scores(&mut model(Mutation::NaiveGumbel, 2, 13), 2);
     assert!(single > 20.0 && pairs > 20.0, "naive Gumbel scores passed: {single} {pairs}");
-    let (single, _) = standing_law(&mut model(Mutation::UnrescaledKeys, 2, 13), 2);
+    let (single, _) = constant_bid_z_scores(&mut model(Mutation::UnrescaledKeys, 2, 13), 2);
     assert!(single.abs() < 4.0, "without changes there is nothing to rescale: {single}");
-    let changing = changing_law(&mut model(Mutation::UnrescaledKeys, 2, 13), 2, 98);
+    let changing = changing_bid_z_score(&mut model(Mutation::UnrescaledKeys, 2, 13), 2, 98);
     assert!(changing > 20.0, "keys that are not rescaled passed: {changing}");
 }
 
@@ -221,7 +221,7 @@ fn prices_follow_the_oracle() {
         }
         for (i, (ours, oracle)) in samples.into_iter().enumerate() {
             if ours.len() > 200 {
-                let d = smirnov(ours, oracle);
+                let d = ks_statistic(ours, oracle);
                 assert!(d < 2.0, "m {m}, bidder {i}: {d}");
             }
         }
@@ -272,8 +272,8 @@ fn limits_of_temperature() {
     }
     assert!(last.0 > 0.99999 && last.1 < 0.12, "{last:?}");
     let (mut auction, ids) = auction(0, 20, &bids);
-    let total: f64 = entered(&auction, &ids).iter().sum();
-    let lottery: Vec<f64> = entered(&auction, &ids).iter().map(|bid| bid / total).collect();
+    let total: f64 = effective(&auction, &ids).iter().sum();
+    let lottery: Vec<f64> = effective(&auction, &ids).iter().map(|bid| bid / total).collect();
     let mut counts = [0u64; 4];
     for _ in 0..DECISIONS {
         counts[auction.decide().unwrap().winner.index() as usize] += 1;
@@ -288,7 +288,7 @@ fn waits_are_bounded() {
     let mut bids = [10_000_000u64; 20];
     bids[7] = 2_000_000;
     let (mut auction, ids) = auction(1, 21, &bids);
-    let p = shares(&entered(&auction, &ids), 1)[7];
+    let p = shares(&effective(&auction, &ids), 1)[7];
     let (mut waits, mut wait) = (Vec::new(), 1u64);
     for _ in 0..4 * DECISIONS {
         if auction.decide().unwrap().winner.index() == 7 {
@@ -333,7 +333,7 @@ fn run_lengths_are_geometric() {
     let mut bids = [1_010_000u64; 50];
     bids[0] = 4_500_000;
     let (mut auction, ids) = auction(2, 23, &bids);
-    let p = shares(&entered(&auction, &ids), 2)[0];
+    let p = shares(&effective(&auction, &ids), 2)[0];
     assert!(p > 0.85);
     let (mut runs, mut run) = (vec![0u64; 60], 0usize);
     for _ in 0..DECISIONS {
@@ -344,9 +344,9 @@ fn run_lengths_are_geometric() {
             run = 0;
         }
     }
-    let law: Vec<f64> =
+    let distribution: Vec<f64> =
         (0..60).map(|k| if k < 59 { p.powi(k) * (1.0 - p) } else { p.powi(59) }).collect();
-    assert!(pearson_z(&runs, &law).abs() < 4.0);
+    assert!(pearson_z(&runs, &distribution).abs() < 4.0);
     let lazy = auction.statistics().decisions_lazy as f64 / DECISIONS as f64;
     assert!(lazy > 0.7, "most decisions leave the heap alone: {lazy}");
 }
@@ -355,7 +355,7 @@ fn run_lengths_are_geometric() {
 #[test]
 fn two_slots_follow_plackett_and_luce() {
     let (mut auction, ids) = auction(1, 24, &BIDS);
-    let shares = shares(&entered(&auction, &ids), 1);
+    let shares = shares(&effective(&auction, &ids), 1);
     let n = shares.len();
     let mut counts = vec![0u64; n * n];
     let mut decisions = Vec::new();
@@ -364,11 +364,11 @@ fn two_slots_follow_plackett_and_luce() {
         let (first, second) = (decisions[0].winner.index(), decisions[1].winner.index());
         counts[first as usize * n + second as usize] += 1;
     }
-    let law: Vec<f64> = (0..n * n)
+    let distribution: Vec<f64> = (0..n * n)
         .map(|pair| {
             let (i, j) = (pair / n, pair % n);
             if i == j { 0.0 } else { shares[i] * shares[j] / (1.0 - shares[i]) }
         })
         .collect();
-    assert!(pearson_z(&counts, &law).abs() < 4.0);
+    assert!(pearson_z(&counts, &distribution).abs() < 4.0);
 }
