@@ -20,12 +20,12 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use maxwell_proofs::freivalds::Secret;
-use maxwell_proofs::model::{Architecture, Kind, Op, OpWeights, Table, Tensor, Weights, Window};
+use maxwell_proofs::model::{Architecture, Op, OpKind, OpWeights, Table, Tensor, Weights, Window};
 use maxwell_proofs::params::Security;
 use maxwell_proofs::{Prepared, Profile, Statement, forward, verifier};
 
 /// Maximum absolute quotient.
-const REACH: i32 = 2047;
+const MAX_QUOTIENT: i32 = 2047;
 
 struct Rng(u64);
 
@@ -40,7 +40,7 @@ impl Rng {
 struct Case {
     name: &'static str,
     input: Vec<usize>,
-    ops: Vec<Kind>,
+    ops: Vec<OpKind>,
     relu: bool,
     batch: usize,
     /// Maximum proving time as a multiple of the forward pass, with or without hiding.
@@ -51,16 +51,16 @@ struct Case {
 }
 
 /// Maximum verification time as a multiple of hashing the proof with BLAKE3.
-const HASHES: f64 = 80.0;
+const MAX_VERIFY_HASH_RATIO: f64 = 80.0;
 const HIDING_BYTES: f64 = 100e3;
 
-fn dense(row_axes: usize, n: usize) -> Kind {
-    Kind::Dense { row_axes, n }
+fn dense(row_axes: usize, n: usize) -> OpKind {
+    OpKind::Dense { row_axes, n }
 }
 
-fn conv(o: usize, kernel: usize, stride: usize, pad: usize) -> Kind {
+fn conv(o: usize, kernel: usize, stride: usize, pad: usize) -> OpKind {
     let window = Window { kernel: [kernel; 2], strides: [stride; 2], pads: [pad; 4] };
-    Kind::Conv2d { o, window }
+    OpKind::Conv2d { o, window }
 }
 
 fn cases() -> Vec<Case> {
@@ -90,7 +90,10 @@ fn cases() -> Vec<Case> {
 }
 
 fn clamp(lo: i32, hi: i32) -> Table {
-    Table { q_lo: -REACH, values: (-REACH..=REACH).map(|q| q.clamp(lo, hi) as i16).collect() }
+    Table {
+        q_lo: -MAX_QUOTIENT,
+        values: (-MAX_QUOTIENT..=MAX_QUOTIENT).map(|q| q.clamp(lo, hi) as i16).collect(),
+    }
 }
 
 /// Weights are random; each multiplier is the largest that keeps every quotient in the table.
@@ -109,17 +112,17 @@ fn build(case: &Case) -> (Architecture, Weights) {
         });
         let shape = Architecture::new(input.clone(), tables.clone(), ops.clone()).unwrap();
         let (count, channels) = shape.weight_counts(index);
-        let own = OpWeights {
+        let op_weights = OpWeights {
             weights: (0..count).map(|_| rng.int8()).collect(),
             bias: (0..channels).map(|_| i64::from(rng.int8()) * 50).collect(),
         };
         let per_channel = |channel: usize| -> i64 {
             let magnitude = |weight: &i16| i64::from(weight.unsigned_abs());
             match kind {
-                Kind::Dense { n, .. } => {
-                    own.weights[channel..].iter().step_by(*n).map(magnitude).sum()
+                OpKind::Dense { n, .. } => {
+                    op_weights.weights[channel..].iter().step_by(*n).map(magnitude).sum()
                 }
-                _ => own
+                _ => op_weights
                     .weights
                     .chunks(count / channels)
                     .nth(channel)
@@ -129,9 +132,10 @@ fn build(case: &Case) -> (Architecture, Weights) {
                     .sum(),
             }
         };
-        let bound = (0..channels).map(|c| 128 * per_channel(c) + own.bias[c].abs()).max().unwrap();
-        ops[index].multipliers = vec![((i64::from(REACH) << 24) / bound) as u32];
-        weights.push(own);
+        let bound =
+            (0..channels).map(|c| 128 * per_channel(c) + op_weights.bias[c].abs()).max().unwrap();
+        ops[index].multipliers = vec![((i64::from(MAX_QUOTIENT) << 24) / bound) as u32];
+        weights.push(op_weights);
     }
     (Architecture::new(input, tables, ops).unwrap(), weights)
 }
@@ -156,7 +160,7 @@ fn best<T>(runs: u32, mut work: impl FnMut() -> T) -> (f64, f64, T) {
 
 /// The target for a measurement.
 enum Bound {
-    Nothing,
+    Unbounded,
     AtMost(f64),
     /// At most `times` the named baseline's measured `value`.
     Times {
@@ -169,34 +173,34 @@ enum Bound {
 /// Prints one result line. `extra` holds additional JSON members.
 fn print(
     (security, case): (Security, &str),
-    (key, what): (&str, &str),
+    (key, column): (&str, &str),
     value: f64,
     unit: &str,
     bound: &Bound,
     extra: &str,
 ) {
     // Targets only apply at 100-bit security.
-    let (group, held) = match security {
+    let (group, enforced) = match security {
         Security::Bits100 => ("proofs", true),
         Security::Bits128 => ("proofs128", false),
     };
     let (target, times, peer, peer_value) = match *bound {
-        Bound::Nothing => (None, None, None, None),
+        Bound::Unbounded => (None, None, None, None),
         Bound::AtMost(target) => (Some(target), None, None, None),
         Bound::Times { times, peer, value } => {
             (Some(times * value), Some(times), Some(format!("\"{peer}\"")), Some(value))
         }
     };
-    let ok = !held || target.is_none_or(|target| value <= target);
+    let ok = !enforced || target.is_none_or(|target| value <= target);
     let number =
         |value: Option<f64>| value.map_or("null".to_owned(), |value| format!("{value:.6}"));
-    let (target, times) = (number(target.filter(|_| held)), number(times.filter(|_| held)));
+    let (target, times) = (number(target.filter(|_| enforced)), number(times.filter(|_| enforced)));
     let peer = peer.unwrap_or("null".to_owned());
-    let bits = if held { "" } else { ", 128 bits" };
+    let bits = if enforced { "" } else { ", 128 bits" };
     println!(
         "{{\"bench\":\"{group}.{case}.{key}\",\"value\":{value:.4},\"unit\":\"{unit}\",\"target\":{target},\
          \"peer\":{peer},\"peer_value\":{},\"ok\":{ok},\"target_times_peer\":{times},\
-         \"row\":\"{case}{bits}\",\"what\":\"{what}\"{extra}}}",
+         \"row\":\"{case}{bits}\",\"what\":\"{column}\"{extra}}}",
         number(peer_value),
     );
 }
@@ -220,15 +224,15 @@ fn measure(case: &Case, security: Security, smoke: bool, hiding: bool) {
     let runs = if hiding { runs.min(OPENINGS) } else { runs };
     let name = if hiding { format!("{}.zk", case.name) } else { case.name.to_owned() };
     let name = (security, name.as_str());
-    let nothing = &Bound::Nothing;
+    let unbounded = &Bound::Unbounded;
     let extra = format!(",\"cpu_ms\":{cpu:.3}");
-    print(name, ("register_ms", "register"), wall, "ms", nothing, &extra);
+    print(name, ("register_ms", "register"), wall, "ms", unbounded, &extra);
     let mut rng = Rng(2);
     let count = case.input.iter().product::<usize>() * case.batch;
     let input: Vec<i16> = (0..count).map(|_| rng.int8()).collect();
     let (pass, rerun, _) = best(runs, || prepared.run(&input, case.batch).unwrap());
     let extra = format!(",\"cpu_ms\":{rerun:.3}");
-    print(name, ("rerun_ms", "run"), pass, "ms", nothing, &extra);
+    print(name, ("rerun_ms", "run"), pass, "ms", unbounded, &extra);
     let (wall, cpu, proof) = best(runs, || prepared.prove(&input, case.batch, b"bench").unwrap());
     let bound = Bound::Times { times: case.passes, peer: "run", value: pass };
     print(name, ("prove_ms", "prove"), wall, "ms", &bound, &format!(",\"cpu_ms\":{cpu:.3}"));
@@ -237,12 +241,13 @@ fn measure(case: &Case, security: Security, smoke: bool, hiding: bool) {
     let (wall, cpu, ()) =
         best(runs, || verifier::verify(prepared.header(), &statement, &proof.bytes).unwrap());
     let (hash, _, _) = best(runs.max(5), || blake3::hash(&proof.bytes));
-    let bound = Bound::Times { times: HASHES, peer: "BLAKE3 of the proof", value: hash };
+    let bound =
+        Bound::Times { times: MAX_VERIFY_HASH_RATIO, peer: "BLAKE3 of the proof", value: hash };
     let ratio = cpu / rerun;
     let extra = format!(",\"cpu_ms\":{cpu:.3},\"verify_over_rerun\":{ratio:.3}");
     print(name, ("verify_ms", "verify"), wall, "ms", &bound, &extra);
     let more = if hiding { HIDING_BYTES } else { 0.0 };
-    let bound = case.bytes.map_or(Bound::Nothing, |bytes| Bound::AtMost(bytes + more));
+    let bound = case.bytes.map_or(Bound::Unbounded, |bytes| Bound::AtMost(bytes + more));
     print(name, ("proof_bytes", "proof"), proof.bytes.len() as f64, "B", &bound, "");
 }
 
@@ -267,19 +272,18 @@ fn secret_vector(smoke: bool) {
 }
 
 fn main() {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     // Only `cargo bench` passes --bench. Under `cargo test`, do a smoke run.
-    let smoke =
-        words.iter().any(|word| word == "--smoke") || !words.iter().any(|word| word == "--bench");
+    let smoke = args.iter().any(|arg| arg == "--smoke") || !args.iter().any(|arg| arg == "--bench");
     // Without --security, run all cases at 100 bits and `CASES_128` also at 128 bits.
-    let asked = words.iter().position(|word| word == "--security").map(|place| place + 1);
-    let only = asked.map(|place| {
-        let bits = words.get(place).and_then(|word| word.parse().ok());
+    let security_index = args.iter().position(|arg| arg == "--security").map(|offset| offset + 1);
+    let only = security_index.map(|offset| {
+        let bits = args.get(offset).and_then(|arg| arg.parse().ok());
         bits.and_then(Security::of_bits).expect("--security is 100 or 128")
     });
     let is_case =
-        |(place, word): &(usize, &String)| !word.starts_with('-') && Some(*place) != asked;
-    let chosen = words.iter().enumerate().find(is_case).map(|(_, word)| word);
+        |(offset, arg): &(usize, &String)| !arg.starts_with('-') && Some(*offset) != security_index;
+    let chosen = args.iter().enumerate().find(is_case).map(|(_, arg)| arg);
     for case in cases().iter().filter(|case| chosen.is_none_or(|name| name == case.name)) {
         if !smoke || case.input.iter().product::<usize>() <= 2048 && case.name != "dense_1024" {
             for security in Security::ALL {

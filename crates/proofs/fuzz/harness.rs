@@ -1,6 +1,6 @@
 // Verifier fuzzing harness shared by `tests/hostile.rs` and the libFuzzer target.
 
-use maxwell_proofs::model::{Architecture, Kind, Op, OpWeights, Table, Tensor, Weights, Window};
+use maxwell_proofs::model::{Architecture, Op, OpKind, OpWeights, Table, Tensor, Weights, Window};
 use maxwell_proofs::{Header, Prepared, Profile, ProofError, Statement, verifier};
 
 #[path = "rng.rs"]
@@ -41,7 +41,7 @@ impl Case {
 }
 
 /// Decodes and verifies untrusted input.
-pub(crate) fn verdict(input: &Input) -> Result<(), ProofError> {
+pub(crate) fn decode_and_verify(input: &Input) -> Result<(), ProofError> {
     let header = Header::from_bytes(&input.header)?;
     let statement = Statement {
         batch: input.batch,
@@ -55,12 +55,12 @@ pub(crate) fn verdict(input: &Input) -> Result<(), ProofError> {
 /// Builds the seed cases: a dense layer, a small MLP, a convolution with pooling and addition, and
 /// a dense layer at 128-bit security.
 pub(crate) fn cases() -> Vec<Case> {
-    let dense = |n| Kind::Dense { row_axes: 0, n };
+    let dense = |n| OpKind::Dense { row_axes: 0, n };
     let square = |kernel| Window { kernel: [kernel; 2], strides: [1; 2], pads: [0; 4] };
     let image = vec![
-        (Kind::Conv2d { o: 2, window: square(2) }, 0),
-        (Kind::Add { other: 1, scales: [3, -2] }, 1),
-        (Kind::AvgPool { window: square(2) }, 2),
+        (OpKind::Conv2d { o: 2, window: square(2) }, 0),
+        (OpKind::Add { other: 1, scales: [3, -2] }, 1),
+        (OpKind::AvgPool { window: square(2) }, 2),
         (dense(3), 3),
     ];
     vec![
@@ -71,7 +71,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-fn case(profile: Profile, shape: &[usize], kinds: Vec<(Kind, usize)>) -> Case {
+fn case(profile: Profile, shape: &[usize], kinds: Vec<(OpKind, usize)>) -> Case {
     let mut rng = Rng(3);
     let input = Tensor { shape: shape.to_vec(), lo: -127, hi: 127 };
     let values = (-4000..=4000).map(|q: i16| q.clamp(-128, 127)).collect();
@@ -102,52 +102,52 @@ pub(crate) fn mutate(case: &Case, other: &Case, rng: &mut Rng) -> Input {
     let mut input = case.input();
     for _ in 0..=rng.below(3) {
         match rng.below(16) {
-            0 => damage(&mut input.header, rng),
+            0 => mutate_bytes(&mut input.header, rng),
             1 => {
-                let place = rng.below(input.x.len());
-                input.x[place] ^= 1 << rng.below(16);
+                let offset = rng.below(input.x.len());
+                input.x[offset] ^= 1 << rng.below(16);
             }
             2 => {
-                let place = rng.below(input.y.len());
-                input.y[place] ^= 1 << rng.below(16);
+                let offset = rng.below(input.y.len());
+                input.y[offset] ^= 1 << rng.below(16);
             }
             3 => input.batch = [0, 2, 4096, usize::MAX][rng.below(4)],
             4 => input.context.push(rng.next() as u8),
             5 => splice(&mut input.proof, &other.proof, rng),
-            6..=9 => element(&mut input.proof, rng),
-            _ => damage(&mut input.proof, rng),
+            6..=9 => mutate_element(&mut input.proof, rng),
+            _ => mutate_bytes(&mut input.proof, rng),
         }
     }
     input
 }
 
 /// Applies a random byte-level flip, truncation, insertion, deletion, extension or swap.
-fn damage(bytes: &mut Vec<u8>, rng: &mut Rng) {
+fn mutate_bytes(bytes: &mut Vec<u8>, rng: &mut Rng) {
     if bytes.is_empty() {
         return;
     }
     // Early bytes are the interactive part.
-    let place =
+    let offset =
         if rng.below(2) == 0 { rng.below(bytes.len()) } else { rng.below(bytes.len().min(2500)) };
     match rng.below(7) {
-        0 => bytes[place] = rng.next() as u8,
-        1 => bytes[place] ^= 1 << rng.below(8),
-        2 => bytes.truncate(place),
-        3 => bytes.insert(place, rng.next() as u8),
+        0 => bytes[offset] = rng.next() as u8,
+        1 => bytes[offset] ^= 1 << rng.below(8),
+        2 => bytes.truncate(offset),
+        3 => bytes.insert(offset, rng.next() as u8),
         4 => {
-            bytes.remove(place);
+            bytes.remove(offset);
         }
         5 => bytes.resize(bytes.len() + rng.below(1 << 14), rng.next() as u8),
         _ => {
             let other = rng.below(bytes.len());
-            bytes.swap(place, other);
+            bytes.swap(offset, other);
         }
     }
 }
 
 /// Replaces a field element with 0, 1, p − 1, a non-canonical encoding, another element of the
 /// proof, or its successor.
-fn element(proof: &mut [u8], rng: &mut Rng) {
+fn mutate_element(proof: &mut [u8], rng: &mut Rng) {
     const MODULUS: u64 = 0xffff_ffff_0000_0001;
     let words = proof.len() / 8;
     if words < 8 {

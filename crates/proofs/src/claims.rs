@@ -8,7 +8,7 @@
 
 use crate::extension::Extension;
 use crate::mle;
-use crate::params::Matrix;
+use crate::params::MatrixLayout;
 
 /// A claim that a block's multilinear extension equals `value` at `point`.
 #[derive(Debug, Clone)]
@@ -40,13 +40,16 @@ pub(crate) enum Group<E> {
 }
 
 /// Sorts claims into groups, in order of their first claim.
-pub(crate) fn groups<E: Extension, V>(matrix: &Matrix, all: &[Claim<E, V>]) -> Vec<Group<E>> {
+pub(crate) fn groups<E: Extension, V>(
+    matrix: &MatrixLayout,
+    all_claims: &[Claim<E, V>],
+) -> Vec<Group<E>> {
     let mut groups: Vec<Group<E>> = Vec::new();
-    for (index, claim) in all.iter().enumerate() {
+    for (index, claim) in all_claims.iter().enumerate() {
         let small = matrix.blocks[claim.block].log_size < matrix.log_columns;
-        let own_row = matrix.places[claim.block].row;
+        let claim_row = matrix.locations[claim.block].row;
         let found = groups.iter_mut().find_map(|group| match group {
-            Group::Row { row, claims } if small && *row == own_row => Some(claims),
+            Group::Row { row, claims } if small && *row == claim_row => Some(claims),
             Group::Large { columns, claims } if !small && claim.point.starts_with(columns) => {
                 Some(claims)
             }
@@ -55,7 +58,7 @@ pub(crate) fn groups<E: Extension, V>(matrix: &Matrix, all: &[Claim<E, V>]) -> V
         if let Some(claims) = found {
             claims.push(index);
         } else if small {
-            groups.push(Group::Row { row: own_row, claims: vec![index] });
+            groups.push(Group::Row { row: claim_row, claims: vec![index] });
         } else {
             let columns = claim.point[..matrix.log_columns].to_vec();
             groups.push(Group::Large { columns, claims: vec![index] });
@@ -65,8 +68,8 @@ pub(crate) fn groups<E: Extension, V>(matrix: &Matrix, all: &[Claim<E, V>]) -> V
 }
 
 /// Extends the point of a claim on a sub-row block to a point on the whole row.
-pub(crate) fn row_point<E: Extension, V>(matrix: &Matrix, claim: &Claim<E, V>) -> Vec<E> {
-    let offset = matrix.places[claim.block].offset;
+pub(crate) fn row_point<E: Extension, V>(matrix: &MatrixLayout, claim: &Claim<E, V>) -> Vec<E> {
+    let offset = matrix.locations[claim.block].offset;
     let high = matrix.blocks[claim.block].log_size..matrix.log_columns;
     let bit = |bit: usize| if offset >> bit & 1 == 1 { E::ONE } else { E::ZERO };
     claim.point.iter().copied().chain(high.map(bit)).collect()
@@ -75,12 +78,12 @@ pub(crate) fn row_point<E: Extension, V>(matrix: &Matrix, claim: &Claim<E, V>) -
 /// Returns a claim's coefficient for each stored row of its block, scaled by `weight`. The block
 /// must span at least one row.
 pub(crate) fn row_factors<E: Extension, V>(
-    matrix: &Matrix,
+    matrix: &MatrixLayout,
     claim: &Claim<E, V>,
     weight: E,
 ) -> Vec<E> {
     let mut factors = mle::scaled_eq_table(&claim.point[matrix.log_columns..], weight);
-    factors.truncate(matrix.places[claim.block].rows);
+    factors.truncate(matrix.locations[claim.block].rows);
     factors
 }
 
@@ -102,19 +105,20 @@ pub(crate) fn group_weights<E: Extension>(
     weights
 }
 
-/// Returns each row's coefficient in the opened combination. Groups are weighted by `by_group`,
-/// claims by `by_claim`, the proximity row by the last group weight, and the mask (one extension
+/// Returns each row's coefficient in the opened combination. Groups are weighted by `group_coefficients`,
+/// claims by `claim_weights`, the proximity row by the last group weight, and the mask (one extension
 /// element per column) by 1.
 pub(crate) fn all_factors<E: Extension, V>(
-    matrix: &Matrix,
-    all: &[Claim<E, V>],
+    matrix: &MatrixLayout,
+    all_claims: &[Claim<E, V>],
     groups: &[Group<E>],
-    by_claim: &[E],
-    by_group: &[E],
+    claim_weights: &[E],
+    group_coefficients: &[E],
     random: &[E],
 ) -> Vec<E> {
-    let mut factors = combined_factors(matrix, all, groups, by_claim, by_group);
-    let last = by_group[groups.len()];
+    let mut factors =
+        combined_factors(matrix, all_claims, groups, claim_weights, group_coefficients);
+    let last = group_coefficients[groups.len()];
     for (factor, random) in factors.iter_mut().zip(random) {
         *factor += last * *random;
     }
@@ -127,22 +131,22 @@ pub(crate) fn all_factors<E: Extension, V>(
 
 /// Returns each data row's coefficient in the weighted sum of groups.
 fn combined_factors<E: Extension, V>(
-    matrix: &Matrix,
-    all: &[Claim<E, V>],
+    matrix: &MatrixLayout,
+    all_claims: &[Claim<E, V>],
     groups: &[Group<E>],
-    by_claim: &[E],
-    by_group: &[E],
+    claim_weights: &[E],
+    group_coefficients: &[E],
 ) -> Vec<E> {
-    let mut factors = vec![E::ZERO; matrix.all_rows()];
-    for (group, weight) in groups.iter().zip(by_group) {
+    let mut factors = vec![E::ZERO; matrix.total_rows()];
+    for (group, weight) in groups.iter().zip(group_coefficients) {
         match group {
             Group::Row { row, .. } => factors[*row] += *weight,
             Group::Large { claims, .. } => {
                 for index in claims {
-                    let claim = &all[*index];
-                    let first = matrix.places[claim.block].row;
-                    let own = row_factors(matrix, claim, *weight * by_claim[*index]);
-                    for (sum, factor) in factors[first..].iter_mut().zip(own) {
+                    let claim = &all_claims[*index];
+                    let first = matrix.locations[claim.block].row;
+                    let claim_factors = row_factors(matrix, claim, *weight * claim_weights[*index]);
+                    for (sum, factor) in factors[first..].iter_mut().zip(claim_factors) {
                         *sum += factor;
                     }
                 }
@@ -159,7 +163,7 @@ mod tests {
 
     /// If a group shared the mask's weight, a false mask value could cancel the group's error.
     #[test]
-    fn no_group_has_the_weight_of_the_mask() {
+    fn group_weights_differ_from_mask_weight() {
         let [base, proximity] = [E::from_i64(5), E::from_i64(11)];
         let weights = group_weights(base, proximity, 3, true);
         assert_eq!(weights, [base, base * base, base * base * base, proximity]);

@@ -4,16 +4,16 @@ use std::marker::PhantomData;
 
 use crate::extension::Extension;
 use crate::field::F;
-use crate::lanes::{self, Dot, WIDTH};
+use crate::simd::{self, Dot, WIDTH};
 
 /// A sum of products of two canonical numbers: 128 bits and a count of carries.
 #[derive(Clone, Copy, Default)]
-struct Sum {
+struct WideAccumulator {
     low: u128,
     carries: u64,
 }
 
-impl Sum {
+impl WideAccumulator {
     #[inline]
     fn plus(self, a: F, b: F) -> Self {
         let product = u128::from(a.to_u64()).wrapping_mul(u128::from(b.to_u64()));
@@ -31,14 +31,18 @@ impl Sum {
 
 /// Adds `value` times each coordinate of `factor` to the corresponding accumulator.
 #[inline]
-fn plus<E: Extension>(sums: &E::Each<Sum>, factor: &E::Each<F>, value: F) -> E::Each<Sum> {
-    E::each(|index| sums[index].plus(factor[index], value))
+fn plus<E: Extension>(
+    sums: &E::PerCoordinate<WideAccumulator>,
+    factor: &E::PerCoordinate<F>,
+    value: F,
+) -> E::PerCoordinate<WideAccumulator> {
+    E::per_coordinate(|index| sums[index].plus(factor[index], value))
 }
 
 /// Σ factor · value, over the shorter of the two.
 #[must_use]
 pub(crate) fn dot<E: Extension>(factors: &[E], values: &[F]) -> E {
-    let mut sums = E::each(|_| Sum::default());
+    let mut sums = E::per_coordinate(|_| WideAccumulator::default());
     for (factor, value) in factors.iter().zip(values) {
         sums = plus::<E>(&sums, &factor.coordinates(), *value);
     }
@@ -64,10 +68,10 @@ impl<E: Extension> Factors<E> {
         let length = self.length.min(values.len());
         let (whole, rest) = values[..length].split_at(length - length % WIDTH);
         E::from_fn(|index| {
-            let own = &self.coordinates[index * self.length..][..length];
-            let (factors, last) = own.split_at(whole.len());
+            let coords = &self.coordinates[index * self.length..][..length];
+            let (factors, last) = coords.split_at(whole.len());
             let end: F = last.iter().zip(rest).map(|(factor, value)| *factor * *value).sum();
-            lanes::run(Dot { factors, values: whole }) + end
+            simd::run(Dot { factors, values: whole }) + end
         })
     }
 }
@@ -83,7 +87,7 @@ pub(crate) fn combine<'a, E: Extension>(
 ) {
     for (tile, out) in out.chunks_mut(TILE).enumerate() {
         let from = from + tile * TILE;
-        let mut sums = [E::each(|_| Sum::default()); TILE];
+        let mut sums = [E::per_coordinate(|_| WideAccumulator::default()); TILE];
         for (row, factor) in rows.clone() {
             let values = row.get(from..).unwrap_or_default();
             let factor = factor.coordinates();
@@ -109,13 +113,14 @@ mod tests {
     }
 
     fn agrees<E: Extension>(values: &[[F; 4]]) -> proptest::test_runner::TestCaseResult {
-        let factors: Vec<E> = values.iter().map(|own| E::from_fn(|index| own[index])).collect();
-        let own: Vec<F> = values.iter().map(|own| own[3]).collect();
-        let expected: E = factors.iter().zip(&own).map(|(e, v)| e.scale(*v)).sum();
-        prop_assert_eq!(dot(&factors, &own), expected);
+        let factors: Vec<E> =
+            values.iter().map(|coords| E::from_fn(|index| coords[index])).collect();
+        let coords: Vec<F> = values.iter().map(|coords| coords[3]).collect();
+        let expected: E = factors.iter().zip(&coords).map(|(e, v)| e.scale(*v)).sum();
+        prop_assert_eq!(dot(&factors, &coords), expected);
 
         // The rows are successively shorter suffixes of one vector.
-        let rows = factors.iter().enumerate().map(|(i, factor)| (&own[i..], *factor));
+        let rows = factors.iter().enumerate().map(|(i, factor)| (&coords[i..], *factor));
         for from in [0, 1, 70] {
             let mut out = vec![E::X; 90];
             combine(&rows, from, &mut out);
@@ -131,7 +136,7 @@ mod tests {
     proptest! {
         /// Compares with reducing after every term, using large values to force carries.
         #[test]
-        fn agrees_with_the_field(values in proptest::collection::vec([element(), element(), element(), element()], 0..200)) {
+        fn matches_field_arithmetic(values in proptest::collection::vec([element(), element(), element(), element()], 0..200)) {
             agrees::<Quadratic>(&values)?;
             agrees::<Cubic>(&values)?;
         }

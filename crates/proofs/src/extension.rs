@@ -15,7 +15,7 @@ pub use cubic::Cubic;
 pub use quadratic::Quadratic;
 
 use crate::field::F;
-use crate::lanes::Words;
+use crate::simd::Words;
 
 /// An extension F\[X\]/(X^d − a) of a small degree d.
 pub trait Extension:
@@ -48,28 +48,31 @@ pub trait Extension:
     const X: Self;
 
     /// An array with one `T` per coordinate.
-    type Each<T: Copy>: Copy + IndexMut<usize, Output = T> + AsRef<[T]> + AsMut<[T]>;
+    type PerCoordinate<T: Copy>: Copy + IndexMut<usize, Output = T> + AsRef<[T]> + AsMut<[T]>;
 
     /// Builds a per-coordinate array from a function of the coordinate index.
-    fn each<T: Copy>(of: impl FnMut(usize) -> T) -> Self::Each<T>;
+    fn per_coordinate<T: Copy>(f: impl FnMut(usize) -> T) -> Self::PerCoordinate<T>;
 
     /// The element c_0 + c_1·X + …
-    fn from_coordinates(coordinates: Self::Each<F>) -> Self;
+    fn from_coordinates(coordinates: Self::PerCoordinate<F>) -> Self;
 
     /// Returns the coordinates c_0, c_1, … in the basis 1, X, …
-    fn coordinates(self) -> Self::Each<F>;
+    fn coordinates(self) -> Self::PerCoordinate<F>;
 
     /// Returns the multiplicative inverse, or `None` for zero.
     fn inverse(self) -> Option<Self>;
 
     /// Multiplies eight pairs of elements in coordinate-major layout. This is the SIMD form of
     /// [`Mul`].
-    fn multiply_words(a: &Self::Each<Words>, b: &Self::Each<Words>) -> Self::Each<Words>;
+    fn multiply_words(
+        a: &Self::PerCoordinate<Words>,
+        b: &Self::PerCoordinate<Words>,
+    ) -> Self::PerCoordinate<Words>;
 
     /// Builds an element from a function of the coordinate index.
     #[inline]
-    fn from_fn(of: impl FnMut(usize) -> F) -> Self {
-        Self::from_coordinates(Self::each(of))
+    fn from_fn(f: impl FnMut(usize) -> F) -> Self {
+        Self::from_coordinates(Self::per_coordinate(f))
     }
 
     /// Embeds a signed integer.
@@ -88,8 +91,8 @@ pub trait Extension:
     #[must_use]
     #[inline]
     fn scale(self, factor: F) -> Self {
-        let own = self.coordinates();
-        Self::from_fn(|index| own[index] * factor)
+        let coords = self.coordinates();
+        Self::from_fn(|index| coords[index] * factor)
     }
 
     /// `self^exponent`.
@@ -148,14 +151,14 @@ pub fn to_bytes<E: Extension>(elements: &[E]) -> Vec<u8> {
 }
 
 /// Splits `elements` into one base-field vector per coordinate, transforms each and recombines.
-pub(crate) fn by_coordinate<E: Extension>(
+pub(crate) fn map_coordinates<E: Extension>(
     elements: &[E],
     mut change: impl FnMut(&mut Vec<F>),
 ) -> Vec<E> {
     let words: Vec<Vec<F>> = (0..E::DEGREE)
         .map(|index| {
-            let own = elements.iter().map(|element| element.coordinates()[index]);
-            let mut word = own.collect();
+            let coords = elements.iter().map(|element| element.coordinates()[index]);
+            let mut word = coords.collect();
             change(&mut word);
             word
         })
@@ -165,7 +168,7 @@ pub(crate) fn by_coordinate<E: Extension>(
 
 /// The inverses of all elements with one inversion (Montgomery's trick); `None` when one is 0.
 #[must_use]
-pub fn inverses<E: Extension>(elements: &[E]) -> Option<Vec<E>> {
+pub fn batch_inverse<E: Extension>(elements: &[E]) -> Option<Vec<E>> {
     let mut products = Vec::with_capacity(elements.len());
     let mut product = E::ONE;
     for element in elements {
@@ -182,7 +185,7 @@ pub fn inverses<E: Extension>(elements: &[E]) -> Option<Vec<E>> {
 }
 
 /// Derives the assignment operators and `Sum` from `Add`, `Sub` and `Mul`.
-macro_rules! follow {
+macro_rules! impl_derived_ops {
     ($name:ident) => {
         impl AddAssign for $name {
             #[inline]
@@ -212,7 +215,7 @@ macro_rules! follow {
         }
     };
 }
-use follow;
+use impl_derived_ops;
 
 #[cfg(test)]
 mod tests {
@@ -246,7 +249,7 @@ mod tests {
     }
 
     fn words<E: Extension>(element: E) -> Vec<u64> {
-        element.coordinates().as_ref().iter().map(|own| own.to_u64()).collect()
+        element.coordinates().as_ref().iter().map(|coords| coords.to_u64()).collect()
     }
 
     fn agrees<E: Extension>(
@@ -263,7 +266,7 @@ mod tests {
         let basis = (0..E::DEGREE).map(|index| E::basis(index).scale(a.coordinates()[index]));
         prop_assert_eq!(basis.sum::<E>(), a);
         prop_assert_eq!(E::X.pow(E::DEGREE as u64), E::from(F::from_u64(non_residue as u64)));
-        if let Some(all) = inverses(&[a, b, a * b]) {
+        if let Some(all) = batch_inverse(&[a, b, a * b]) {
             for (element, inverse) in [a, b, a * b].into_iter().zip(all) {
                 prop_assert_eq!(element * inverse, E::ONE);
                 prop_assert_eq!(element.inverse(), Some(inverse));

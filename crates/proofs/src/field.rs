@@ -39,10 +39,10 @@ impl F {
         if value < MODULUS { Some(Self(value)) } else { None }
     }
 
-    /// Wraps a result of [`crate::lanes`], which is already canonical.
+    /// Wraps a result of [`crate::simd`], which is already canonical.
     #[inline(always)]
     #[allow(clippy::inline_always, reason = "part of a vectorised loop")]
-    pub(crate) fn of_lane(value: u64) -> Self {
+    pub(crate) fn from_lane(value: u64) -> Self {
         debug_assert!(value < MODULUS, "BUG: a lane is not canonical");
         Self(value)
     }
@@ -205,7 +205,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4000))]
         /// Compares with 128-bit modular arithmetic.
         #[test]
-        fn agrees_with_remainders(a in element(), b in element(), wide in any::<u128>()) {
+        fn matches_u128_modular_arithmetic(a in element(), b in element(), wide in any::<u128>()) {
             let (x, y) = (u128::from(a.to_u64()), u128::from(b.to_u64()));
             prop_assert_eq!(u128::from((a + b).to_u64()), (x + y) % P);
             prop_assert_eq!(u128::from((a - b).to_u64()), (x + P - y) % P);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_have_their_order() {
+    fn roots_of_unity_have_expected_order() {
         for log_order in [0, 1, 5, 32] {
             let root = F::root_of_unity(log_order);
             assert_eq!(root.pow(1 << log_order), F::ONE);

@@ -6,11 +6,11 @@ use linear::accumulate;
 
 use crate::error::{ProofError, Result};
 use crate::layout::{self, RANGE_BITS};
-use crate::model::{Architecture, Kind, Op, Tensor, Weights};
+use crate::model::{Architecture, Op, OpKind, Tensor, Weights};
 
 /// Weights of one operation in the committed layout, `n·2^(K bits) + k`, and biases.
 #[derive(Debug, Clone, Default)]
-pub struct Packed {
+pub struct PackedWeights {
     /// Weights padded along K. Padding channels are omitted.
     pub weights: Vec<i16>,
     /// Biases, excluding padding channels.
@@ -23,38 +23,41 @@ pub struct Packed {
 
 /// Brings the weights of every operation into the committed layout.
 #[must_use]
-pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<Packed> {
-    let of = |(index, own): (usize, &crate::model::OpWeights)| {
+pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<PackedWeights> {
+    let of = |(index, op_weights): (usize, &crate::model::OpWeights)| {
         let Some((k_bits, _, n)) = layout::weight_shape(architecture, index) else {
-            return Packed::default();
+            return PackedWeights::default();
         };
         let op = &architecture.ops()[index];
         let input = &architecture.tensors()[op.input].shape;
         let mut packed = vec![0; n << k_bits];
         match &op.kind {
-            Kind::Dense { row_axes, .. } => {
+            OpKind::Dense { row_axes, .. } => {
                 let dimensions: Vec<usize> = input[*row_axes..].iter().rev().copied().collect();
                 layout::for_each_cell(&dimensions, |k, padded| {
-                    for (channel, weight) in own.weights[k * n..(k + 1) * n].iter().enumerate() {
+                    for (channel, weight) in
+                        op_weights.weights[k * n..(k + 1) * n].iter().enumerate()
+                    {
                         packed[(channel << k_bits) + padded] = *weight;
                     }
                 });
             }
-            Kind::Conv2d { window, .. } => {
+            OpKind::Conv2d { window, .. } => {
                 let dimensions = [window.kernel[1], window.kernel[0], input[0]];
                 let per_filter: usize = dimensions.iter().product();
-                for (channel, filter) in own.weights.chunks_exact(per_filter).enumerate() {
+                for (channel, filter) in op_weights.weights.chunks_exact(per_filter).enumerate() {
                     layout::for_each_cell(&dimensions, |k, padded| {
                         packed[(channel << k_bits) + padded] = filter[k];
                     });
                 }
             }
-            Kind::Add { .. } | Kind::AvgPool { .. } | Kind::Table => {}
+            OpKind::Add { .. } | OpKind::AvgPool { .. } | OpKind::Table => {}
         }
-        let largest = own.weights.iter().map(|w| u64::from(w.unsigned_abs())).max().unwrap_or(0);
+        let largest =
+            op_weights.weights.iter().map(|w| u64::from(w.unsigned_abs())).max().unwrap_or(0);
         let product = largest * architecture.tensors()[op.input].magnitude();
         let small_products = product <= 1 << 23;
-        Packed { weights: packed, bias: own.bias.clone(), k_bits, small_products }
+        PackedWeights { weights: packed, bias: op_weights.bias.clone(), k_bits, small_products }
     };
     weights.iter().enumerate().map(of).collect()
 }
@@ -72,24 +75,24 @@ pub struct Trace {
     /// break the range).
     pub limbs: Vec<Vec<Vec<u16>>>,
     /// Lookup multiplicities of each table's padded entries.
-    pub table_uses: Vec<Vec<u32>>,
+    pub table_multiplicities: Vec<Vec<u32>>,
     /// Lookup multiplicities of each byte value.
-    pub range_uses: Vec<u32>,
+    pub range_multiplicities: Vec<u32>,
     /// Lookup multiplicities of each value in the input range. Empty unless the input is hidden.
-    pub input_uses: Vec<u32>,
+    pub input_multiplicities: Vec<u32>,
 }
 
 impl Trace {
     /// Computes the range-check multiplicities of a hidden input.
     pub fn count_input(&mut self, input: &Tensor) {
-        let mut uses = vec![0; 1 << layout::input_bits(input)];
+        let mut multiplicities = vec![0; 1 << layout::input_bits(input)];
         for value in &self.tensors[0] {
             let entry = usize::try_from(i32::from(*value) - i32::from(input.lo));
-            if let Some(count) = entry.ok().and_then(|entry| uses.get_mut(entry)) {
+            if let Some(count) = entry.ok().and_then(|entry| multiplicities.get_mut(entry)) {
                 *count += 1;
             }
         }
-        self.input_uses = uses;
+        self.input_multiplicities = multiplicities;
     }
 }
 
@@ -118,7 +121,7 @@ pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>>
             tensor.lo, tensor.hi
         )));
     }
-    let mut cells = vec![0; 1 << layout::tensor_log(tensor, batch)];
+    let mut cells = vec![0; 1 << layout::tensor_log_size(tensor, batch)];
     let dimensions = layout::axis_dimensions(tensor, batch);
     layout::for_each_run(&dimensions, |dense, padded| {
         cells[padded..padded + dimensions[0]]
@@ -145,7 +148,7 @@ pub fn unpadded(tensor: &Tensor, batch: usize, cells: &[i16]) -> Vec<i16> {
 /// [`ProofError::InvalidData`] when the input does not fit the model.
 pub fn run(
     architecture: &Architecture,
-    packed: &[Packed],
+    packed: &[PackedWeights],
     input: &[i16],
     batch: usize,
 ) -> Result<Trace> {
@@ -154,12 +157,12 @@ pub fn run(
         accumulators: Vec::new(),
         quotients: Vec::new(),
         limbs: Vec::new(),
-        table_uses: Vec::new(),
-        range_uses: vec![0; 1 << RANGE_BITS],
-        input_uses: Vec::new(),
+        table_multiplicities: Vec::new(),
+        range_multiplicities: vec![0; 1 << RANGE_BITS],
+        input_multiplicities: Vec::new(),
     };
     for table in &architecture.tables {
-        trace.table_uses.push(vec![0; table.values.len().next_power_of_two()]);
+        trace.table_multiplicities.push(vec![0; table.values.len().next_power_of_two()]);
     }
     for (index, op) in architecture.ops().iter().enumerate() {
         let accumulators = accumulate(architecture, op, &packed[index], &trace, index, batch);
@@ -174,9 +177,9 @@ pub fn run(
 pub fn channel_axis(architecture: &Architecture, index: usize) -> (usize, usize) {
     let bits = layout::axis_bits(&architecture.tensors()[index + 1], 1);
     match architecture.ops()[index].kind {
-        Kind::Dense { .. } => (0, bits[0]),
-        Kind::Conv2d { .. } => (bits[0] + bits[1], bits[2]),
-        Kind::Add { .. } | Kind::AvgPool { .. } | Kind::Table => (0, 0),
+        OpKind::Dense { .. } => (0, bits[0]),
+        OpKind::Conv2d { .. } => (bits[0] + bits[1], bits[2]),
+        OpKind::Add { .. } | OpKind::AvgPool { .. } | OpKind::Table => (0, 0),
     }
 }
 
@@ -189,7 +192,7 @@ fn requantise(
     trace: &mut Trace,
 ) {
     let size = accumulators.len();
-    debug_assert_eq!(size, 1 << layout::tensor_log(&architecture.tensors()[index + 1], batch));
+    debug_assert_eq!(size, 1 << layout::tensor_log_size(&architecture.tensors()[index + 1], batch));
     let table = &architecture.tables[op.table];
     let (below, bits) = channel_axis(architecture, index);
     let real = op.multipliers.len();
@@ -209,12 +212,12 @@ fn requantise(
         let remainder = (scaled - (quotient << op.shift)).to_le_bytes();
         for (limb, byte) in limbs.iter_mut().zip(remainder) {
             limb.push(u16::from(byte));
-            trace.range_uses[usize::from(byte)] += 1;
+            trace.range_multiplicities[usize::from(byte)] += 1;
         }
         let entry = usize::try_from(quotient - i64::from(table.q_lo)).unwrap_or(usize::MAX);
         // The static bound keeps every quotient inside its table.
         values.push(table.values[entry]);
-        trace.table_uses[op.table][entry] += 1;
+        trace.table_multiplicities[op.table][entry] += 1;
         quotients.push(i32::try_from(quotient).unwrap_or(i32::MAX));
     }
     trace.quotients.push(quotients);

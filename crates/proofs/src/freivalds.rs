@@ -131,10 +131,10 @@ mod tests {
     use crate::tests::models;
 
     #[test]
-    fn true_rows_pass_and_every_wrong_cell_is_caught() {
+    fn accepts_correct_rows_and_rejects_corruption() {
         let model = models::dense(33, 20, true);
-        let own = &model.weights[0];
-        let secret = Secret::new(&own.weights, &own.bias, &[7; 32]).unwrap();
+        let op_weights = &model.weights[0];
+        let secret = Secret::new(&op_weights.weights, &op_weights.bias, &[7; 32]).unwrap();
         let packed = forward::pack(&model.architecture, &model.weights);
         let bytes = |x: &[i16], acc: &[i64]| {
             let acc: Vec<u8> = acc.iter().flat_map(|v| v.to_le_bytes()).collect();

@@ -23,7 +23,7 @@ pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest
     if width == 0 {
         return vec![*blake3::keyed_hash(key, &[]).as_bytes(); count];
     }
-    let lanes = Lanes { platform: Platform::detect(), key, start: words(key) };
+    let lanes = BatchHasher { platform: Platform::detect(), key, start: words(key) };
     if width <= CHUNK_LEN {
         return lanes.chunks(messages.chunks_exact(width), width, 0, ROOT);
     }
@@ -37,13 +37,13 @@ pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest
 }
 
 /// A keyed hasher that processes one message per SIMD lane.
-struct Lanes<'a> {
+struct BatchHasher<'a> {
     platform: Platform,
     key: &'a [u8; 32],
     start: [u32; 8],
 }
 
-impl Lanes<'_> {
+impl BatchHasher<'_> {
     /// The chaining values of chunk number `index` of each message, of `width` bytes, 1 to 1024.
     fn chunks<'m>(
         &self,
@@ -135,7 +135,7 @@ mod tests {
     proptest! {
         /// Compares with `blake3::keyed_hash` on each message.
         #[test]
-        fn hashes_as_one_by_one(key: [u8; 32], width in 0_usize..8000, count in 0_usize..40, seed: u64) {
+        fn batch_matches_individual_hashes(key: [u8; 32], width in 0_usize..8000, count in 0_usize..40, seed: u64) {
             let mut messages = vec![0; width * count];
             blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut messages);
             let message = |index: usize| &messages[index * width..(index + 1) * width];
@@ -147,7 +147,7 @@ mod tests {
 
     /// Covers every length up to one chunk plus one block.
     #[test]
-    fn every_width_of_a_chunk() {
+    fn matches_reference_at_every_length() {
         let messages: Vec<u8> = (0..19 * CHUNK_LEN).map(|index| (index * 7 % 251) as u8).collect();
         for width in 1..=CHUNK_LEN + BLOCK_LEN {
             let messages = &messages[..17 * width];

@@ -5,7 +5,7 @@ use crate::hiding;
 use crate::layout;
 use crate::merkle::Digest;
 use crate::model::{Architecture, limits};
-use crate::params::{Matrix, Security};
+use crate::params::{MatrixLayout, Security};
 use crate::transcript::Transcript;
 
 const MAGIC: &[u8; 4] = b"MQH1";
@@ -144,22 +144,22 @@ impl Header {
     }
 
     /// The matrix of the weight commitment.
-    pub(crate) fn weight_matrix(&self) -> Matrix {
+    pub(crate) fn weight_matrix(&self) -> MatrixLayout {
         weight_matrix(&self.architecture, self.profile.security())
     }
 
     /// Returns the matrix layout of the witness commitment.
-    pub(crate) fn column_matrix(&self, batch: usize) -> Matrix {
+    pub(crate) fn witness_matrix(&self, batch: usize) -> MatrixLayout {
         let columns = layout::columns(&self.architecture, batch);
         let blocks: Vec<_> = columns.iter().map(|(_, block)| *block).collect();
-        Matrix::new(self.profile.security(), &blocks)
+        MatrixLayout::new(self.profile.security(), &blocks)
     }
 }
 
 /// The matrix of the weight commitment of an architecture.
-pub(crate) fn weight_matrix(architecture: &Architecture, security: Security) -> Matrix {
+pub(crate) fn weight_matrix(architecture: &Architecture, security: Security) -> MatrixLayout {
     let blocks = layout::weight_blocks(architecture);
-    Matrix::new(security, &blocks.iter().map(|(_, block)| *block).collect::<Vec<_>>())
+    MatrixLayout::new(security, &blocks.iter().map(|(_, block)| *block).collect::<Vec<_>>())
 }
 
 /// The claim that a model maps `input` to `output`, bound to `context`.
@@ -237,7 +237,7 @@ pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> R
 pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<()> {
     let largest = layout::log2_ceil(limits::CELLS);
     let fits = (1..=limits::BATCH).contains(&batch)
-        && architecture.tensors().iter().all(|t| layout::tensor_log(t, batch) <= largest)
+        && architecture.tensors().iter().all(|t| layout::tensor_log_size(t, batch) <= largest)
         && layout::segments(architecture, batch).len <= limits::LEAVES;
     if fits { Ok(()) } else { Err(ProofError::InvalidData(format!("a batch of {batch}"))) }
 }

@@ -13,8 +13,8 @@
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
 use crate::layout::{self, Block, log2_ceil};
-use crate::model::{Architecture, Kind};
-use crate::params::{LOG_COLUMNS, Matrix, Security, queries};
+use crate::model::{Architecture, OpKind};
+use crate::params::{LOG_COLUMNS, MatrixLayout, Security, queries};
 
 /// Returns the number of rows that mask a row combination over an extension of `degree`.
 ///
@@ -52,14 +52,14 @@ pub const OPENINGS_DEFAULT: u32 = 16;
 /// The order is: one pad per message element; the product of the pads for each multiplied pair; a
 /// random product and its two factors; the product polynomial's evaluations at the odd points.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pads {
+pub(crate) struct PadLayout {
     /// Upper bound on the number of message elements.
     pub(crate) messages: usize,
     /// Indices of the two message elements in each product.
     pub(crate) pairs: Vec<[usize; 2]>,
 }
 
-impl Pads {
+impl PadLayout {
     /// Returns log2 of the factor polynomials' domain size, which exceeds the number of products.
     pub(crate) fn log_half(&self) -> u32 {
         log2_ceil(self.pairs.len() + 1) as u32
@@ -72,7 +72,7 @@ impl Pads {
 
     /// Indices of the random factors.
     pub(crate) fn random_factors(&self) -> [usize; 2] {
-        [1, 2].map(|behind| self.product(self.pairs.len()) + behind)
+        [1, 2].map(|offset| self.product(self.pairs.len()) + offset)
     }
 
     /// Returns the pad index of the product polynomial's first odd-point evaluation.
@@ -110,12 +110,12 @@ impl Pads {
             }
             let bits = layout::axis_bits(&architecture.tensors()[op.input], batch);
             next += match op.kind {
-                Kind::Conv2d { .. } | Kind::AvgPool { .. } => 2 * (bits[0] + bits[1]) + 1,
-                Kind::Add { .. } => 2,
-                Kind::Dense { .. } | Kind::Table => 0,
+                OpKind::Conv2d { .. } | OpKind::AvgPool { .. } => 2 * (bits[0] + bits[1]) + 1,
+                OpKind::Add { .. } => 2,
+                OpKind::Dense { .. } | OpKind::Table => 0,
             };
         }
-        next += 2 * layout::tensor_log(architecture.output(), batch) + 1;
+        next += 2 * layout::tensor_log_size(architecture.output(), batch) + 1;
         Self { messages: next + openings_messages(2 + usize::from(hides_input), claims), pairs }
     }
 }
@@ -139,23 +139,23 @@ pub(crate) fn claims(architecture: &Architecture, batch: usize, hides_input: boo
 
 /// The dimensions and query count of a hiding proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct HidingParams {
     /// The soundness level, which determines the query count and extension degree.
     pub(crate) security: Security,
     /// Layout of the witness commitment. Its extra rows hold, in order, the combination mask, the
     /// linear test mask and the pads.
-    pub(crate) columns: Matrix,
+    pub(crate) columns: MatrixLayout,
     /// log2 of the number of values per pad row.
     pub(crate) log_pad_columns: usize,
-    pub(crate) pads: Pads,
+    pub(crate) pads: PadLayout,
     /// Layouts of the external commitments, which predate the proof and share one codeword length.
     /// Each layout's extra rows are its mask.
-    pub(crate) outside: Vec<Matrix>,
+    pub(crate) external: Vec<MatrixLayout>,
     /// Number of independent queries, shared by all commitments.
     pub(crate) queries: usize,
 }
 
-impl Plan {
+impl HidingParams {
     /// Plans an inference proof for a weight commitment with a budget of `openings`.
     pub(crate) fn new(
         security: Security,
@@ -164,19 +164,19 @@ impl Plan {
         openings: u32,
         hides_input: bool,
     ) -> Result<Self> {
-        let mut outside: Vec<Matrix> =
+        let mut external: Vec<MatrixLayout> =
             weight_matrix(security, architecture, openings).into_iter().collect();
-        if outside.is_empty() && !layout::weight_blocks(architecture).is_empty() {
+        if external.is_empty() && !layout::weight_blocks(architecture).is_empty() {
             return Err(ProofError::InvalidData("BUG: no code for hidden weights".into()));
         }
         if hides_input {
-            outside.push(input_matrix(security, architecture, batch, openings)?);
+            external.push(input_matrix(security, architecture, batch, openings)?);
         }
         let columns = layout::all_columns(architecture, batch, hides_input);
         let blocks: Vec<Block> = columns.iter().map(|(_, block)| *block).collect();
         let claims = claims(architecture, batch, hides_input);
-        let pads = Pads::count(architecture, batch, hides_input, claims);
-        Self::with(security, &blocks, &outside, &pads)
+        let pads = PadLayout::count(architecture, batch, hides_input, claims);
+        Self::optimize(security, &blocks, &external, &pads)
     }
 
     /// Plans a proof that two commitments hold the same weights, or `None` if there are no weights.
@@ -189,12 +189,18 @@ impl Plan {
             return Ok(None);
         };
         let blocks = layout::weight_blocks(architecture).len();
-        let pads = Pads { messages: blocks + openings_messages(3, 2 * blocks), pairs: Vec::new() };
-        Self::with(security, &[], &[matrix.clone(), matrix], &pads).map(Some)
+        let pads =
+            PadLayout { messages: blocks + openings_messages(3, 2 * blocks), pairs: Vec::new() };
+        Self::optimize(security, &[], &[matrix.clone(), matrix], &pads).map(Some)
     }
 
-    fn with(security: Security, blocks: &[Block], outside: &[Matrix], pads: &Pads) -> Result<Self> {
-        let (queries, longest) = match outside {
+    fn optimize(
+        security: Security,
+        blocks: &[Block],
+        external: &[MatrixLayout],
+        pads: &PadLayout,
+    ) -> Result<Self> {
+        let (queries, longest) = match external {
             [matrix, ..] => (matrix.queries, matrix.log_length),
             [] => (queries(security, 1, 8), LOG_LENGTH_MAX),
         };
@@ -203,26 +209,26 @@ impl Plan {
         for log_columns in LOG_COLUMNS {
             for log_pad_columns in 5..=log_columns.min(10) {
                 let tested = (1 << log_pad_columns) + (1 << log_columns) + queries;
-                let Some(log_length) = shortest(security, tested, queries, longest) else {
+                let Some(log_length) = min_log_length(security, tested, queries, longest) else {
                     continue;
                 };
-                let mut columns = Matrix::with_columns(security, blocks, log_columns);
+                let mut columns = MatrixLayout::with_columns(security, blocks, log_columns);
                 columns.message = (1 << log_columns) + queries;
                 columns.log_length = log_length;
                 columns.queries = queries;
                 columns.extra = mask_rows(degree)
                     + test_rows(degree)
                     + (degree * pads.len()).div_ceil(1 << log_pad_columns);
-                let deeper = if outside.is_empty() { 0 } else { longest - log_length };
+                let deeper = if external.is_empty() { 0 } else { longest - log_length };
                 let bytes = security.element_bytes() * (columns.message + tested)
-                    + queries * (8 * columns.all_rows() + 32 * (log_length + deeper) as usize);
-                let work = columns.all_rows() << log_length >> 2;
+                    + queries * (8 * columns.total_rows() + 32 * (log_length + deeper) as usize);
+                let work = columns.total_rows() << log_length >> 2;
                 let plan = || Self {
                     security,
                     columns,
                     log_pad_columns,
                     pads: pads.clone(),
-                    outside: outside.to_vec(),
+                    external: external.to_vec(),
                     queries,
                 };
                 if best.as_ref().is_none_or(|(cost, _)| bytes + work < *cost) {
@@ -272,18 +278,18 @@ impl Plan {
     }
 
     /// Returns log2 of the size of the domain from which query positions are drawn.
-    pub(crate) fn log_places(&self) -> u32 {
-        self.outside.first().map_or(self.columns.log_length, |matrix| matrix.log_length)
+    pub(crate) fn log_query_domain(&self) -> u32 {
+        self.external.first().map_or(self.columns.log_length, |matrix| matrix.log_length)
     }
 
     /// Returns log2 of the number of external positions per witness tree leaf.
     pub(crate) fn fold(&self) -> u32 {
-        self.log_places() - self.columns.log_length
+        self.log_query_domain() - self.columns.log_length
     }
 }
 
 /// Returns log2 of the shortest code for which `count` queries suffice with `message` coefficients.
-fn shortest(security: Security, message: usize, count: usize, longest: u32) -> Option<u32> {
+fn min_log_length(security: Security, message: usize, count: usize, longest: u32) -> Option<u32> {
     let fits = |log: &u32| message < 1 << log && queries(security, message, 1 << log) <= count;
     (LOG_LENGTH_MIN..=longest).find(fits)
 }
@@ -293,20 +299,21 @@ pub(crate) fn weight_matrix(
     security: Security,
     architecture: &Architecture,
     openings: u32,
-) -> Option<Matrix> {
+) -> Option<MatrixLayout> {
     let blocks: Vec<Block> =
         layout::weight_blocks(architecture).iter().map(|(_, block)| *block).collect();
     if blocks.is_empty() {
         return None;
     }
-    let mut best: Option<(usize, Matrix)> = None;
+    let mut best: Option<(usize, MatrixLayout)> = None;
     for log_columns in LOG_COLUMNS {
         for log_length in LOG_LENGTH_MIN..=LOG_LENGTH_MAX {
-            let Some(count) = enough(security, 1 << log_columns, openings as usize, log_length)
+            let Some(count) =
+                min_queries(security, 1 << log_columns, openings as usize, log_length)
             else {
                 continue;
             };
-            let mut matrix = Matrix::with_columns(security, &blocks, log_columns);
+            let mut matrix = MatrixLayout::with_columns(security, &blocks, log_columns);
             matrix.message = (1 << log_columns) + openings as usize * count;
             matrix.log_length = log_length;
             matrix.queries = count;
@@ -330,22 +337,21 @@ pub(crate) fn input_matrix(
     architecture: &Architecture,
     batch: usize,
     openings: u32,
-) -> Result<Matrix> {
-    let log_size = layout::tensor_log(architecture.input(), batch);
+) -> Result<MatrixLayout> {
+    let log_size = layout::tensor_log_size(architecture.input(), batch);
     let block = Block { log_size, active: 1 << log_size };
     let weights = weight_matrix(security, architecture, openings);
-    let mut best: Option<(usize, Matrix)> = None;
+    let mut best: Option<(usize, MatrixLayout)> = None;
     for log_columns in LOG_COLUMNS {
         let count = weights.as_ref().map_or(queries(security, 1, 8), |matrix| matrix.queries);
         let message = (1 << log_columns) + count;
         let log_length = match &weights {
-            Some(matrix) => {
-                shortest(security, message, count, matrix.log_length).map(|_| matrix.log_length)
-            }
-            None => shortest(security, message, count, LOG_LENGTH_MAX),
+            Some(matrix) => min_log_length(security, message, count, matrix.log_length)
+                .map(|_| matrix.log_length),
+            None => min_log_length(security, message, count, LOG_LENGTH_MAX),
         };
         let Some(log_length) = log_length else { continue };
-        let mut matrix = Matrix::with_columns(security, &[block], log_columns);
+        let mut matrix = MatrixLayout::with_columns(security, &[block], log_columns);
         matrix.message = message;
         matrix.log_length = log_length;
         matrix.queries = count;
@@ -361,7 +367,12 @@ pub(crate) fn input_matrix(
 
 /// Returns the smallest sufficient query count when each row also has `openings` times that many
 /// blinding coefficients, or `None` if the code is too short.
-fn enough(security: Security, columns: usize, openings: usize, log_length: u32) -> Option<usize> {
+fn min_queries(
+    security: Security,
+    columns: usize,
+    openings: usize,
+    log_length: u32,
+) -> Option<usize> {
     let length = 1 << log_length;
     // This lower bound ensures a code exists for the witness matrix, which shares the query count.
     let mut count = queries(security, 1, 8);
@@ -386,9 +397,8 @@ mod tests {
     /// Every code has enough queries, and at least one blinding coefficient per position ever
     /// revealed.
     #[test]
-    fn plans_keep_their_promises() {
-        let all =
-            [models::dense(3, 2, false), models::mlp([784, 128, 64, 10]), models::everything()];
+    fn params_have_enough_queries_and_blinding() {
+        let all = [models::dense(3, 2, false), models::mlp([784, 128, 64, 10]), models::all_ops()];
         for (security, model) in
             Security::ALL.into_iter().flat_map(|s| all.iter().map(move |m| (s, m)))
         {
@@ -396,11 +406,12 @@ mod tests {
             for (batch, openings) in [(1, 1), (1, 16), (7, 64), (3, OPENINGS_MAX)] {
                 for hides in [false, true] {
                     let plan =
-                        Plan::new(security, &model.architecture, batch, openings, hides).unwrap();
+                        HidingParams::new(security, &model.architecture, batch, openings, hides)
+                            .unwrap();
                     let columns = &plan.columns;
-                    let weights = &plan.outside[0];
-                    assert!(columns.random() >= plan.queries);
-                    assert!(weights.random() >= openings as usize * plan.queries);
+                    let weights = &plan.external[0];
+                    assert!(columns.blinding_len() >= plan.queries);
+                    assert!(weights.blinding_len() >= openings as usize * plan.queries);
                     let length = 1 << columns.log_length;
                     assert!(queries(plan.test_length(), length) <= plan.queries);
                     assert!(queries(columns.message, length) <= plan.queries);
@@ -408,10 +419,10 @@ mod tests {
                     assert!(columns.log_length <= weights.log_length);
                     let values = security.degree() * plan.pads.len();
                     assert!(plan.pad_rows() * plan.pad_columns() >= values);
-                    assert_eq!(plan.outside.len(), 1 + usize::from(hides));
-                    for matrix in &plan.outside {
+                    assert_eq!(plan.external.len(), 1 + usize::from(hides));
+                    for matrix in &plan.external {
                         assert_eq!(matrix.log_length, weights.log_length);
-                        assert!(matrix.random() >= plan.queries);
+                        assert!(matrix.blinding_len() >= plan.queries);
                         assert!(queries(matrix.message, 1 << matrix.log_length) <= plan.queries);
                     }
                 }

@@ -4,7 +4,7 @@
 //! Each tensor axis is padded to a power of two. Padding cells hold the operation's ordinary result
 //! with zero weights, so lookups and identities constrain them like any other cell.
 
-use crate::model::{Architecture, Kind, Table, Tensor};
+use crate::model::{Architecture, OpKind, Table, Tensor};
 
 /// log2 of the number of values of the byte range table.
 pub const RANGE_BITS: usize = 8;
@@ -29,7 +29,7 @@ pub fn axis_dimensions(tensor: &Tensor, batch: usize) -> Vec<usize> {
 
 /// log2 of the padded size of a tensor with its batch.
 #[must_use]
-pub fn tensor_log(tensor: &Tensor, batch: usize) -> usize {
+pub fn tensor_log_size(tensor: &Tensor, batch: usize) -> usize {
     axis_bits(tensor, batch).iter().sum()
 }
 
@@ -75,12 +75,14 @@ pub fn weight_shape(architecture: &Architecture, op: usize) -> Option<(usize, us
     let op = &architecture.ops()[op];
     let input = &architecture.tensors()[op.input].shape;
     let (k_bits, n) = match &op.kind {
-        Kind::Dense { row_axes, n } => (input[*row_axes..].iter().map(|d| log2_ceil(*d)).sum(), *n),
-        Kind::Conv2d { o, window } => {
+        OpKind::Dense { row_axes, n } => {
+            (input[*row_axes..].iter().map(|d| log2_ceil(*d)).sum(), *n)
+        }
+        OpKind::Conv2d { o, window } => {
             let [kh, kw] = window.kernel.map(log2_ceil);
             (log2_ceil(input[0]) + kh + kw, *o)
         }
-        Kind::Add { .. } | Kind::AvgPool { .. } | Kind::Table => return None,
+        OpKind::Add { .. } | OpKind::AvgPool { .. } | OpKind::Table => return None,
     };
     Some((k_bits, log2_ceil(n), n))
 }
@@ -124,13 +126,13 @@ pub enum Column {
     /// Outputs of an operation.
     Output(usize),
     /// Lookup multiplicities of a table's entries.
-    TableUses(usize),
+    TableMultiplicities(usize),
     /// Lookup multiplicities of the byte values.
-    RangeUses,
+    RangeMultiplicities,
     /// The input, when it is hidden.
     Input,
     /// Lookup multiplicities of a hidden input's values.
-    InputUses,
+    InputMultiplicities,
 }
 
 /// Returns the blocks of the witness commitment for a public input.
@@ -149,19 +151,19 @@ pub fn all_columns(
     let full = |log_size: usize| Block { log_size, active: 1 << log_size };
     let mut blocks = Vec::new();
     for (index, op) in architecture.ops().iter().enumerate() {
-        let block = full(tensor_log(&architecture.tensors()[index + 1], batch));
+        let block = full(tensor_log_size(&architecture.tensors()[index + 1], batch));
         blocks.push((Column::Quotient(index), block));
         blocks.extend((0..op.limbs()).map(|limb| (Column::Limb(index, limb), block)));
         blocks.push((Column::Output(index), block));
     }
     for (id, table) in architecture.tables.iter().enumerate() {
-        blocks.push((Column::TableUses(id), full(log2_ceil(table.values.len()))));
+        blocks.push((Column::TableMultiplicities(id), full(log2_ceil(table.values.len()))));
     }
-    blocks.push((Column::RangeUses, full(RANGE_BITS)));
+    blocks.push((Column::RangeMultiplicities, full(RANGE_BITS)));
     if hides_input {
         let input = architecture.input();
-        blocks.push((Column::Input, full(tensor_log(input, batch))));
-        blocks.push((Column::InputUses, full(input_bits(input))));
+        blocks.push((Column::Input, full(tensor_log_size(input, batch))));
+        blocks.push((Column::InputMultiplicities, full(input_bits(input))));
     }
     blocks
 }
@@ -215,7 +217,7 @@ pub fn segments(architecture: &Architecture, batch: usize) -> Segments {
 pub fn all_segments(architecture: &Architecture, batch: usize, hides_input: bool) -> Segments {
     let mut parts = Vec::new();
     for (index, op) in architecture.ops().iter().enumerate() {
-        let log = tensor_log(&architecture.tensors()[index + 1], batch);
+        let log = tensor_log_size(&architecture.tensors()[index + 1], batch);
         parts.push((Segment::TableLookups(index), log, 0));
         parts.extend((0..op.limbs()).map(|limb| (Segment::LimbLookups(index, limb), log, 0)));
     }
@@ -225,7 +227,7 @@ pub fn all_segments(architecture: &Architecture, batch: usize, hides_input: bool
     parts.push((Segment::Range, RANGE_BITS, 0));
     if hides_input {
         let input = architecture.input();
-        parts.push((Segment::InputLookups, tensor_log(input, batch), 0));
+        parts.push((Segment::InputLookups, tensor_log_size(input, batch), 0));
         parts.push((Segment::InputRange, input_bits(input), 0));
     }
     parts.sort_by_key(|(_, log, _)| std::cmp::Reverse(*log));

@@ -51,7 +51,7 @@ fn nodes(pairs: &[Digest]) -> Vec<Digest> {
 }
 
 /// Child nodes hashed per parallel task.
-const PIECE: usize = 1024;
+const CHUNK_SIZE: usize = 1024;
 
 /// All levels of a tree, leaves first.
 pub struct Tree {
@@ -65,7 +65,7 @@ impl Tree {
         assert!(leaves.len().is_power_of_two(), "BUG: a tree has a power of two of leaves");
         let mut levels = vec![leaves];
         while let Some(below) = levels.last().filter(|level| level.len() > 1) {
-            levels.push(below.par_chunks(PIECE).flat_map_iter(nodes).collect());
+            levels.push(below.par_chunks(CHUNK_SIZE).flat_map_iter(nodes).collect());
         }
         Self { levels }
     }
@@ -78,7 +78,7 @@ impl Tree {
 
     /// Returns a leaf's authentication path up to level `depth`.
     #[must_use]
-    pub fn branch(&self, position: usize, depth: u32) -> Vec<Digest> {
+    pub fn auth_path(&self, position: usize, depth: u32) -> Vec<Digest> {
         let levels = self.levels.iter().take(depth as usize).enumerate();
         levels.map(|(up, level)| level[position >> up ^ 1]).collect()
     }
@@ -95,11 +95,11 @@ impl Tree {
         let mut siblings = Vec::new();
         let mut known = positions.to_vec();
         for level in &self.levels[..self.levels.len() - 1] {
-            for (place, position) in known.iter().enumerate() {
+            for (offset, position) in known.iter().enumerate() {
                 let sibling = position ^ 1;
-                let beside = if position & 1 == 0 { known.get(place + 1) } else { None };
+                let beside = if position & 1 == 0 { known.get(offset + 1) } else { None };
                 let before =
-                    if position & 1 == 1 && place > 0 { known.get(place - 1) } else { None };
+                    if position & 1 == 1 && offset > 0 { known.get(offset - 1) } else { None };
                 if beside != Some(&sibling) && before != Some(&sibling) {
                     siblings.push(level[sibling]);
                 }
@@ -116,7 +116,7 @@ impl Tree {
 /// Computes each leaf's ancestor `depth` levels up. `siblings` holds the concatenated
 /// authentication paths.
 #[must_use]
-pub fn climb(
+pub fn ancestors(
     leaves: Vec<Digest>,
     positions: &[usize],
     depth: u32,
@@ -136,7 +136,7 @@ pub fn climb(
 ///
 /// `sibling` yields the next hash of the multiproof. Returns `None` if the multiproof is too short
 /// or no leaves are given.
-pub fn root_of(
+pub fn compute_root(
     log_size: u32,
     positions: &[usize],
     leaves: &[Digest],
@@ -177,7 +177,7 @@ mod tests {
 
     fn check(log: u32, positions: &[usize], found: &[Digest], proof: &[Digest]) -> Option<Digest> {
         let mut siblings = proof.iter();
-        let root = root_of(log, positions, found, || siblings.next().copied());
+        let root = compute_root(log, positions, found, || siblings.next().copied());
         if siblings.next().is_some() { None } else { root }
     }
 
@@ -198,8 +198,8 @@ mod tests {
             }
             for depth in 0..=6 {
                 let branches: Vec<Digest> =
-                    positions.iter().flat_map(|p| tree.branch(*p, depth)).collect();
-                let nodes = climb(found.clone(), &positions, depth, &branches);
+                    positions.iter().flat_map(|p| tree.auth_path(*p, depth)).collect();
+                let nodes = ancestors(found.clone(), &positions, depth, &branches);
                 let expected = positions.iter().map(|p| tree.level(depth)[p >> depth]);
                 prop_assert_eq!(nodes, expected.collect::<Vec<_>>());
             }
@@ -219,6 +219,6 @@ mod tests {
         found.sort_unstable();
         found.dedup();
         assert_eq!(found.len(), 4);
-        assert_eq!(root_of(3, &[], &[], || None), None);
+        assert_eq!(compute_root(3, &[], &[], || None), None);
     }
 }

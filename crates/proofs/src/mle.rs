@@ -2,7 +2,7 @@
 //! of a point goes with the least significant bit of the index.
 
 use crate::extension::Extension;
-use crate::lanes;
+use crate::simd;
 
 /// Tabulates eq(point, ·): entry i is Π_k (point_k if bit k of i else 1 − point_k).
 #[must_use]
@@ -17,7 +17,7 @@ pub fn scaled_eq_table<E: Extension>(point: &[E], factor: E) -> Vec<E> {
     table[0] = factor;
     for (bit, coordinate) in point.iter().enumerate() {
         let (low, rest) = table.split_at_mut(1 << bit);
-        lanes::run(lanes::Expand { low, high: &mut rest[..1 << bit], x: *coordinate });
+        simd::run(simd::Expand { low, high: &mut rest[..1 << bit], x: *coordinate });
     }
     table
 }
@@ -53,7 +53,7 @@ pub fn evaluate<E: Extension>(values: &[E], point: &[E]) -> E {
 pub fn fold<E: Extension>(values: &mut Vec<E>, x: E) {
     let mut folded = vec![E::ZERO; values.len().div_ceil(2)];
     let whole = values.len() / 2;
-    lanes::run(lanes::Fold { values, x, out: &mut folded[..whole] });
+    simd::run(simd::Fold { values, x, out: &mut folded[..whole] });
     if let [.., last] = values[2 * whole..] {
         folded[whole] = last - x * last;
     }

@@ -94,7 +94,7 @@ pub struct Window {
 
 /// The linear part of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
+pub enum OpKind {
     /// A matrix product over all axes after the first `row_axes`.
     Dense {
         /// Leading axes that are rows.
@@ -129,7 +129,7 @@ pub enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Op {
     /// The linear part.
-    pub kind: Kind,
+    pub kind: OpKind,
     /// Index of the input tensor.
     pub input: usize,
     /// One multiplier, or one per output channel.
@@ -143,7 +143,7 @@ pub struct Op {
 impl Op {
     /// Returns the indices of the one or two input tensors.
     pub fn reads(&self) -> impl Iterator<Item = usize> {
-        let other = if let Kind::Add { other, .. } = self.kind { Some(other) } else { None };
+        let other = if let OpKind::Add { other, .. } = self.kind { Some(other) } else { None };
         std::iter::once(self.input).chain(other)
     }
 
@@ -187,13 +187,17 @@ impl Architecture {
     /// # Errors
     /// [`ProofError::InvalidModel`] with the rule that is broken.
     pub fn new(input: Tensor, tables: Vec<Table>, ops: Vec<Op>) -> Result<Self> {
-        let architecture = Self::new_unread(input, tables, ops)?;
-        architecture.check_all_read()?;
+        let architecture = Self::new_allow_unused(input, tables, ops)?;
+        architecture.check_all_used()?;
         Ok(architecture)
     }
 
     /// Like [`Architecture::new`], but allows unused tensors and tables.
-    pub(crate) fn new_unread(input: Tensor, tables: Vec<Table>, ops: Vec<Op>) -> Result<Self> {
+    pub(crate) fn new_allow_unused(
+        input: Tensor,
+        tables: Vec<Table>,
+        ops: Vec<Op>,
+    ) -> Result<Self> {
         shape::check_tensor(&input)?;
         if ops.is_empty() || ops.len() > limits::OPS {
             return Err(ProofError::model(format!(
@@ -234,7 +238,7 @@ impl Architecture {
         Ok(architecture)
     }
 
-    fn check_all_read(&self) -> Result<()> {
+    fn check_all_used(&self) -> Result<()> {
         for tensor in 0..self.ops.len() {
             if !self.ops.iter().any(|op| op.reads().any(|read| read == tensor)) {
                 return Err(ProofError::model(format!("tensor {tensor} is read by no operation")));
@@ -277,9 +281,11 @@ impl Architecture {
     pub fn weight_counts(&self, op: usize) -> (usize, usize) {
         let input = &self.tensors[self.ops[op].input].shape;
         match &self.ops[op].kind {
-            Kind::Dense { row_axes, n } => (input[*row_axes..].iter().product::<usize>() * n, *n),
-            Kind::Conv2d { o, window } => (o * input[0] * window.kernel[0] * window.kernel[1], *o),
-            Kind::Add { .. } | Kind::AvgPool { .. } | Kind::Table => (0, 0),
+            OpKind::Dense { row_axes, n } => (input[*row_axes..].iter().product::<usize>() * n, *n),
+            OpKind::Conv2d { o, window } => {
+                (o * input[0] * window.kernel[0] * window.kernel[1], *o)
+            }
+            OpKind::Add { .. } | OpKind::AvgPool { .. } | OpKind::Table => (0, 0),
         }
     }
 

@@ -12,7 +12,7 @@
 
 use crate::extension::Extension;
 use crate::field::F;
-use crate::lanes;
+use crate::simd;
 
 /// The offset that makes an int16 unsigned.
 const SHIFT: u64 = 1 << 15;
@@ -22,15 +22,15 @@ const TILE: usize = 512;
 const TERMS: usize = 1 << 16;
 
 /// Splits each coordinate into low and high 32-bit limbs.
-fn limbs<E: Extension>(element: E) -> E::Each<[u32; 2]> {
-    let own = element.coordinates();
-    E::each(|index| {
-        let word = own[index].to_u64();
+fn limbs<E: Extension>(element: E) -> E::PerCoordinate<[u32; 2]> {
+    let coords = element.coordinates();
+    E::per_coordinate(|index| {
+        let word = coords[index].to_u64();
         [word as u32, (word >> 32) as u32]
     })
 }
 
-fn joined<E: Extension>(sums: impl Fn(usize) -> [u64; 2]) -> E {
+fn join_limbs<E: Extension>(sums: impl Fn(usize) -> [u64; 2]) -> E {
     E::from_fn(|index| {
         let [low, high] = sums(index);
         F::from_u128(u128::from(low) + (u128::from(high) << 32))
@@ -41,25 +41,26 @@ fn joined<E: Extension>(sums: impl Fn(usize) -> [u64; 2]) -> E {
 pub(crate) fn combine_rows<E: Extension>(rows: &[i16], width: usize, factors: &[E], out: &mut [E]) {
     let row_count = factors.len().min(rows.len() / width.max(1));
     for (rows, factors) in rows.chunks(TERMS * width).zip(factors[..row_count].chunks(TERMS)) {
-        let cut: Vec<E::Each<[u32; 2]>> = factors.iter().map(|factor| limbs(*factor)).collect();
+        let split_limbs: Vec<E::PerCoordinate<[u32; 2]>> =
+            factors.iter().map(|factor| limbs(*factor)).collect();
         let offset = factors.iter().copied().sum::<E>().scale(F::from_u64(SHIFT));
-        let mut sums = E::each(|_| [[0_u64; TILE]; 2]);
+        let mut sums = E::per_coordinate(|_| [[0_u64; TILE]; 2]);
         for first in (0..width).step_by(TILE) {
             let tile = TILE.min(width - first);
             for sum in sums.as_mut().as_flattened_mut() {
                 sum[..tile].fill(0);
             }
-            lanes::run(lanes::NarrowRows::<E, TILE> {
+            simd::run(simd::NarrowRows::<E, TILE> {
                 rows,
                 width,
                 first,
                 tile,
-                factors: &cut,
+                factors: &split_limbs,
                 sums: &mut sums,
             });
             for column in 0..tile {
                 out[first + column] +=
-                    joined::<E>(|index| [0, 1].map(|half| sums[index][half][column])) - offset;
+                    join_limbs::<E>(|index| [0, 1].map(|half| sums[index][half][column])) - offset;
             }
         }
     }
@@ -68,7 +69,7 @@ pub(crate) fn combine_rows<E: Extension>(rows: &[i16], width: usize, factors: &[
 /// Elements prepared for [`Limbs::dot`].
 pub(crate) struct Limbs<E> {
     /// Low and high limbs of each coordinate.
-    cut: Vec<[Vec<u32>; 2]>,
+    split_limbs: Vec<[Vec<u32>; 2]>,
     /// Prefix sums of the elements, used to subtract the offset.
     prefix: Vec<E>,
 }
@@ -81,20 +82,21 @@ impl<E: Extension> Limbs<E> {
         let limb = |index: usize, half: usize| {
             elements.iter().map(|element| limbs(*element)[index][half]).collect()
         };
-        let cut = (0..E::DEGREE).map(|index| [limb(index, 0), limb(index, 1)]).collect();
+        let split_limbs = (0..E::DEGREE).map(|index| [limb(index, 0), limb(index, 1)]).collect();
         let mut prefix = vec![E::ZERO];
         for element in elements {
             prefix.push(prefix[prefix.len() - 1] + *element);
         }
-        Self { cut, prefix }
+        Self { split_limbs, prefix }
     }
 
     /// Computes `Σ_i values[i]·elements[i]`. `values` must not be longer than the elements.
     #[must_use]
     pub(crate) fn dot(&self, values: &[i16]) -> E {
-        let limbs = E::each(|index| self.cut[index].each_ref().map(Vec::as_slice));
-        let sums = lanes::run(lanes::NarrowDot::<E> { values, limbs });
-        joined::<E>(|index| sums[index]) - self.prefix[values.len()].scale(F::from_u64(SHIFT))
+        let limbs =
+            E::per_coordinate(|index| self.split_limbs[index].each_ref().map(Vec::as_slice));
+        let sums = simd::run(simd::NarrowDot::<E> { values, limbs });
+        join_limbs::<E>(|index| sums[index]) - self.prefix[values.len()].scale(F::from_u64(SHIFT))
     }
 }
 
@@ -129,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_the_field(
+        fn matches_field_arithmetic(
             values in proptest::collection::vec(prop_oneof![Just(i16::MIN), Just(i16::MAX), any::<i16>()], 6..1400),
             seed in any::<u64>(),
         ) {

@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::field::{F, TWO_ADICITY};
-use crate::lanes::{self, Butterflies, Copies, LastButterflies};
+use crate::simd::{self, Butterflies, LastButterflies, ZeroPaddedButterflies};
 
 /// The evaluation domain of size 2^log_size and its twiddle factors.
 pub struct Domain {
@@ -59,11 +59,11 @@ impl Domain {
     /// entries of `values` are left unspecified.
     pub fn evaluate_at(&self, values: &mut [F], filled: usize, positions: &[usize]) {
         assert!(values.len() == self.size(), "BUG: the buffer has the domain's size");
-        self.descend(values, filled, positions, 0, 0);
+        self.evaluate_pruned(values, filled, positions, 0, 0);
     }
 
     /// Recursively transforms the block that starts at position `first`.
-    fn descend(
+    fn evaluate_pruned(
         &self,
         block: &mut [F],
         filled: usize,
@@ -84,15 +84,15 @@ impl Domain {
         let twiddles = &self.twiddles[layer];
         if filled <= span {
             if !above.is_empty() {
-                lanes::run(Copies { low: &low[..filled], high, twiddles });
+                simd::run(ZeroPaddedButterflies { low: &low[..filled], high, twiddles });
             }
         } else {
-            lanes::run(Butterflies { values: block, twiddles });
+            simd::run(Butterflies { values: block, twiddles });
         }
         let (low, high) = block.split_at_mut(span);
         let filled = filled.min(span);
-        self.descend(low, filled, below, first, layer + 1);
-        self.descend(high, filled, above, first + span, layer + 1);
+        self.evaluate_pruned(low, filled, below, first, layer + 1);
+        self.evaluate_pruned(high, filled, above, first + span, layer + 1);
     }
 
     /// The coefficients of the polynomial with these values, in place: the inverse of [`Domain::evaluate`].
@@ -135,17 +135,17 @@ impl Domain {
             if span == 4 && values.len() >= LastButterflies::TILE {
                 // Unfilled entries are zero, so the general butterflies are still correct.
                 let twiddles = [0, 1, 2, 3].map(|index| twiddles[index]);
-                lanes::run(LastButterflies { values, twiddles });
+                simd::run(LastButterflies { values, twiddles });
                 return;
             }
             if filled <= span {
                 // The upper half of every block is zero: its butterflies only copy and twist.
                 for block in values.chunks_exact_mut(2 * span) {
                     let (low, high) = block.split_at_mut(span);
-                    lanes::run(Copies { low: &low[..filled], high, twiddles });
+                    simd::run(ZeroPaddedButterflies { low: &low[..filled], high, twiddles });
                 }
             } else if span > 2 {
-                lanes::run(Butterflies { values, twiddles });
+                simd::run(Butterflies { values, twiddles });
             } else {
                 for block in values.chunks_exact_mut(2 * span) {
                     let (low, high) = block.split_at_mut(span);
@@ -166,7 +166,7 @@ mod tests {
 
     /// Compares with Horner's rule at every point, for every coefficient count.
     #[test]
-    fn evaluates_at_its_points() {
+    fn matches_horner_evaluation() {
         let domain = Domain::new(6);
         let mut state = 1_u64;
         for filled in 1..=64 {
@@ -187,7 +187,7 @@ mod tests {
 
     /// Pruned evaluation matches full evaluation, and interpolation inverts it.
     #[test]
-    fn parts_and_inverse_agree() {
+    fn pruned_and_inverse_transforms_match() {
         for log_size in [1, 2, 7] {
             let domain = Domain::new(log_size);
             let size = domain.size();

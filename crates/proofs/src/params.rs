@@ -72,11 +72,11 @@ pub(crate) const LOG_COLUMNS: std::ops::RangeInclusive<usize> = 6..=15;
 #[must_use]
 pub fn queries(security: Security, message: usize, length: usize) -> usize {
     assert!(message < length, "BUG: a code has redundancy");
-    let survives = f64::midpoint(1.0, message as f64 / length as f64);
+    let miss_probability = f64::midpoint(1.0, message as f64 / length as f64);
     let target = 0.5_f64.powi(security.query_bits().cast_signed());
     // Binary-search the largest insufficient query count. Only IEEE multiplication is used, so the
     // result is the same on every machine.
-    let squares = std::iter::successors(Some(survives), |power| Some(power * power));
+    let squares = std::iter::successors(Some(miss_probability), |power| Some(power * power));
     let powers: Vec<f64> = squares.take_while(|power| *power > target).collect();
     let (mut count, mut product) = (0, 1.0);
     for (bit, power) in powers.iter().enumerate().rev() {
@@ -90,7 +90,7 @@ pub fn queries(security: Security, message: usize, length: usize) -> usize {
 
 /// A block's location in its matrix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct BlockLocation {
     /// First row.
     pub row: usize,
     /// Rows; 1 for a block smaller than a row.
@@ -102,7 +102,7 @@ pub struct Place {
 /// The matrix layout of a commitment. Blocks are sorted by decreasing size, and those smaller than
 /// a row are packed together at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Matrix {
+pub struct MatrixLayout {
     /// log2 of the number of values per row.
     pub log_columns: usize,
     /// Number of data rows.
@@ -118,10 +118,10 @@ pub struct Matrix {
     /// The blocks.
     pub blocks: Vec<Block>,
     /// The location of each block.
-    pub places: Vec<Place>,
+    pub locations: Vec<BlockLocation>,
 }
 
-impl Matrix {
+impl MatrixLayout {
     /// Chooses the layout that minimises the opening size.
     #[must_use]
     pub fn new(security: Security, blocks: &[Block]) -> Self {
@@ -134,19 +134,19 @@ impl Matrix {
     pub(crate) fn with_columns(security: Security, blocks: &[Block], log_columns: usize) -> Self {
         let mut order: Vec<usize> = (0..blocks.len()).collect();
         order.sort_by_key(|index| std::cmp::Reverse(blocks[*index].log_size));
-        let mut places = vec![Place { row: 0, rows: 0, offset: 0 }; blocks.len()];
+        let mut locations = vec![BlockLocation { row: 0, rows: 0, offset: 0 }; blocks.len()];
         let (mut rows, mut used) = (0, 0);
         for index in order {
             let block = &blocks[index];
             if block.log_size >= log_columns {
-                let own = block.active.div_ceil(1 << log_columns);
-                places[index] = Place { row: rows, rows: own, offset: 0 };
-                rows += own;
+                let block_rows = block.active.div_ceil(1 << log_columns);
+                locations[index] = BlockLocation { row: rows, rows: block_rows, offset: 0 };
+                rows += block_rows;
             } else {
                 if used == 0 {
                     rows += 1;
                 }
-                places[index] = Place { row: rows - 1, rows: 1, offset: used };
+                locations[index] = BlockLocation { row: rows - 1, rows: 1, offset: used };
                 used = (used + (1 << block.log_size)) % (1 << log_columns);
             }
         }
@@ -159,7 +159,7 @@ impl Matrix {
             log_length: (log_columns + LOG_BLOWUP) as u32,
             queries,
             blocks: blocks.to_vec(),
-            places,
+            locations,
         }
     }
 
@@ -171,13 +171,13 @@ impl Matrix {
 
     /// Returns the number of blinding coefficients per row, which is 0 unless hiding.
     #[must_use]
-    pub fn random(&self) -> usize {
+    pub fn blinding_len(&self) -> usize {
         self.message - self.columns()
     }
 
     /// Returns the row count, including mask and pad rows.
     #[must_use]
-    pub fn all_rows(&self) -> usize {
+    pub fn total_rows(&self) -> usize {
         self.rows + self.extra
     }
 }
@@ -196,14 +196,15 @@ mod tests {
 
     /// Compares the binary search with one multiplication per query.
     #[test]
-    fn query_counts_are_those_of_counting() {
+    fn query_counts_match_linear_search() {
         let rates = (6..=20).flat_map(|log| (0..200).map(move |i| (1_usize << log, i)));
         for (length, i) in rates {
             let message = 1 + (length - 2) * i / 220;
             for security in Security::ALL {
-                let survives = f64::midpoint(1.0, message as f64 / length as f64);
+                let miss_probability = f64::midpoint(1.0, message as f64 / length as f64);
                 let target = 0.5_f64.powi(security.query_bits().cast_signed());
-                let products = std::iter::successors(Some(1.0), |product| Some(product * survives));
+                let products =
+                    std::iter::successors(Some(1.0), |product| Some(product * miss_probability));
                 let counted = products.take_while(|product| *product > target).count();
                 assert_eq!(queries(security, message, length), counted, "{message} of {length}");
             }
@@ -219,11 +220,11 @@ mod tests {
             .map(|(log_size, active)| Block { log_size: *log_size, active: *active })
             .collect();
         for log_columns in LOG_COLUMNS {
-            let matrix = Matrix::with_columns(Security::Bits128, &blocks, log_columns);
+            let matrix = MatrixLayout::with_columns(Security::Bits128, &blocks, log_columns);
             let mut taken = vec![false; matrix.rows << log_columns];
-            for (block, place) in blocks.iter().zip(&matrix.places) {
-                assert_eq!(place.offset % (1 << block.log_size.min(log_columns)), 0);
-                let first = (place.row << log_columns) + place.offset;
+            for (block, location) in blocks.iter().zip(&matrix.locations) {
+                assert_eq!(location.offset % (1 << block.log_size.min(log_columns)), 0);
+                let first = (location.row << log_columns) + location.offset;
                 for cell in &mut taken[first..first + block.active] {
                     assert!(!std::mem::replace(cell, true));
                 }

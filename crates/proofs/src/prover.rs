@@ -12,7 +12,7 @@ mod sumcheck;
 
 pub(crate) use channel::Tamper;
 use channel::{Channel, Honest};
-use commit::{Commitment, Committed, Data, Hide};
+use commit::{Blinding, BlockData, Commitment, LigeroCommitment};
 pub use hiding::{HiddenProof, commit_input};
 
 use std::sync::atomic::AtomicU32;
@@ -21,9 +21,9 @@ use crate::claims::Claim;
 use crate::error::{ProofError, Result};
 use crate::extension::{Cubic, Extension, Quadratic};
 use crate::field::F;
-use crate::forward::{self, Packed, Trace};
+use crate::forward::{self, PackedWeights, Trace};
 use crate::header::{self, Header, Profile, Statement};
-use crate::hiding::{OPENINGS_MAX, Plan, weight_matrix};
+use crate::hiding::{HidingParams, OPENINGS_MAX, weight_matrix};
 use crate::layout::{self, Column, WeightBlock};
 use crate::mle;
 use crate::model::{Architecture, Weights, check_bounds};
@@ -37,8 +37,8 @@ use crate::transcript::Transcript;
 /// the same header.
 pub struct Prepared {
     pub(crate) header: Header,
-    pub(crate) packed: Vec<Packed>,
-    weights: Committed,
+    pub(crate) packed: Vec<PackedWeights>,
+    weights: LigeroCommitment,
     blocks: Vec<WeightBlock>,
     /// Openings of the hiding commitment used so far. Callers that persist the commitment must also
     /// persist this count.
@@ -60,7 +60,7 @@ pub struct Proof {
 }
 
 /// Runs `work` entirely in the Rayon pool, avoiding a thread wake-up for each parallel loop.
-fn pooled<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn in_thread_pool<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     rayon::scope(|_| work())
 }
 
@@ -111,13 +111,13 @@ impl Prepared {
         }
         check_bounds(&architecture, weights)?;
         let packed = forward::pack(&architecture, weights);
-        Ok(pooled(|| Self::commit(architecture, packed, profile, seed)))
+        Ok(in_thread_pool(|| Self::commit(architecture, packed, profile, seed)))
     }
 
     /// Commits to packed weights without validation. Tests use it to act as a dishonest registrar.
     pub(crate) fn commit(
         architecture: Architecture,
-        packed: Vec<Packed>,
+        packed: Vec<PackedWeights>,
         profile: Profile,
         seed: &Seed,
     ) -> Self {
@@ -125,9 +125,9 @@ impl Prepared {
             .iter()
             .map(|(name, _)| {
                 let data = match name {
-                    WeightBlock::Weights(op) => Data::Narrow(packed[*op].weights.clone()),
+                    WeightBlock::Weights(op) => BlockData::Narrow(packed[*op].weights.clone()),
                     WeightBlock::Bias(op) => {
-                        Data::Wide(packed[*op].bias.iter().map(|b| F::from_i64(*b)).collect())
+                        BlockData::Wide(packed[*op].bias.iter().map(|b| F::from_i64(*b)).collect())
                     }
                 };
                 (*name, data)
@@ -138,14 +138,14 @@ impl Prepared {
             None => (Some(header::weight_matrix(&architecture, security)), None),
             Some(openings) => {
                 let matrix = weight_matrix(security, &architecture, openings);
-                let hide = Hide { seed, label: "weights", extra: Vec::new(), below: &[] };
+                let hide = Blinding { seed, label: "weights", extra: Vec::new(), mask_roots: &[] };
                 let hide = matrix.is_some().then_some(hide);
                 (matrix, hide)
             }
         };
         // A model without weights commits to an empty matrix.
         let matrix = matrix.unwrap_or_else(|| header::weight_matrix(&architecture, security));
-        let weights = Committed::new::<Quadratic>(matrix, data, hide, &mut Honest);
+        let weights = LigeroCommitment::new::<Quadratic>(matrix, data, hide, &mut Honest);
         let header = Header { architecture, profile, weight_root: weights.root() };
         Self { header, packed, weights, blocks, opened: AtomicU32::new(0) }
     }
@@ -183,7 +183,7 @@ impl Prepared {
     /// # Errors
     /// [`crate::ProofError::InvalidData`] when the input does not fit.
     pub fn prove(&self, input: &[i16], batch: usize, context: &[u8]) -> Result<Proof> {
-        pooled(|| match self.header.profile.security() {
+        in_thread_pool(|| match self.header.profile.security() {
             Security::Bits100 => {
                 self.prove_tampered::<Quadratic>(input, batch, context, &mut Honest)
             }
@@ -218,8 +218,9 @@ impl Prepared {
         let bytes = match self.header.profile.openings() {
             None => self.prove_plain(&trace, batch, transcript, tamper),
             Some(openings) => {
-                self.spend(openings)?;
-                let plan = Plan::new(security, &self.header.architecture, batch, openings, false)?;
+                self.consume_opening(openings)?;
+                let plan =
+                    HidingParams::new(security, &self.header.architecture, batch, openings, false)?;
                 hiding::prove(self, &plan, &trace, &statement, None, transcript, tamper)?
             }
         };
@@ -233,7 +234,7 @@ impl Prepared {
     /// [`ProofError::InvalidModel`] if the models are not hiding or differ in more than their
     /// commitment; [`ProofError::BudgetSpent`] if either has no opening left.
     pub fn link(&self, newer: &Self) -> Result<Vec<u8>> {
-        pooled(|| match self.header.profile.security() {
+        in_thread_pool(|| match self.header.profile.security() {
             Security::Bits100 => self.link_tampered::<Quadratic>(newer, &mut Honest),
             Security::Bits128 => self.link_tampered::<Cubic>(newer, &mut Honest),
         })
@@ -245,18 +246,19 @@ impl Prepared {
         tamper: &mut dyn Tamper<E>,
     ) -> Result<Vec<u8>> {
         let openings = header::check_link(&self.header, &newer.header)?;
-        let Some(plan) = Plan::link(self.security::<E>(), &self.header.architecture, openings)?
+        let Some(plan) =
+            HidingParams::link(self.security::<E>(), &self.header.architecture, openings)?
         else {
             return Ok(Vec::new());
         };
-        let weights = |own: &Self| -> Vec<_> {
-            own.packed.iter().map(|op| (op.weights.clone(), op.bias.clone())).collect()
+        let weights = |model: &Self| -> Vec<_> {
+            model.packed.iter().map(|op| (op.weights.clone(), op.bias.clone())).collect()
         };
         if tamper.is_honest() && weights(self) != weights(newer) {
             return Err(ProofError::model("two registrations of different weights"));
         }
-        self.spend(openings)?;
-        newer.spend(openings)?;
+        self.consume_opening(openings)?;
+        newer.consume_opening(openings)?;
         let transcript = header::link_transcript(&self.header, &newer.header);
         hiding::link(self, newer, &plan, transcript, tamper)
     }
@@ -270,24 +272,24 @@ impl Prepared {
     ) -> Vec<u8> {
         let columns = layout::columns(&self.header.architecture, batch);
         let data = columns.iter().map(|(column, _)| leaves::column(trace, *column)).collect();
-        let matrix = self.header.column_matrix(batch);
-        let committed = Committed::new(matrix, data, None, tamper);
+        let matrix = self.header.witness_matrix(batch);
+        let committed = LigeroCommitment::new(matrix, data, None, tamper);
         let mut channel = Channel::new(transcript, tamper);
         channel.send_bytes("columns root", &committed.root());
-        let claims = self.converse(&mut channel, trace, batch, false);
+        let claims = self.reduce_to_claims(&mut channel, trace, batch, false);
         for (committed, claims) in [(&committed, claims.columns), (&self.weights, claims.weights)] {
             if !claims.is_empty() {
                 committed.open(&mut channel, &claims, &[]);
                 let matrix = &committed.matrix;
-                let places = channel.transcript.positions(matrix.queries, matrix.log_length);
-                committed.reveal(&mut channel, &places);
+                let positions = channel.transcript.positions(matrix.queries, matrix.log_length);
+                committed.reveal(&mut channel, &positions);
             }
         }
         channel.finish()
     }
 
     /// Runs the lookup argument and layer sum-checks, and returns the claims left to open.
-    fn converse<E: Extension>(
+    fn reduce_to_claims<E: Extension>(
         &self,
         channel: &mut Channel<'_, E>,
         trace: &Trace,
@@ -311,7 +313,7 @@ impl Prepared {
         let context = layers::Context { prepared: self, trace, batch };
         let mut claims = layers::Claims { tensors: Vec::new(), weights: Vec::new() };
         for index in 0..architecture.ops().len() {
-            let log = layout::tensor_log(&architecture.tensors()[index + 1], batch);
+            let log = layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
             layers::prove(channel, &context, index, &point[..log], &mut claims);
         }
         claims.tensors.push(self.bind_output(channel, trace, batch));
@@ -335,7 +337,7 @@ impl Prepared {
     ) -> (usize, Vec<E>, E) {
         let architecture = &self.header.architecture;
         let tensor = architecture.output();
-        let log = layout::tensor_log(tensor, batch);
+        let log = layout::tensor_log_size(tensor, batch);
         let eq = mle::eq_table(&channel.challenges(log));
         let mut real = vec![E::ZERO; eq.len()];
         layout::for_each_cell(&layout::axis_dimensions(tensor, batch), |_, cell| {

@@ -53,13 +53,13 @@ impl Salts {
 }
 
 /// A deterministic stream of uniform field elements.
-pub(crate) struct Source {
+pub(crate) struct FieldRng {
     stream: blake3::OutputReader,
     buffer: Box<[u8; 1024]>,
     used: usize,
 }
 
-impl Source {
+impl FieldRng {
     pub(crate) fn new(seed: &Seed, label: &str) -> Self {
         let stream = blake3::Hasher::new_keyed(seed).update(label.as_bytes()).finalize_xof();
         Self { stream, buffer: Box::new([0; 1024]), used: 1024 }

@@ -6,7 +6,7 @@ use crate::extension::Extension;
 use crate::params::Security;
 
 /// Instantiates generic test functions for both extension fields.
-macro_rules! over_both {
+macro_rules! test_both_extensions {
     ($($(#[$attribute:meta])? $name:ident),* $(,)?) => {
         mod quadratic {
             $(#[test] $(#[$attribute])? fn $name() { super::$name::<crate::extension::Quadratic>(); })*
@@ -19,7 +19,7 @@ macro_rules! over_both {
 
 /// Returns the sampling stride for long case lists. The quadratic extension runs every case; the
 /// cubic one shares its code and runs a sample.
-pub(crate) fn one_in<E: Extension>(many: usize) -> usize {
+pub(crate) fn sample_stride<E: Extension>(many: usize) -> usize {
     if E::DEGREE == 2 { 1 } else { many }
 }
 
@@ -28,13 +28,13 @@ pub(crate) fn security<E: Extension>() -> Security {
     Security::ALL.into_iter().find(|security| security.degree() == E::DEGREE).unwrap()
 }
 
-mod cheats;
-mod damage;
+mod completeness;
+mod corruption;
 mod hiding;
-mod honest;
 pub(crate) mod models;
 mod profiles;
-mod registrars;
+mod registration;
+mod simd;
 mod simulator;
+mod soundness;
 mod statements;
-mod vectors;

@@ -11,19 +11,19 @@ mod layers;
 mod leaves;
 mod opening;
 mod padded;
-mod places;
 mod public;
+mod queries;
 mod sumcheck;
 
 use channel::{Channel, Reader, Value};
 #[cfg(test)]
-pub(crate) use hiding::inference;
+pub(crate) use hiding::inference_checks;
 pub(crate) use hiding::{functional, lagrange, link_functional};
 use opening::Commitment;
 #[cfg(test)]
-pub(crate) use opening::words;
+pub(crate) use opening::encode_at;
 #[cfg(test)]
-pub(crate) use places::Tested;
+pub(crate) use queries::LinearTest;
 
 use crate::claims::Claim;
 use crate::error::{ProofError, Result};
@@ -69,7 +69,7 @@ fn verify_in<E: Extension>(
     proof: &[u8],
 ) -> Result<()> {
     match (header.profile.openings(), hidden_input) {
-        (None, None) => plain::<E>(header, statement, transcript, proof),
+        (None, None) => verify_plain::<E>(header, statement, transcript, proof),
         (None, Some(_)) => {
             Err(ProofError::InvalidData("a model that hides nothing hides no input".into()))
         }
@@ -80,7 +80,7 @@ fn verify_in<E: Extension>(
 }
 
 /// Verifies a non-hiding proof.
-fn plain<E: Extension>(
+fn verify_plain<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
     transcript: Transcript,
@@ -92,9 +92,9 @@ fn plain<E: Extension>(
     let output = forward::padded(architecture.output(), batch, statement.output)?;
     let mut reader = Reader::new(transcript, proof);
     let root = reader.receive_digest("columns root")?;
-    let all = converse::<E, _>(&mut reader, header, batch, false, &output)?;
-    let found = all.with_input(&mut reader, header, batch, Some(&input))?;
-    header.column_matrix(batch).verify(&mut reader, &root, &found.columns)?;
+    let all = reduce_to_claims::<E, _>(&mut reader, header, batch, false, &output)?;
+    let found = all.resolve_tensor_claims(&mut reader, header, batch, Some(&input))?;
+    header.witness_matrix(batch).verify(&mut reader, &root, &found.columns)?;
     if !found.weights.is_empty() {
         header.weight_matrix().verify(&mut reader, &header.weight_root, &found.weights)?;
     }
@@ -137,26 +137,26 @@ pub fn verify_link(old: &Header, new: &Header, proof: &[u8]) -> Result<()> {
 }
 
 /// The claims that remain for the openings.
-struct Found<E, V> {
+struct OpeningClaims<E, V> {
     columns: Vec<Claim<E, V>>,
     weights: Vec<Claim<E, V>>,
 }
 
 /// Claims left by the sum-checks, including tensor claims not yet mapped to witness columns.
-struct All<E, V> {
-    found: Found<E, V>,
+struct ReducedClaims<E, V> {
+    found: OpeningClaims<E, V>,
     tensors: Vec<(usize, Vec<E>, V)>,
 }
 
-impl<E: Extension, V: Value<E>> All<E, V> {
+impl<E: Extension, V: Value<E>> ReducedClaims<E, V> {
     /// Checks claims on a public input directly and maps other tensor claims to witness columns.
-    fn with_input<C: Channel<E, Value = V>>(
+    fn resolve_tensor_claims<C: Channel<E, Value = V>>(
         self,
         channel: &mut C,
         header: &Header,
         batch: usize,
         input: Option<&[i16]>,
-    ) -> Result<Found<E, V>> {
+    ) -> Result<OpeningClaims<E, V>> {
         let mut found = self.found;
         for (tensor, point, value) in self.tensors {
             if let Some(op) = tensor.checked_sub(1) {
@@ -164,7 +164,7 @@ impl<E: Extension, V: Value<E>> All<E, V> {
                 found.columns.push(Claim { block, point, value });
             } else if let Some(input) = input {
                 let claimed = V::public(public::evaluate(input, &point));
-                channel.zero(&(claimed - value), "the input is another one")?;
+                channel.require_zero(&(claimed - value), "the input is another one")?;
             } else {
                 let columns = layout::all_columns(&header.architecture, batch, true);
                 let block = layers::block(&columns, Column::Input)?;
@@ -176,13 +176,13 @@ impl<E: Extension, V: Value<E>> All<E, V> {
 }
 
 /// Verifies the lookup argument and layer sum-checks, and returns the remaining claims.
-fn converse<E: Extension, C: Channel<E>>(
+fn reduce_to_claims<E: Extension, C: Channel<E>>(
     channel: &mut C,
     header: &Header,
     batch: usize,
     hides_input: bool,
     output: &[i16],
-) -> Result<All<E, C::Value>> {
+) -> Result<ReducedClaims<E, C::Value>> {
     let architecture = &header.architecture;
     let folding = channel.challenge();
     let alpha = channel.challenge();
@@ -194,7 +194,7 @@ fn converse<E: Extension, C: Channel<E>>(
 
     let mut claims = layers::Claims { tensors: Vec::new(), weights: Vec::new() };
     for index in 0..architecture.ops().len() {
-        let log = layout::tensor_log(&architecture.tensors()[index + 1], batch);
+        let log = layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
         let sum = layers::scaled(architecture, &blocks, &values, index);
         layers::verify(channel, header, batch, index, sum, &leaves.point[..log], &mut claims)?;
     }
@@ -203,10 +203,13 @@ fn converse<E: Extension, C: Channel<E>>(
         Claim { block, point: leaves.point[..shape.1.log_size].to_vec(), value }
     };
     let columns = blocks.iter().zip(values).enumerate().map(with_point).collect();
-    Ok(All { found: Found { columns, weights: claims.weights }, tensors: claims.tensors })
+    Ok(ReducedClaims {
+        found: OpeningClaims { columns, weights: claims.weights },
+        tensors: claims.tensors,
+    })
 }
 
 /// Returns the internal error for an inconsistent layout. A proof cannot trigger it.
-fn missing() -> ProofError {
+fn layout_error() -> ProofError {
     ProofError::Rejected("BUG: a block that the layout does not have")
 }

@@ -4,7 +4,7 @@ use crate::extension::Extension;
 
 /// A sliding window's geometry along one axis.
 #[derive(Clone, Copy)]
-pub(crate) struct Side {
+pub(crate) struct WindowAxis {
     /// Output length.
     pub(crate) positions: usize,
     /// Kernel length.
@@ -16,7 +16,7 @@ pub(crate) struct Side {
     pub(crate) length: usize,
 }
 
-impl Side {
+impl WindowAxis {
     /// Computes A(h) for every non-padding input position h: the sum of `positions[o]·kernel[i]`
     /// over output positions o and kernel offsets i with `o·stride + i − before = h`.
     pub(crate) fn spread<E: Extension>(
@@ -26,10 +26,10 @@ impl Side {
     ) -> Vec<E> {
         let mut spread = vec![E::ZERO; self.length];
         for (output, weight) in positions.iter().enumerate().take(self.positions) {
-            for place in 0..self.kernel {
-                let input = (output * self.stride + place).checked_sub(self.before);
+            for offset in 0..self.kernel {
+                let input = (output * self.stride + offset).checked_sub(self.before);
                 if let Some(cell) = input.and_then(|h| spread.get_mut(h)) {
-                    *cell += *weight * kernel(place);
+                    *cell += *weight * kernel(offset);
                 }
             }
         }
@@ -38,8 +38,12 @@ impl Side {
 }
 
 /// Returns the window's height and width axes.
-pub(crate) fn sides(window: &crate::model::Window, input: &[usize], output: &[usize]) -> [Side; 2] {
-    [0, 1].map(|side| Side {
+pub(crate) fn axes(
+    window: &crate::model::Window,
+    input: &[usize],
+    output: &[usize],
+) -> [WindowAxis; 2] {
+    [0, 1].map(|side| WindowAxis {
         positions: output[side + 1],
         kernel: window.kernel[side],
         stride: window.strides[side],
@@ -48,7 +52,7 @@ pub(crate) fn sides(window: &crate::model::Window, input: &[usize], output: &[us
     })
 }
 
-impl Side {
+impl WindowAxis {
     /// Returns the input positions read at kernel offset `i`, each with its output position's
     /// weight.
     pub(crate) fn at<E: Extension>(self, positions: &[E], i: usize) -> Vec<(usize, E)> {

@@ -11,7 +11,7 @@
 #[path = "../fuzz/harness.rs"]
 mod harness;
 
-use harness::{Case, Rng, cases, mutate, verdict};
+use harness::{Case, Rng, cases, decode_and_verify, mutate};
 use memory::peak_bytes;
 
 /// Maximum bytes of verifier memory per byte of a valid proof.
@@ -23,7 +23,7 @@ mod memory {
     use std::cell::Cell;
 
     thread_local! {
-        static HELD: Cell<usize> = const { Cell::new(0) };
+        static ALLOCATED: Cell<usize> = const { Cell::new(0) };
         static PEAK: Cell<usize> = const { Cell::new(0) };
     }
 
@@ -33,14 +33,14 @@ mod memory {
     // does not allocate, since the cells are initialised by constants and have no destructor.
     unsafe impl GlobalAlloc for Counting {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-            HELD.set(HELD.get().wrapping_add(layout.size()));
-            PEAK.set(PEAK.get().max(HELD.get()));
+            ALLOCATED.set(ALLOCATED.get().wrapping_add(layout.size()));
+            PEAK.set(PEAK.get().max(ALLOCATED.get()));
             // SAFETY: the caller keeps the contract of `alloc`.
             unsafe { System.alloc(layout) }
         }
 
         unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-            HELD.set(HELD.get().saturating_sub(layout.size()));
+            ALLOCATED.set(ALLOCATED.get().saturating_sub(layout.size()));
             // SAFETY: the caller keeps the contract of `dealloc`.
             unsafe { System.dealloc(pointer, layout) }
         }
@@ -51,7 +51,7 @@ mod memory {
 
     /// Returns this thread's peak additional allocation during `work`, and the result.
     pub(crate) fn peak_bytes<T>(work: impl FnOnce() -> T) -> (usize, T) {
-        let before = HELD.get();
+        let before = ALLOCATED.get();
         PEAK.set(before);
         let result = work();
         (PEAK.get() - before, result)
@@ -65,8 +65,8 @@ fn fuzz(rounds: usize, seed: u64) {
         .iter()
         .map(|case| {
             let input = case.input();
-            verdict(&input).unwrap();
-            let (peak, found) = peak_bytes(|| verdict(&input));
+            decode_and_verify(&input).unwrap();
+            let (peak, found) = peak_bytes(|| decode_and_verify(&input));
             found.unwrap();
             assert!(peak <= MEMORY_PER_BYTE * case.proof.len(), "{peak} for {}", case.proof.len());
             peak
@@ -77,11 +77,11 @@ fn fuzz(rounds: usize, seed: u64) {
         let chosen = rng.below(cases.len());
         let case: &Case = &cases[chosen];
         let input = mutate(case, &cases[rng.below(cases.len())], &mut rng);
-        let (peak, found) = peak_bytes(|| verdict(&input));
+        let (peak, found) = peak_bytes(|| decode_and_verify(&input));
         assert!(found.is_err() || input == case.input(), "accepted: round {round} of seed {seed}");
         // Allow for the error message.
-        let most = honest[chosen] + 4096;
-        assert!(peak <= most, "{peak} bytes beside {most}: round {round} of seed {seed}");
+        let limit = honest[chosen] + 4096;
+        assert!(peak <= limit, "{peak} bytes beside {limit}: round {round} of seed {seed}");
     }
 }
 
@@ -93,6 +93,6 @@ fn hostile_inputs_are_rejected_within_memory() {
 
 #[test]
 #[ignore = "slow: a million inputs"]
-fn a_million_hostile_inputs() {
+fn million_hostile_inputs_are_rejected() {
     fuzz(1_000_000, 2);
 }

@@ -8,7 +8,7 @@ mod harness;
 
 use std::sync::LazyLock;
 
-use harness::{Case, Rng, cases, mutate, verdict};
+use harness::{Case, Rng, cases, decode_and_verify, mutate};
 use libfuzzer_sys::fuzz_target;
 
 static CASES: LazyLock<Vec<Case>> = LazyLock::new(cases);
@@ -23,11 +23,14 @@ fuzz_target!(|data: &[u8]| {
     } else {
         mutate(case, &CASES[seed as usize % CASES.len()], &mut Rng(seed))
     };
-    for (place, byte) in tail.iter().enumerate() {
-        match input.proof.get_mut(place) {
+    for (offset, byte) in tail.iter().enumerate() {
+        match input.proof.get_mut(offset) {
             Some(old) => *old ^= byte,
             None => input.proof.push(*byte),
         }
     }
-    assert!(verdict(&input).is_err() || input == case.input(), "a false proof was accepted");
+    assert!(
+        decode_and_verify(&input).is_err() || input == case.input(),
+        "a false proof was accepted"
+    );
 });

@@ -3,9 +3,9 @@
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Mul, MulAssign, Neg, Sub, SubAssign};
 
-use super::{Extension, follow};
+use super::{Extension, impl_derived_ops};
 use crate::field::F;
-use crate::lanes::{self, Words};
+use crate::simd::{self, Words};
 
 /// The element `self.0 + self.1·X + self.2·X²`, where X³ = 2.
 ///
@@ -17,8 +17,8 @@ pub struct Cubic(pub F, pub F, pub F);
 /// Computes the Karatsuba cross term x·w + y·z as (x + y)·(z + w) − x·z − y·w.
 #[inline(always)]
 fn cross([x, y]: [&Words; 2], [z, w]: [&Words; 2], xz: Words, yw: Words) -> Words {
-    let product = lanes::multiply_words(lanes::add_words(*x, *y), lanes::add_words(*z, *w));
-    lanes::subtract_words(lanes::subtract_words(product, xz), yw)
+    let product = simd::multiply_words(simd::add_words(*x, *y), simd::add_words(*z, *w));
+    simd::subtract_words(simd::subtract_words(product, xz), yw)
 }
 
 #[inline]
@@ -32,11 +32,11 @@ impl Extension for Cubic {
     const ONE: Self = Self(F::ONE, F::ZERO, F::ZERO);
     const X: Self = Self(F::ZERO, F::ONE, F::ZERO);
 
-    type Each<T: Copy> = [T; 3];
+    type PerCoordinate<T: Copy> = [T; 3];
 
     #[inline(always)]
-    fn each<T: Copy>(mut of: impl FnMut(usize) -> T) -> [T; 3] {
-        [of(0), of(1), of(2)]
+    fn per_coordinate<T: Copy>(mut f: impl FnMut(usize) -> T) -> [T; 3] {
+        [f(0), f(1), f(2)]
     }
 
     #[inline(always)]
@@ -59,16 +59,16 @@ impl Extension for Cubic {
 
     #[inline(always)]
     fn multiply_words([a, b, c]: &[Words; 3], [d, e, f]: &[Words; 3]) -> [Words; 3] {
-        let low = lanes::multiply_words(*a, *d);
-        let middle = lanes::multiply_words(*b, *e);
-        let high = lanes::multiply_words(*c, *f);
+        let low = simd::multiply_words(*a, *d);
+        let middle = simd::multiply_words(*b, *e);
+        let high = simd::multiply_words(*c, *f);
         let first = cross([a, b], [d, e], low, middle);
         let second = cross([a, c], [d, f], low, high);
         let third = cross([b, c], [e, f], middle, high);
         [
-            lanes::add_words(low, lanes::add_words(third, third)),
-            lanes::add_words(first, lanes::add_words(high, high)),
-            lanes::add_words(second, middle),
+            simd::add_words(low, simd::add_words(third, third)),
+            simd::add_words(first, simd::add_words(high, high)),
+            simd::add_words(second, middle),
         ]
     }
 }
@@ -118,7 +118,7 @@ impl Neg for Cubic {
     }
 }
 
-follow!(Cubic);
+impl_derived_ops!(Cubic);
 
 #[cfg(test)]
 mod tests {

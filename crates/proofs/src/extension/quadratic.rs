@@ -3,9 +3,9 @@
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Mul, MulAssign, Neg, Sub, SubAssign};
 
-use super::{Extension, follow};
+use super::{Extension, impl_derived_ops};
 use crate::field::F;
-use crate::lanes::{self, Words};
+use crate::simd::{self, Words};
 
 /// X² = 7, a non-square of F.
 const NON_RESIDUE: F = F::from_u64(7);
@@ -20,11 +20,11 @@ impl Extension for Quadratic {
     const ONE: Self = Self(F::ONE, F::ZERO);
     const X: Self = Self(F::ZERO, F::ONE);
 
-    type Each<T: Copy> = [T; 2];
+    type PerCoordinate<T: Copy> = [T; 2];
 
     #[inline(always)]
-    fn each<T: Copy>(mut of: impl FnMut(usize) -> T) -> [T; 2] {
-        [of(0), of(1)]
+    fn per_coordinate<T: Copy>(mut f: impl FnMut(usize) -> T) -> [T; 2] {
+        [f(0), f(1)]
     }
 
     #[inline(always)]
@@ -45,12 +45,12 @@ impl Extension for Quadratic {
 
     #[inline(always)]
     fn multiply_words([a, b]: &[Words; 2], [c, d]: &[Words; 2]) -> [Words; 2] {
-        let low = lanes::multiply_words(*a, *c);
-        let high = lanes::multiply_words(*b, *d);
-        let sums = lanes::multiply_words(lanes::add_words(*a, *b), lanes::add_words(*c, *d));
-        let seven = lanes::multiply_words(high, [7; lanes::WIDTH]);
-        let cross = lanes::subtract_words(lanes::subtract_words(sums, low), high);
-        [lanes::add_words(low, seven), cross]
+        let low = simd::multiply_words(*a, *c);
+        let high = simd::multiply_words(*b, *d);
+        let sums = simd::multiply_words(simd::add_words(*a, *b), simd::add_words(*c, *d));
+        let seven = simd::multiply_words(high, [7; simd::WIDTH]);
+        let cross = simd::subtract_words(simd::subtract_words(sums, low), high);
+        [simd::add_words(low, seven), cross]
     }
 }
 
@@ -95,7 +95,7 @@ impl Neg for Quadratic {
     }
 }
 
-follow!(Quadratic);
+impl_derived_ops!(Quadratic);
 
 #[cfg(test)]
 mod tests {

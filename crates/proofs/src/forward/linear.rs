@@ -2,24 +2,24 @@
 
 use rayon::prelude::*;
 
-use super::{Packed, Trace};
+use super::{PackedWeights, Trace};
 use crate::layout;
-use crate::model::{Architecture, Kind, Op, Window};
+use crate::model::{Architecture, Op, OpKind, Window};
 
 /// The accumulators of operation `index` over all padded cells.
 pub(super) fn accumulate(
     architecture: &Architecture,
     op: &Op,
-    packed: &Packed,
+    packed: &PackedWeights,
     trace: &Trace,
     index: usize,
     batch: usize,
 ) -> Vec<i64> {
     let input = &trace.tensors[op.input];
     let output = &architecture.tensors()[index + 1];
-    let size = 1 << layout::tensor_log(output, batch);
+    let size = 1 << layout::tensor_log_size(output, batch);
     match &op.kind {
-        Kind::Dense { n, .. } => {
+        OpKind::Dense { n, .. } => {
             let mut cells = vec![0; size];
             let width = n.next_power_of_two();
             let rows =
@@ -40,25 +40,25 @@ pub(super) fn accumulate(
             }
             cells
         }
-        Kind::Conv2d { o, window } => {
+        OpKind::Conv2d { o, window } => {
             let shape = &architecture.tensors()[op.input].shape;
             convolve(packed, *o, window, shape, &output.shape, input, size)
         }
-        Kind::Add { other, scales } => {
+        OpKind::Add { other, scales } => {
             let [a, b] = scales.map(i64::from);
             let pairs = input.iter().zip(&trace.tensors[*other]);
             pairs.map(|(x, y)| a * i64::from(*x) + b * i64::from(*y)).collect()
         }
-        Kind::AvgPool { window } => {
+        OpKind::AvgPool { window } => {
             let shape = &architecture.tensors()[op.input].shape;
             pool(window, shape, &output.shape, input, size)
         }
-        Kind::Table => input.iter().map(|x| i64::from(*x)).collect(),
+        OpKind::Table => input.iter().map(|x| i64::from(*x)).collect(),
     }
 }
 
 /// Bias plus the dot product of a channel's weights.
-fn channel(packed: &Packed, n: usize, x: &[i16]) -> i64 {
+fn channel(packed: &PackedWeights, n: usize, x: &[i16]) -> i64 {
     let weights = &packed.weights[n << packed.k_bits..(n + 1) << packed.k_bits];
     packed.bias[n] + if packed.small_products { small_dot(weights, x) } else { dot(weights, x) }
 }
@@ -94,7 +94,7 @@ fn source(
 }
 
 fn convolve(
-    packed: &Packed,
+    packed: &PackedWeights,
     channels: usize,
     window: &Window,
     shape: &[usize],

@@ -1,6 +1,6 @@
 //! Static range analysis that rejects models which could overflow or index outside a table.
 
-use super::{Architecture, Kind, Weights};
+use super::{Architecture, OpKind, Weights};
 use crate::error::{ProofError, Result};
 
 /// Accumulators times multipliers stay below this, well below p/2.
@@ -15,12 +15,12 @@ pub fn check_bounds(architecture: &Architecture, weights: &Weights) -> Result<()
     if weights.len() != architecture.ops.len() {
         return Err(ProofError::model("weights of another number of operations"));
     }
-    for (index, own) in weights.iter().enumerate() {
-        if architecture.weight_counts(index) != (own.weights.len(), own.bias.len()) {
+    for (index, op_weights) in weights.iter().enumerate() {
+        if architecture.weight_counts(index) != (op_weights.weights.len(), op_weights.bias.len()) {
             return Err(ProofError::model(format!(
                 "operation {index}: {} weights and {} biases instead of {:?}",
-                own.weights.len(),
-                own.bias.len(),
+                op_weights.weights.len(),
+                op_weights.bias.len(),
                 architecture.weight_counts(index)
             )));
         }
@@ -33,37 +33,37 @@ pub fn check_bounds(architecture: &Architecture, weights: &Weights) -> Result<()
 
 /// `B_c`: the largest magnitude that each channel's accumulator can have.
 fn channel_bounds(architecture: &Architecture, weights: &Weights, index: usize) -> Vec<i128> {
-    let (op, own) = (&architecture.ops[index], &weights[index]);
+    let (op, op_weights) = (&architecture.ops[index], &weights[index]);
     let largest = i128::from(architecture.tensors[op.input].magnitude());
     let with_bias = |sums: Vec<i128>| -> Vec<i128> {
-        let biases = own.bias.iter().map(|bias| i128::from(bias.unsigned_abs()));
+        let biases = op_weights.bias.iter().map(|bias| i128::from(bias.unsigned_abs()));
         sums.iter().zip(biases).map(|(sum, bias)| largest * sum + bias).collect()
     };
     match &op.kind {
-        Kind::Dense { n, .. } => {
+        OpKind::Dense { n, .. } => {
             let mut sums = vec![0_i128; *n];
-            for row in own.weights.chunks_exact(*n) {
+            for row in op_weights.weights.chunks_exact(*n) {
                 for (sum, weight) in sums.iter_mut().zip(row) {
                     *sum += i128::from(weight.unsigned_abs());
                 }
             }
             with_bias(sums)
         }
-        Kind::Conv2d { o, .. } => {
-            let filters = own.weights.chunks_exact(own.weights.len() / o);
+        OpKind::Conv2d { o, .. } => {
+            let filters = op_weights.weights.chunks_exact(op_weights.weights.len() / o);
             with_bias(
                 filters.map(|f| f.iter().map(|w| i128::from(w.unsigned_abs())).sum()).collect(),
             )
         }
-        Kind::Add { other, scales } => {
+        OpKind::Add { other, scales } => {
             let second = i128::from(architecture.tensors[*other].magnitude());
             let [a, b] = scales.map(|scale| i128::from(scale.unsigned_abs()));
             vec![a * largest + b * second]
         }
-        Kind::AvgPool { window } => {
+        OpKind::AvgPool { window } => {
             vec![largest * (window.kernel[0] * window.kernel[1]) as i128]
         }
-        Kind::Table => vec![largest],
+        OpKind::Table => vec![largest],
     }
 }
 

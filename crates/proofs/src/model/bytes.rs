@@ -1,6 +1,6 @@
 //! The canonical binary encoding of an architecture. The decoder never panics.
 
-use super::{Architecture, Kind, Op, Table, Tensor, Window, limits};
+use super::{Architecture, Op, OpKind, Table, Tensor, Window, limits};
 use crate::error::{ProofError, Result};
 
 const MAGIC: &[u8; 4] = b"MQM1";
@@ -66,29 +66,29 @@ impl Architecture {
 
 fn put_op(bytes: &mut Vec<u8>, op: &Op) {
     let kind = match &op.kind {
-        Kind::Dense { .. } => 1,
-        Kind::Conv2d { .. } => 2,
-        Kind::Add { .. } => 3,
-        Kind::AvgPool { .. } => 4,
-        Kind::Table => 5,
+        OpKind::Dense { .. } => 1,
+        OpKind::Conv2d { .. } => 2,
+        OpKind::Add { .. } => 3,
+        OpKind::AvgPool { .. } => 4,
+        OpKind::Table => 5,
     };
     bytes.push(kind);
     put(bytes, op.input);
     match &op.kind {
-        Kind::Dense { row_axes, n } => {
+        OpKind::Dense { row_axes, n } => {
             put(bytes, *row_axes);
             put(bytes, *n);
         }
-        Kind::Conv2d { o, window } => {
+        OpKind::Conv2d { o, window } => {
             put(bytes, *o);
             put_window(bytes, window);
         }
-        Kind::Add { other, scales } => {
+        OpKind::Add { other, scales } => {
             put(bytes, *other);
             bytes.extend(scales.iter().flat_map(|scale| scale.to_le_bytes()));
         }
-        Kind::AvgPool { window } => put_window(bytes, window),
-        Kind::Table => {}
+        OpKind::AvgPool { window } => put_window(bytes, window),
+        OpKind::Table => {}
     }
     put(bytes, op.multipliers.len());
     bytes.extend(op.multipliers.iter().flat_map(|multiplier| multiplier.to_le_bytes()));
@@ -101,13 +101,13 @@ struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let (head, tail) = self.0.split_first_chunk::<N>().ok_or_else(short)?;
+        let (head, tail) = self.0.split_first_chunk::<N>().ok_or_else(truncated_error)?;
         self.0 = tail;
         Ok(*head)
     }
 
     fn number(&mut self) -> Result<usize> {
-        usize::try_from(u32::from_le_bytes(self.take()?)).map_err(|_| short())
+        usize::try_from(u32::from_le_bytes(self.take()?)).map_err(|_| truncated_error())
     }
 
     fn count(&mut self, max: usize) -> Result<usize> {
@@ -125,7 +125,7 @@ impl Reader<'_> {
     }
 }
 
-fn short() -> ProofError {
+fn truncated_error() -> ProofError {
     ProofError::model("the encoding ends early")
 }
 
@@ -141,19 +141,19 @@ fn read_op(reader: &mut Reader<'_>) -> Result<Op> {
     let [kind] = reader.take()?;
     let input = reader.number()?;
     let kind = match kind {
-        1 => Kind::Dense { row_axes: reader.number()?, n: reader.number()? },
-        2 => Kind::Conv2d { o: reader.number()?, window: reader.window()? },
-        3 => Kind::Add {
+        1 => OpKind::Dense { row_axes: reader.number()?, n: reader.number()? },
+        2 => OpKind::Conv2d { o: reader.number()?, window: reader.window()? },
+        3 => OpKind::Add {
             other: reader.number()?,
             scales: [i32::from_le_bytes(reader.take()?), i32::from_le_bytes(reader.take()?)],
         },
-        4 => Kind::AvgPool { window: reader.window()? },
-        5 => Kind::Table,
+        4 => OpKind::AvgPool { window: reader.window()? },
+        5 => OpKind::Table,
         _ => return Err(ProofError::model("an unknown operation")),
     };
     let count = reader.number()?;
     if count > reader.0.len() / 4 {
-        return Err(short());
+        return Err(truncated_error());
     }
     let multipliers =
         (0..count).map(|_| reader.take().map(u32::from_le_bytes)).collect::<Result<Vec<_>>>()?;

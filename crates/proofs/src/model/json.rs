@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::{Architecture, Kind, Op, OpWeights, Table, Tensor, Weights, Window, check_bounds};
+use super::{Architecture, Op, OpKind, OpWeights, Table, Tensor, Weights, Window, check_bounds};
 use crate::error::{ProofError, Result};
 
 #[derive(Deserialize)]
@@ -85,7 +85,7 @@ impl JsonOp {
     fn split(self) -> (Op, Option<(usize, Vec<i64>)>) {
         match self {
             Self::Dense { input, row_axes, n, weight_offset, bias, multipliers, shift, table } => {
-                let kind = Kind::Dense { row_axes, n };
+                let kind = OpKind::Dense { row_axes, n };
                 (Op { kind, input, multipliers, shift, table }, Some((weight_offset, bias)))
             }
             Self::Conv {
@@ -100,19 +100,19 @@ impl JsonOp {
                 shift,
                 table,
             } => {
-                let kind = Kind::Conv2d { o, window: Window { kernel, strides, pads } };
+                let kind = OpKind::Conv2d { o, window: Window { kernel, strides, pads } };
                 (Op { kind, input, multipliers, shift, table }, Some((weight_offset, bias)))
             }
             Self::Add { input, other, scales, multipliers, shift, table } => {
-                let kind = Kind::Add { other, scales };
+                let kind = OpKind::Add { other, scales };
                 (Op { kind, input, multipliers, shift, table }, None)
             }
             Self::AvgPool { input, kernel, strides, pads, multipliers, shift, table } => {
-                let kind = Kind::AvgPool { window: Window { kernel, strides, pads } };
+                let kind = OpKind::AvgPool { window: Window { kernel, strides, pads } };
                 (Op { kind, input, multipliers, shift, table }, None)
             }
             Self::Table { input, multipliers, shift, table } => {
-                (Op { kind: Kind::Table, input, multipliers, shift, table }, None)
+                (Op { kind: OpKind::Table, input, multipliers, shift, table }, None)
             }
         }
     }
@@ -144,13 +144,13 @@ pub fn from_json(text: &str, weight_bytes: &[u8]) -> Result<(Architecture, Weigh
             continue;
         };
         let end = next + architecture.weight_counts(index).0;
-        let own = values.get(next..end).filter(|_| offset == next).ok_or_else(|| {
+        let op_weights = values.get(next..end).filter(|_| offset == next).ok_or_else(|| {
             ProofError::model(format!(
                 "operation {index}: its weights are not at {offset}, or too few"
             ))
         })?;
         weights.push(OpWeights {
-            weights: own.iter().map(|v| i16::from_le_bytes(*v)).collect(),
+            weights: op_weights.iter().map(|v| i16::from_le_bytes(*v)).collect(),
             bias,
         });
         next = end;
@@ -165,5 +165,9 @@ pub fn from_json(text: &str, weight_bytes: &[u8]) -> Result<(Architecture, Weigh
 /// Serialises all weights in the format that [`from_json`] expects.
 #[must_use]
 pub fn weight_bytes(weights: &Weights) -> Vec<u8> {
-    weights.iter().flat_map(|own| &own.weights).flat_map(|weight| weight.to_le_bytes()).collect()
+    weights
+        .iter()
+        .flat_map(|op_weights| &op_weights.weights)
+        .flat_map(|weight| weight.to_le_bytes())
+        .collect()
 }

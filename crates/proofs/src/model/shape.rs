@@ -1,6 +1,6 @@
 //! Shape inference and validation for operations.
 
-use super::{Architecture, Kind, Op, Table, Tensor, Window, limits};
+use super::{Architecture, Op, OpKind, Table, Tensor, Window, limits};
 use crate::error::{ProofError, Result};
 
 pub(super) fn check_tensor(tensor: &Tensor) -> Result<()> {
@@ -25,7 +25,13 @@ pub(super) fn check_tensor(tensor: &Tensor) -> Result<()> {
 }
 
 /// Returns a window's output length along one axis, or `None` if the window is invalid.
-fn side(length: usize, kernel: usize, stride: usize, before: usize, after: usize) -> Option<usize> {
+fn output_length(
+    length: usize,
+    kernel: usize,
+    stride: usize,
+    before: usize,
+    after: usize,
+) -> Option<usize> {
     let fits = (1..=limits::KERNEL).contains(&kernel)
         && (1..=limits::KERNEL).contains(&stride)
         && before < kernel
@@ -34,13 +40,13 @@ fn side(length: usize, kernel: usize, stride: usize, before: usize, after: usize
     (fits && padded >= kernel).then(|| (padded - kernel) / stride + 1)
 }
 
-fn image(shape: &[usize], window: &Window) -> Result<[usize; 2]> {
+fn output_size(shape: &[usize], window: &Window) -> Result<[usize; 2]> {
     let [top, left, bottom, right] = window.pads;
     let &[_, height, width] = shape else {
         return Err(ProofError::model(format!("a window over a tensor of shape {shape:?}")));
     };
-    let rows = side(height, window.kernel[0], window.strides[0], top, bottom);
-    let columns = side(width, window.kernel[1], window.strides[1], left, right);
+    let rows = output_length(height, window.kernel[0], window.strides[0], top, bottom);
+    let columns = output_length(width, window.kernel[1], window.strides[1], left, right);
     match (rows, columns) {
         (Some(rows), Some(columns)) => Ok([rows, columns]),
         _ => {
@@ -52,45 +58,47 @@ fn image(shape: &[usize], window: &Window) -> Result<[usize; 2]> {
 /// Validates the next operation of `architecture` and returns its output tensor.
 pub(super) fn output(architecture: &Architecture, op: &Op) -> Result<Tensor> {
     let index = architecture.ops.len();
-    let wrong = |what: String| ProofError::model(format!("operation {index}: {what}"));
+    let invalid = |reason: String| ProofError::model(format!("operation {index}: {reason}"));
     if op.reads().any(|read| read > index) {
-        return Err(wrong("reads a tensor that does not exist yet".into()));
+        return Err(invalid("reads a tensor that does not exist yet".into()));
     }
-    let table: &Table =
-        architecture.tables.get(op.table).ok_or_else(|| wrong(format!("no table {}", op.table)))?;
+    let table: &Table = architecture
+        .tables
+        .get(op.table)
+        .ok_or_else(|| invalid(format!("no table {}", op.table)))?;
     if !op.shift.is_multiple_of(8) || !(8..=40).contains(&op.shift) {
-        return Err(wrong(format!("shift {}: one of 8, 16, 24, 32, 40", op.shift)));
+        return Err(invalid(format!("shift {}: one of 8, 16, 24, 32, 40", op.shift)));
     }
     let input = &architecture.tensors[op.input].shape;
     let (shape, channels) = match &op.kind {
-        Kind::Dense { row_axes, n } => {
+        OpKind::Dense { row_axes, n } => {
             if *row_axes >= input.len() || !(1..=limits::DIMENSION).contains(n) {
-                return Err(wrong(format!("row_axes {row_axes} and n {n} of shape {input:?}")));
+                return Err(invalid(format!("row_axes {row_axes} and n {n} of shape {input:?}")));
             }
             ([&input[..*row_axes], &[*n]].concat(), *n)
         }
-        Kind::Conv2d { o, window } => {
-            let [rows, columns] = image(input, window)?;
+        OpKind::Conv2d { o, window } => {
+            let [rows, columns] = output_size(input, window)?;
             if !(1..=limits::DIMENSION).contains(o) {
-                return Err(wrong(format!("{o} filters")));
+                return Err(invalid(format!("{o} filters")));
             }
             (vec![*o, rows, columns], *o)
         }
-        Kind::Add { other, scales } => {
+        OpKind::Add { other, scales } => {
             if &architecture.tensors[*other].shape != input || scales.contains(&0) {
-                return Err(wrong("adds tensors of two shapes, or with a scale of 0".into()));
+                return Err(invalid("adds tensors of two shapes, or with a scale of 0".into()));
             }
             (input.clone(), 1)
         }
-        Kind::AvgPool { window } => {
-            let [rows, columns] = image(input, window)?;
+        OpKind::AvgPool { window } => {
+            let [rows, columns] = output_size(input, window)?;
             (vec![input[0], rows, columns], 1)
         }
-        Kind::Table => (input.clone(), 1),
+        OpKind::Table => (input.clone(), 1),
     };
     let count = op.multipliers.len();
     if (count != 1 && count != channels) || op.multipliers.contains(&0) {
-        return Err(wrong(format!("{count} multipliers for {channels} channels, or one of 0")));
+        return Err(invalid(format!("{count} multipliers for {channels} channels, or one of 0")));
     }
     let lo = table.values.iter().copied().min().unwrap_or(0);
     let hi = table.values.iter().copied().max().unwrap_or(0);

@@ -41,7 +41,7 @@ fn json_is_read_strictly() {
 /// §4.9: |acc| ≤ 2·127 + 2 = 256; at m = 2 the quotient reaches 2, at m = 4 it reaches 4 and misses the table;
 /// a multiplier of 32 bits on a wide accumulator would wrap.
 #[test]
-fn the_static_bound_refuses_what_could_wrap_or_miss() {
+fn static_bound_rejects_overflow_and_table_overrun() {
     let with = |to: &'static str| move |text: String| text.replace("\"multipliers\": [2]", to);
     assert!(json(with("\"multipliers\": [3]")).is_ok());
     let missed = json(with("\"multipliers\": [4]")).unwrap_err().to_string();
@@ -56,7 +56,7 @@ fn the_static_bound_refuses_what_could_wrap_or_miss() {
 /// §4.12, 13: one encoding per model, and a total decoder.
 #[test]
 fn bytes_are_canonical() {
-    let model = models::everything();
+    let model = models::all_ops();
     let bytes = model.architecture.to_bytes();
     assert_eq!(Architecture::from_bytes(&bytes).unwrap(), model.architecture);
     for cut in 0..bytes.len().min(3000) {
@@ -65,14 +65,14 @@ fn bytes_are_canonical() {
     assert!(Architecture::from_bytes(&[&bytes[..], &[0]].concat()).is_err());
     let mut rng = models::Rng(4);
     for _ in 0..3000 {
-        let mut damaged = bytes.clone();
-        let place =
-            if rng.below(2) == 0 { rng.below(30) } else { damaged.len() - 1 - rng.below(400) };
-        damaged[place] ^= 1 << rng.below(8);
+        let mut corrupted = bytes.clone();
+        let offset =
+            if rng.below(2) == 0 { rng.below(30) } else { corrupted.len() - 1 - rng.below(400) };
+        corrupted[offset] ^= 1 << rng.below(8);
         // Any accepted mutation must be a different model that re-encodes to the same bytes.
-        if let Ok(other) = Architecture::from_bytes(&damaged) {
+        if let Ok(other) = Architecture::from_bytes(&corrupted) {
             assert_ne!(other, model.architecture);
-            assert_eq!(other.to_bytes(), damaged);
+            assert_eq!(other.to_bytes(), corrupted);
         }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) trait Tamper<E>: Sync {
     /// Replaces the randomness of a hiding proof.
     fn seed(&mut self, _seed: &mut crate::random::Seed) {}
     /// Changes the linear test polynomial. The verifier expects `target` at index `tested`.
-    fn test(&mut self, _polynomial: &mut [E], _tested: usize, _target: E) {}
+    fn linear_test_polynomial(&mut self, _polynomial: &mut [E], _tested: usize, _target: E) {}
     /// Changes the codewords of the external commitments' masks before hashing.
     fn mask_words(&mut self, _words: &mut [Vec<crate::field::F>]) {}
     /// Changes codewords (row after row) before they are hashed.
@@ -99,7 +99,7 @@ impl<'a, E: Extension> Channel<'a, E> {
     }
 
     /// Sends bytes without absorbing them. Only for data on which no later challenge must depend.
-    pub(crate) fn send_last(&mut self, label: &'static str, mut bytes: Vec<u8>) {
+    pub(crate) fn send_unabsorbed(&mut self, label: &'static str, mut bytes: Vec<u8>) {
         self.tamper.bytes(label, &mut bytes);
         self.proof.extend_from_slice(&bytes);
     }

@@ -13,19 +13,19 @@ use crate::field::F;
 use crate::merkle::{self, Digest, Tree};
 use crate::narrow;
 use crate::ntt::Domain;
-use crate::params::Matrix;
-use crate::random::{Salts, Seed, Source};
+use crate::params::MatrixLayout;
+use crate::random::{FieldRng, Salts, Seed};
 
 /// The values of a block.
 #[derive(Debug, Clone)]
-pub(crate) enum Data {
+pub(crate) enum BlockData {
     /// int16 values.
     Narrow(Vec<i16>),
     /// Any field elements.
     Wide(Vec<F>),
 }
 
-impl Data {
+impl BlockData {
     fn get(&self, index: usize) -> F {
         match self {
             Self::Narrow(values) => {
@@ -43,21 +43,21 @@ impl Data {
     }
 
     /// Returns values `from..to`, clamped to the block's length.
-    fn slice(&self, from: usize, to: usize) -> Part<'_> {
+    fn slice(&self, from: usize, to: usize) -> BlockSlice<'_> {
         match self {
-            Self::Narrow(v) => Part::Narrow(&v[from.min(v.len())..to.min(v.len())]),
-            Self::Wide(v) => Part::Wide(&v[from.min(v.len())..to.min(v.len())]),
+            Self::Narrow(v) => BlockSlice::Narrow(&v[from.min(v.len())..to.min(v.len())]),
+            Self::Wide(v) => BlockSlice::Wide(&v[from.min(v.len())..to.min(v.len())]),
         }
     }
 }
 
 /// A borrowed slice of a block's values.
-enum Part<'a> {
+enum BlockSlice<'a> {
     Narrow(&'a [i16]),
     Wide(&'a [F]),
 }
 
-impl Part<'_> {
+impl BlockSlice<'_> {
     /// `out += Σ_i factors[i]·row i`, rows of `out.len()` values.
     fn combine<E: Extension>(&self, factors: &[E], out: &mut [E]) {
         let width = out.len();
@@ -74,7 +74,7 @@ impl Part<'_> {
     }
 }
 
-/// A polynomial commitment with batched openings, implemented by [`Committed`] (Ligero). Another
+/// A polynomial commitment with batched openings, implemented by [`LigeroCommitment`] (Ligero). Another
 /// scheme, such as WHIR, would implement this trait and its [`crate::verifier`] counterpart under a
 /// new profile.
 pub(crate) trait Commitment {
@@ -92,11 +92,11 @@ pub(crate) trait Commitment {
 }
 
 /// A matrix with its codewords and tree.
-pub(crate) struct Committed {
-    pub(crate) matrix: Matrix,
-    blocks: Vec<Data>,
+pub(crate) struct LigeroCommitment {
+    pub(crate) matrix: MatrixLayout,
+    blocks: Vec<BlockData>,
     /// Each row's blinding coefficients, in row-major order.
-    tails: Vec<F>,
+    blinding: Vec<F>,
     /// Unencoded mask and pad rows included in this commitment.
     pub(crate) extra: Vec<Vec<F>>,
     /// Codewords in row-major order.
@@ -107,7 +107,7 @@ pub(crate) struct Committed {
 }
 
 /// Randomness and extra rows for a hiding commitment.
-pub(crate) struct Hide<'a> {
+pub(crate) struct Blinding<'a> {
     /// The blinding seed. Each (seed, label) pair must be used for only one commitment.
     pub(crate) seed: &'a Seed,
     /// Domain separation label that names the committed data.
@@ -115,40 +115,41 @@ pub(crate) struct Hide<'a> {
     /// Unencoded mask and pad rows.
     pub(crate) extra: Vec<Vec<F>>,
     /// One mask subtree root to append to each leaf, or empty.
-    pub(crate) below: &'a [Digest],
+    pub(crate) mask_roots: &'a [Digest],
 }
 
 /// Columns hashed per batch, so that row reads are contiguous.
 const STRIP: usize = 32;
 /// Rows combined by one thread at a time.
-const PIECE: usize = 64;
+const CHUNK_SIZE: usize = 64;
 
-impl Committed {
+impl LigeroCommitment {
     /// Commits to blocks in the order of the matrix.
     pub(crate) fn new<E>(
-        matrix: Matrix,
-        mut blocks: Vec<Data>,
-        hide: Option<Hide<'_>>,
+        matrix: MatrixLayout,
+        mut blocks: Vec<BlockData>,
+        hide: Option<Blinding<'_>>,
         tamper: &mut dyn Tamper<E>,
     ) -> Self {
         for (index, data) in blocks.iter_mut().enumerate() {
             // Blocks of at least a row are held as whole rows, so that combinations see whole rows.
             if matrix.blocks[index].log_size >= matrix.log_columns {
-                let size = matrix.places[index].rows * matrix.columns();
+                let size = matrix.locations[index].rows * matrix.columns();
                 match data {
-                    Data::Narrow(values) => values.resize(size, 0),
-                    Data::Wide(values) => values.resize(size, F::ZERO),
+                    BlockData::Narrow(values) => values.resize(size, 0),
+                    BlockData::Wide(values) => values.resize(size, F::ZERO),
                 }
             }
         }
         let length = 1_usize << matrix.log_length;
-        let tails = hide.as_ref().map_or_else(Vec::new, |hide| {
-            let tails = Source::new(hide.seed, &format!("{} tails", hide.label));
-            tails.take(matrix.rows * matrix.random())
+        let blinding = hide.as_ref().map_or_else(Vec::new, |hide| {
+            let blinding = FieldRng::new(hide.seed, &format!("{} tails", hide.label));
+            blinding.take(matrix.rows * matrix.blinding_len())
         });
         let salts =
             hide.as_ref().map(|hide| Salts::new(hide.seed, &format!("{} salts", hide.label)));
-        let (extra, below) = hide.map_or((Vec::new(), &[][..]), |hide| (hide.extra, hide.below));
+        let (extra, mask_roots) =
+            hide.map_or((Vec::new(), &[][..]), |hide| (hide.extra, hide.mask_roots));
         let domain = Domain::new(matrix.log_length);
         let rows = matrix.rows + extra.len();
         // Zero in parallel because first-touch page faults dominate the cost.
@@ -159,17 +160,17 @@ impl Committed {
                 word[..message.len()].copy_from_slice(message);
             } else {
                 fill_row(&matrix, &blocks, row, word);
-                let own = row * matrix.random()..(row + 1) * matrix.random();
-                word[matrix.columns()..matrix.message].copy_from_slice(&tails[own]);
+                let range = row * matrix.blinding_len()..(row + 1) * matrix.blinding_len();
+                word[matrix.columns()..matrix.message].copy_from_slice(&blinding[range]);
             }
             domain.evaluate(word, matrix.message);
         });
         tamper.code_words(&mut encoded, length);
         let strips = (0..length / STRIP)
             .into_par_iter()
-            .map(|strip| hash_strip(&encoded, rows, length, strip, salts.as_ref(), below));
+            .map(|strip| hash_strip(&encoded, rows, length, strip, salts.as_ref(), mask_roots));
         let tree = Tree::new(strips.flatten_iter().collect());
-        Self { matrix, blocks, tails, extra, encoded, salts, tree }
+        Self { matrix, blocks, blinding, extra, encoded, salts, tree }
     }
 
     /// The message of a row: its values before encoding.
@@ -185,8 +186,8 @@ impl Committed {
         let pieces: Vec<(usize, usize, &[E])> = jobs
             .iter()
             .flat_map(|(block, factors)| {
-                let chunks = factors.chunks(PIECE).enumerate();
-                chunks.map(|(chunk, factors)| (*block, chunk * PIECE, factors))
+                let chunks = factors.chunks(CHUNK_SIZE).enumerate();
+                chunks.map(|(chunk, factors)| (*block, chunk * CHUNK_SIZE, factors))
             })
             .collect();
         let sums = pieces.par_iter().fold(Vec::new, |mut sum: Vec<E>, (block, row, factors)| {
@@ -205,24 +206,25 @@ impl Committed {
     /// Computes `Σ_i factors[i]·row_i` over all rows, excluding blinding coefficients. `extra`
     /// holds the unencoded rows that follow the data rows.
     pub(crate) fn combine_all<E: Extension>(&self, factors: &[E], extra: &[Vec<F>]) -> Vec<E> {
-        let (factors, behind) = factors.split_at(self.matrix.rows);
+        let (factors, extra_factors) = factors.split_at(self.matrix.rows);
         let large = |index: &usize| self.matrix.blocks[*index].log_size >= self.matrix.log_columns;
         let jobs: Vec<(usize, Vec<E>)> = (0..self.blocks.len())
             .filter(large)
             .map(|index| {
-                let place = self.matrix.places[index];
-                (index, factors[place.row..place.row + place.rows].to_vec())
+                let location = self.matrix.locations[index];
+                (index, factors[location.row..location.row + location.rows].to_vec())
             })
             .collect();
         let mut out = self.combine_blocks(&jobs);
         out.resize(self.matrix.columns(), E::ZERO);
-        let small_from: usize = jobs.iter().map(|(index, _)| self.matrix.places[*index].rows).sum();
+        let small_from: usize =
+            jobs.iter().map(|(index, _)| self.matrix.locations[*index].rows).sum();
         for (row, factor) in factors.iter().enumerate().skip(small_from) {
             for (sum, value) in out.iter_mut().zip(self.row(row)) {
                 *sum += factor.scale(value);
             }
         }
-        for (factor, message) in behind.iter().zip(extra) {
+        for (factor, message) in extra_factors.iter().zip(extra) {
             for (sum, value) in out.iter_mut().zip(message) {
                 *sum += factor.scale(*value);
             }
@@ -231,15 +233,15 @@ impl Committed {
     }
 
     /// Computes `Σ_i factors[i]·row_i` over only the blinding coefficients.
-    pub(crate) fn combine_random<E: Extension>(&self, factors: &[E], extra: &[Vec<F>]) -> Vec<E> {
-        let width = self.matrix.random();
-        let (factors, behind) = factors.split_at(self.matrix.rows);
+    pub(crate) fn combine_blinding<E: Extension>(&self, factors: &[E], extra: &[Vec<F>]) -> Vec<E> {
+        let width = self.matrix.blinding_len();
+        let (factors, extra_factors) = factors.split_at(self.matrix.rows);
         let mut out = vec![E::ZERO; width];
-        out.par_chunks_mut(PIECE).enumerate().for_each(|(piece, out)| {
-            let rows = self.tails.chunks_exact(width).zip(factors.iter().copied());
-            dot::combine(&rows, piece * PIECE, out);
-            let extra = extra.iter().map(Vec::as_slice).zip(behind.iter().copied());
-            dot::combine(&extra, self.matrix.columns() + piece * PIECE, out);
+        out.par_chunks_mut(CHUNK_SIZE).enumerate().for_each(|(piece, out)| {
+            let rows = self.blinding.chunks_exact(width).zip(factors.iter().copied());
+            dot::combine(&rows, piece * CHUNK_SIZE, out);
+            let extra = extra.iter().map(Vec::as_slice).zip(extra_factors.iter().copied());
+            dot::combine(&extra, self.matrix.columns() + piece * CHUNK_SIZE, out);
         });
         out
     }
@@ -260,24 +262,24 @@ fn hash_strip(
     length: usize,
     strip: usize,
     salts: Option<&Salts>,
-    below: &[Digest],
+    mask_roots: &[Digest],
 ) -> Vec<Digest> {
     let before = if salts.is_some() { merkle::SALT } else { 0 };
-    let after = if below.is_empty() { 0 } else { 32 };
+    let after = if mask_roots.is_empty() { 0 } else { 32 };
     let bytes = before + rows * 8 + after;
     let width = if before > 0 { merkle::padded(bytes) } else { bytes };
     let mut columns = vec![0_u8; STRIP * width];
     for row in 0..rows {
         let run = &encoded[row * length + strip * STRIP..][..STRIP];
         for (column, value) in run.iter().enumerate() {
-            let place = column * width + before + row * 8;
-            columns[place..place + 8].copy_from_slice(&value.to_u64().to_le_bytes());
+            let location = column * width + before + row * 8;
+            columns[location..location + 8].copy_from_slice(&value.to_u64().to_le_bytes());
         }
     }
     if let Some(salts) = salts {
         let first = strip * STRIP;
         salts.fill(first, &mut columns, width);
-        for (leaf, node) in columns.chunks_exact_mut(width).zip(below.iter().skip(first)) {
+        for (leaf, node) in columns.chunks_exact_mut(width).zip(mask_roots.iter().skip(first)) {
             leaf[bytes - after..bytes].copy_from_slice(node);
         }
         merkle::salted_leaves(&columns, STRIP)
@@ -294,16 +296,16 @@ pub(crate) fn add<E: Extension>(out: &mut [E], other: &[E]) {
 }
 
 /// Writes the message of one row to the front of `word`.
-fn fill_row(matrix: &Matrix, blocks: &[Data], row: usize, word: &mut [F]) {
-    for ((data, block), place) in blocks.iter().zip(&matrix.blocks).zip(&matrix.places) {
-        if !(place.row..place.row + place.rows).contains(&row) {
+fn fill_row(matrix: &MatrixLayout, blocks: &[BlockData], row: usize, word: &mut [F]) {
+    for ((data, block), location) in blocks.iter().zip(&matrix.blocks).zip(&matrix.locations) {
+        if !(location.row..location.row + location.rows).contains(&row) {
             continue;
         }
         let small = block.log_size < matrix.log_columns;
-        let from = if small { 0 } else { (row - place.row) * matrix.columns() };
+        let from = if small { 0 } else { (row - location.row) * matrix.columns() };
         let count = if small { data.len() } else { matrix.columns() };
         for step in 0..count {
-            word[place.offset + step] = data.get(from + step);
+            word[location.offset + step] = data.get(from + step);
         }
     }
 }

@@ -9,11 +9,11 @@ use rayon::prelude::*;
 
 use super::channel::Channel;
 use crate::extension::Extension;
-use crate::lanes;
 use crate::mle;
+use crate::simd;
 
 /// Below this many pairs threads cost more than they save.
-const PARALLEL: usize = 1 << 11;
+const PARALLEL_THRESHOLD: usize = 1 << 11;
 
 /// Numerators and denominators of one level.
 pub(crate) struct Level<E> {
@@ -26,15 +26,19 @@ impl<E: Extension> Level<E> {
     fn above(&self) -> Self {
         let count = self.p.len().div_ceil(2);
         let (mut p, mut q) = (vec![E::ZERO; count], vec![E::ZERO; count]);
-        let inputs = self.p.par_chunks(2 * PARALLEL).zip(self.q.par_chunks(2 * PARALLEL));
-        let outputs = p.par_chunks_mut(PARALLEL).zip(q.par_chunks_mut(PARALLEL));
+        let inputs = self
+            .p
+            .par_chunks(2 * PARALLEL_THRESHOLD)
+            .zip(self.q.par_chunks(2 * PARALLEL_THRESHOLD));
+        let outputs =
+            p.par_chunks_mut(PARALLEL_THRESHOLD).zip(q.par_chunks_mut(PARALLEL_THRESHOLD));
         inputs.zip(outputs).for_each(|((p, q), (p_out, q_out))| {
             let whole = p.len() / 2;
             if let ([.., p_last], [.., q_last]) = (&p[2 * whole..], &q[2 * whole..]) {
                 (p_out[whole], q_out[whole]) = (*p_last, *q_last);
             }
             let (p_out, q_out) = (&mut p_out[..whole], &mut q_out[..whole]);
-            lanes::run(lanes::Fractions { p, q, p_out, q_out });
+            simd::run(simd::Fractions { p, q, p_out, q_out });
         });
         Self { p, q }
     }
@@ -67,7 +71,7 @@ impl<E: Extension> Halves<E> {
             mle::fold(values, x);
         };
         let Self { pl, pr, ql, qr } = self;
-        if pl.len() >= 4 * PARALLEL {
+        if pl.len() >= 4 * PARALLEL_THRESHOLD {
             rayon::join(
                 || {
                     fold(pl, E::ZERO);
@@ -96,7 +100,7 @@ impl<E: Extension> Halves<E> {
         // Process full groups of eight pairs with SIMD and the remainder with scalar code.
         let groups = (to.min(self.shortest() / 2).saturating_sub(from)) / 8;
         let split = from + 8 * groups;
-        let mut sums = lanes::run(lanes::FractionRound {
+        let mut sums = simd::run(simd::FractionRound {
             halves: [&self.pl, &self.pr, &self.ql, &self.qr]
                 .map(|values| &values[2 * from..2 * split]),
             weights: &eq[from..split],
@@ -143,11 +147,11 @@ fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, poin
         let mut eq = mle::eq_table(above);
         for round in 0..point.len() {
             let pairs = halves.pl.len().div_ceil(2);
-            let [mut at_0, leading, weight] = if pairs >= 2 * PARALLEL {
-                let chunks = (0..pairs.div_ceil(PARALLEL)).into_par_iter();
+            let [mut at_0, leading, weight] = if pairs >= 2 * PARALLEL_THRESHOLD {
+                let chunks = (0..pairs.div_ceil(PARALLEL_THRESHOLD)).into_par_iter();
                 let sums = chunks.map(|chunk| {
-                    let from = chunk * PARALLEL;
-                    halves.round(&eq, lambda, from, (from + PARALLEL).min(pairs))
+                    let from = chunk * PARALLEL_THRESHOLD;
+                    halves.round(&eq, lambda, from, (from + PARALLEL_THRESHOLD).min(pairs))
                 });
                 sums.reduce(|| [E::ZERO; 3], |a, b| [a[0] + b[0], a[1] + b[1], a[2] + b[2]])
             } else {

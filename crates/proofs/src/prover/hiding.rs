@@ -2,16 +2,16 @@
 //! resulting equations on the pads. See docs/design/proofs.md.
 
 use super::channel::{Channel, Honest, Tamper};
-use super::commit::{Commitment, Committed, Data, Hide};
-use super::secrets::Secrets;
-use super::{Prepared, leaves, pooled};
+use super::commit::{Blinding, BlockData, Commitment, LigeroCommitment};
+use super::secrets::BlindedWitness;
+use super::{Prepared, in_thread_pool, leaves};
 use crate::claims::Claim;
 use crate::error::{ProofError, Result};
 use crate::extension::{self, Cubic, Extension, Quadratic};
 use crate::field::F;
 use crate::forward::{self, Trace};
 use crate::header::{self, Header, Statement};
-use crate::hiding::{Pads, Plan, input_matrix};
+use crate::hiding::{HidingParams, PadLayout, input_matrix};
 use crate::layout::{self, Column, WeightBlock};
 use crate::merkle::Digest;
 use crate::mle;
@@ -22,48 +22,48 @@ use crate::transcript::Transcript;
 use crate::verifier;
 
 /// Claims on the witness commitment and on each external commitment.
-pub(super) struct Claimed<E> {
+pub(super) struct CommitmentClaims<E> {
     pub(super) columns: Vec<Claim<E, E>>,
-    pub(super) outside: Vec<Vec<Claim<E, E>>>,
+    pub(super) external: Vec<Vec<Claim<E, E>>>,
 }
 
 /// Proves a statement without revealing anything beyond it.
 pub(super) fn prove<E: Extension>(
     prepared: &Prepared,
-    plan: &Plan,
+    plan: &HidingParams,
     trace: &Trace,
     statement: &Statement<'_>,
-    input: Option<&Committed>,
+    input: Option<&LigeroCommitment>,
     transcript: Transcript,
     tamper: &mut dyn Tamper<E>,
 ) -> Result<Vec<u8>> {
     let (header, hides) = (&prepared.header, input.is_some());
     let blocks = layout::all_columns(&header.architecture, statement.batch, hides);
     let values = blocks.iter().map(|(column, _)| leaves::column(trace, *column)).collect();
-    let has_weights = plan.outside.len() > usize::from(hides);
-    let outside: Vec<&Committed> =
+    let has_weights = plan.external.len() > usize::from(hides);
+    let external: Vec<&LigeroCommitment> =
         has_weights.then_some(&prepared.weights).into_iter().chain(input).collect();
-    let again = transcript.clone();
-    session(
+    let verifier_transcript = transcript.clone();
+    run_protocol(
         plan,
         values,
-        &outside,
+        &external,
         transcript,
         tamper,
         |channel| {
-            let claims = prepared.converse(channel, trace, statement.batch, hides);
-            let mut outside = Vec::with_capacity(2);
+            let claims = prepared.reduce_to_claims(channel, trace, statement.batch, hides);
+            let mut external = Vec::with_capacity(2);
             if has_weights {
-                outside.push(claims.weights);
+                external.push(claims.weights);
             }
             if hides {
-                let place = blocks.iter().position(|(column, _)| *column == Column::Input);
-                let claim = claims.columns[place.unwrap_or_default()].clone();
-                outside.push(vec![Claim { block: 0, ..claim }]);
+                let position = blocks.iter().position(|(column, _)| *column == Column::Input);
+                let claim = claims.columns[position.unwrap_or_default()].clone();
+                external.push(vec![Claim { block: 0, ..claim }]);
             }
-            Claimed { columns: claims.columns, outside }
+            CommitmentClaims { columns: claims.columns, external }
         },
-        |proof| verifier::functional(header, statement, hides, plan, again, proof),
+        |proof| verifier::functional(header, statement, hides, plan, verifier_transcript, proof),
     )
 }
 
@@ -72,12 +72,12 @@ pub(super) fn prove<E: Extension>(
 pub(super) fn link<E: Extension>(
     old: &Prepared,
     new: &Prepared,
-    plan: &Plan,
+    plan: &HidingParams,
     transcript: Transcript,
     tamper: &mut dyn Tamper<E>,
 ) -> Result<Vec<u8>> {
-    let again = transcript.clone();
-    session(
+    let verifier_transcript = transcript.clone();
+    run_protocol(
         plan,
         Vec::new(),
         &[&old.weights, &new.weights],
@@ -100,31 +100,31 @@ pub(super) fn link<E: Extension>(
                 claims.push(Claim { block, point, value });
             }
             channel.send("weights", claims.iter().map(|claim| claim.value).collect());
-            Claimed { columns: Vec::new(), outside: vec![claims.clone(), claims] }
+            CommitmentClaims { columns: Vec::new(), external: vec![claims.clone(), claims] }
         },
-        |proof| verifier::link_functional(&old.header, plan, again, proof),
+        |proof| verifier::link_functional(&old.header, plan, verifier_transcript, proof),
     )
 }
 
 /// Runs the hiding protocol: commitment, claim reduction, openings and linear test. `functional`
 /// runs the verifier's code on the proof so far to derive the linear form to test.
-fn session<E: Extension>(
-    plan: &Plan,
-    values: Vec<Data>,
-    outside: &[&Committed],
+fn run_protocol<E: Extension>(
+    plan: &HidingParams,
+    values: Vec<BlockData>,
+    external: &[&LigeroCommitment],
     transcript: Transcript,
     tamper: &mut dyn Tamper<E>,
-    talk: impl FnOnce(&mut Channel<'_, E>) -> Claimed<E>,
+    reduce_claims: impl FnOnce(&mut Channel<'_, E>) -> CommitmentClaims<E>,
     functional: impl FnOnce(&[u8]) -> Result<(Vec<E>, E)>,
 ) -> Result<Vec<u8>> {
-    let secrets = Secrets::new(plan, values, tamper)?;
+    let secrets = BlindedWitness::new(plan, values, tamper)?;
     let mut channel = Channel::new(transcript, tamper);
     channel.send_bytes("columns root", &secrets.columns.root());
     channel.hide(secrets.pads[..plan.pads.messages].to_vec());
-    let claims = talk(&mut channel);
+    let claims = reduce_claims(&mut channel);
     secrets.columns.open(&mut channel, &claims.columns, &[]);
     let masks = secrets.masks.as_ref().map_or(&[][..], |masks| &masks.messages);
-    let each = outside.iter().zip(&claims.outside).zip(masks.chunks_exact(plan.mask_rows()));
+    let each = external.iter().zip(&claims.external).zip(masks.chunks_exact(plan.mask_rows()));
     for ((committed, claims), masks) in each {
         committed.open(&mut channel, claims, masks);
     }
@@ -134,19 +134,19 @@ fn session<E: Extension>(
     // This only fails on malformed messages, in which case the proof is invalid anyway.
     let (mut functional, target) = functional(&channel.proof).unwrap_or_default();
     functional.resize(plan.pads.len(), E::ZERO);
-    let mut polynomial = test(plan, &secrets, &functional);
+    let mut polynomial = linear_test_polynomial(plan, &secrets, &functional);
     // Sending the polynomial for a false equation would leak information about the witness.
     if channel.tamper.is_honest() && polynomial.get(plan.pad_columns() - 1) != Some(&target) {
         return Err(ProofError::InvalidData("BUG: the prover's own equations do not hold".into()));
     }
-    channel.tamper.test(&mut polynomial, plan.pad_columns() - 1, target);
+    channel.tamper.linear_test_polynomial(&mut polynomial, plan.pad_columns() - 1, target);
     channel.send_clear("linear test", polynomial);
-    reveal(&mut channel, plan, &secrets, outside);
+    reveal(&mut channel, plan, &secrets, external);
     Ok(channel.finish())
 }
 
 /// Sends both factor polynomials' values at a random point. The random factors blind them.
-fn send_factors<E: Extension>(channel: &mut Channel<'_, E>, layout: &Pads, pads: &[E]) {
+fn send_factors<E: Extension>(channel: &mut Channel<'_, E>, layout: &PadLayout, pads: &[E]) {
     let at = channel.challenge();
     let weights = verifier::lagrange(layout.log_half(), at).unwrap_or_default();
     let random = layout.random_factors();
@@ -158,7 +158,11 @@ fn send_factors<E: Extension>(channel: &mut Channel<'_, E>, layout: &Pads, pads:
 }
 
 /// The polynomial of the linear test: Σ over rows of pads of row · functional, plus the mask.
-fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Vec<E> {
+fn linear_test_polynomial<E: Extension>(
+    plan: &HidingParams,
+    secrets: &BlindedWitness<E>,
+    functional: &[E],
+) -> Vec<E> {
     let reversed = plan.reversed_rows(functional);
 
     let log_size = layout::log2_ceil(plan.test_length()) as u32;
@@ -167,7 +171,7 @@ fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Ve
     let words = |row: usize| &secrets.columns.encoded[row * length..][..domain.size()];
     let mut sum = vec![E::ZERO; domain.size()];
     for (row, coefficients) in reversed.iter().enumerate() {
-        let values = extension::by_coordinate(coefficients, |word: &mut Vec<F>| {
+        let values = extension::map_coordinates(coefficients, |word: &mut Vec<F>| {
             word.resize(domain.size(), F::ZERO);
             domain.evaluate(word, plan.pad_columns());
         });
@@ -180,7 +184,7 @@ fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Ve
     }
     let masks = &secrets.columns.extra[plan.mask_rows()..];
     let mut coordinate = 0;
-    let mut polynomial = extension::by_coordinate(&sum, |word: &mut Vec<F>| {
+    let mut polynomial = extension::map_coordinates(&sum, |word: &mut Vec<F>| {
         domain.interpolate(word);
         for (shift, mask) in [(0, coordinate), (plan.pad_columns() - 1, coordinate + E::DEGREE)] {
             for (sum, value) in word[shift..].iter_mut().zip(&masks[mask]) {
@@ -196,22 +200,22 @@ fn test<E: Extension>(plan: &Plan, secrets: &Secrets<E>, functional: &[E]) -> Ve
 /// Opens all commitments at the same random positions.
 fn reveal<E: Extension>(
     channel: &mut Channel<'_, E>,
-    plan: &Plan,
-    secrets: &Secrets<E>,
-    outside: &[&Committed],
+    plan: &HidingParams,
+    secrets: &BlindedWitness<E>,
+    external: &[&LigeroCommitment],
 ) {
     // Draw the challenge that the verifier uses to batch its two checks per column.
     let _: E = channel.challenge();
-    let places = channel.transcript.positions(plan.queries, plan.log_places());
-    for committed in outside {
-        committed.reveal(channel, &places);
+    let positions = channel.transcript.positions(plan.queries, plan.log_query_domain());
+    for committed in external {
+        committed.reveal(channel, &positions);
     }
     if let Some(masks) = &secrets.masks {
-        for place in &places {
-            channel.send_last("mask", masks.reveal(*place, plan.fold()));
+        for position in &positions {
+            channel.send_unabsorbed("mask", masks.reveal(*position, plan.fold()));
         }
     }
-    let mut own: Vec<usize> = places.iter().map(|place| place >> plan.fold()).collect();
+    let mut own: Vec<usize> = positions.iter().map(|position| position >> plan.fold()).collect();
     own.dedup();
     secrets.columns.reveal(channel, &own);
 }
@@ -222,16 +226,21 @@ fn committed_input(
     cells: Vec<i16>,
     batch: usize,
     seed: &Seed,
-) -> Result<Committed> {
-    let openings = hidden_openings(header)?;
+) -> Result<LigeroCommitment> {
+    let openings = opening_budget(header)?;
     let security = header.profile.security();
     let matrix = input_matrix(security, &header.architecture, batch, openings)?;
-    let hide = Hide { seed, label: "input", extra: Vec::new(), below: &[] };
-    Ok(Committed::new::<Quadratic>(matrix, vec![Data::Narrow(cells)], Some(hide), &mut Honest))
+    let hide = Blinding { seed, label: "input", extra: Vec::new(), mask_roots: &[] };
+    Ok(LigeroCommitment::new::<Quadratic>(
+        matrix,
+        vec![BlockData::Narrow(cells)],
+        Some(hide),
+        &mut Honest,
+    ))
 }
 
 /// Returns the opening budget, or an error if the model is not hiding.
-fn hidden_openings(header: &Header) -> Result<u32> {
+fn opening_budget(header: &Header) -> Result<u32> {
     header
         .profile
         .openings()
@@ -272,7 +281,7 @@ impl Prepared {
         batch: usize,
         context: &[u8],
     ) -> Result<HiddenProof> {
-        pooled(|| match self.header.profile.security() {
+        in_thread_pool(|| match self.header.profile.security() {
             Security::Bits100 => {
                 self.prove_hidden_tampered::<Quadratic>(input, batch, context, &mut Honest)
             }
@@ -291,14 +300,14 @@ impl Prepared {
     ) -> Result<HiddenProof> {
         let architecture = &self.header.architecture;
         header::check_hidden_batch(architecture, batch)?;
-        let openings = hidden_openings(&self.header)?;
+        let openings = opening_budget(&self.header)?;
         let mut trace = self.trace(input, batch)?;
         tamper.trace(&mut trace);
         trace.count_input(architecture.input());
         let output = self.output(&trace, batch);
         let security = self.security::<E>();
-        let plan = Plan::new(security, architecture, batch, openings, true)?;
-        self.spend(openings)?;
+        let plan = HidingParams::new(security, architecture, batch, openings, true)?;
+        self.consume_opening(openings)?;
         let seed = random::fresh_seed()?;
         let committed = committed_input(&self.header, trace.tensors[0].clone(), batch, &seed)?;
         let commitment = committed.root();
@@ -318,7 +327,7 @@ impl Prepared {
     }
 
     /// Consumes one opening of the weight commitment, or fails if the budget is exhausted.
-    pub(super) fn spend(&self, openings: u32) -> Result<()> {
+    pub(super) fn consume_opening(&self, openings: u32) -> Result<()> {
         let counted = self.opened.fetch_update(
             std::sync::atomic::Ordering::SeqCst,
             std::sync::atomic::Ordering::SeqCst,

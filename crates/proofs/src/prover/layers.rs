@@ -14,7 +14,7 @@ use crate::field::F;
 use crate::forward::{Trace, channel_axis};
 use crate::layout::{self, WeightBlock};
 use crate::mle;
-use crate::model::{Kind, Window};
+use crate::model::{OpKind, Window};
 use crate::narrow::{self, Limbs};
 use crate::windows;
 
@@ -48,30 +48,32 @@ pub(crate) fn prove<E: Extension>(
         bind_channel(channel, context, index, &mut point);
     }
     match &op.kind {
-        Kind::Dense { .. } => dense(channel, context, index, &point, claims),
-        Kind::Conv2d { window, .. } => convolution(channel, context, index, window, &point, claims),
-        Kind::AvgPool { window } => {
-            let [h, w] = windows::sides(
+        OpKind::Dense { .. } => dense(channel, context, index, &point, claims),
+        OpKind::Conv2d { window, .. } => {
+            convolution(channel, context, index, window, &point, claims);
+        }
+        OpKind::AvgPool { window } => {
+            let [h, w] = windows::axes(
                 window,
                 &architecture.tensors()[op.input].shape,
                 &architecture.tensors()[index + 1].shape,
             );
             let bits = layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
-            let (across, down) = (
+            let (horizontal, vertical) = (
                 mle::eq_table(&point[..bits[0]]),
                 mle::eq_table(&point[bits[0]..bits[0] + bits[1]]),
             );
-            let spread = [h.spread(&down, |_| E::ONE), w.spread(&across, |_| E::ONE)];
-            image(channel, context, op.input, &spread, &point[bits[0] + bits[1]..], claims);
+            let spread = [h.spread(&vertical, |_| E::ONE), w.spread(&horizontal, |_| E::ONE)];
+            reduce_window(channel, context, op.input, &spread, &point[bits[0] + bits[1]..], claims);
         }
-        Kind::Add { other, .. } => {
+        OpKind::Add { other, .. } => {
             let values =
                 [op.input, *other].map(|tensor| evaluate(&context.trace.tensors[tensor], &point));
             channel.send("addends", values.to_vec());
             claims.tensors.push((op.input, point.clone(), values[0]));
             claims.tensors.push((*other, point, values[1]));
         }
-        Kind::Table => {
+        OpKind::Table => {
             let value = evaluate(&context.trace.tensors[op.input], &point);
             claims.tensors.push((op.input, point, value));
         }
@@ -103,8 +105,9 @@ fn bind_channel<E: Extension>(
     for (block, weight) in accumulators.chunks_exact(run << bits).zip(&eq_high) {
         for (sum, cells) in sums.iter_mut().zip(block.chunks_exact(run)) {
             let terms = cells.iter().zip(&eq_low);
-            let inner: E = terms.map(|(cell, eq)| eq.scale(F::from_i64(*cell))).sum();
-            *sum += inner * *weight;
+            let reduce_inner_product: E =
+                terms.map(|(cell, eq)| eq.scale(F::from_i64(*cell))).sum();
+            *sum += reduce_inner_product * *weight;
         }
     }
     let op = &architecture.ops()[index];
@@ -176,7 +179,7 @@ fn contract_rows<E: Extension>(cells: &[i16], width: usize, rows: &[E]) -> Vec<E
 }
 
 /// The sum-check over k of left(k)·weights(k); sends both values and claims the weights.
-fn inner<E: Extension>(
+fn reduce_inner_product<E: Extension>(
     channel: &mut Channel<'_, E>,
     context: &Context<'_>,
     index: usize,
@@ -209,7 +212,7 @@ fn dense<E: Extension>(
     let input = architecture.ops()[index].input;
     let width = 1 << context.prepared.packed[index].k_bits;
     let left = contract_rows(&context.trace.tensors[input], width, rows);
-    let (k, value) = inner(channel, context, index, left, channels, claims);
+    let (k, value) = reduce_inner_product(channel, context, index, left, channels, claims);
     claims.tensors.push((input, [&k, rows].concat(), value));
 }
 
@@ -224,16 +227,16 @@ fn convolution<E: Extension>(
     let architecture = &context.prepared.header.architecture;
     let op = &architecture.ops()[index];
     let bits = layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
-    let (across, rest) = point.split_at(bits[0]);
-    let (down, rest) = rest.split_at(bits[1]);
+    let (horizontal, rest) = point.split_at(bits[0]);
+    let (vertical, rest) = rest.split_at(bits[1]);
     let (channels, images) = rest.split_at(bits[2]);
     send_bias(channel, context, index, channels, claims);
 
     let shape = &architecture.tensors()[op.input].shape;
-    let [h, w] = windows::sides(window, shape, &architecture.tensors()[index + 1].shape);
+    let [h, w] = windows::axes(window, shape, &architecture.tensors()[index + 1].shape);
     let in_bits = layout::axis_bits(&architecture.tensors()[op.input], context.batch);
     let [kh_bits, kw_bits] = window.kernel.map(layout::log2_ceil);
-    let (across, down) = (mle::eq_table(across), mle::eq_table(down));
+    let (horizontal, vertical) = (mle::eq_table(horizontal), mle::eq_table(vertical));
     // Images of the batch, contracted; then one patch value per (channel, kernel row, kernel column).
     let area = 1 << (in_bits[0] + in_bits[1]);
     let image_cells = contract_rows(&context.trace.tensors[op.input], area << in_bits[2], images);
@@ -241,9 +244,9 @@ fn convolution<E: Extension>(
     left.par_chunks_mut(1 << (kw_bits + kh_bits)).zip(image_cells.par_chunks(area)).for_each(
         |(patch, cells)| {
             for i in 0..h.kernel {
-                let rows = h.at(&down, i);
+                let rows = h.at(&vertical, i);
                 for j in 0..w.kernel {
-                    let columns = w.at(&across, j);
+                    let columns = w.at(&horizontal, j);
                     let row_sum = |(y, weight): &(usize, E)| {
                         let row = &cells[y << in_bits[0]..];
                         *weight * columns.iter().map(|(x, weight)| row[*x] * *weight).sum::<E>()
@@ -253,20 +256,20 @@ fn convolution<E: Extension>(
             }
         },
     );
-    let (k, _) = inner(channel, context, index, left, channels, claims);
+    let (k, _) = reduce_inner_product(channel, context, index, left, channels, claims);
     let (kw, rest) = k.split_at(kw_bits);
     let (kh, c) = rest.split_at(kh_bits);
     let (kw, kh) = (mle::eq_table(kw), mle::eq_table(kh));
-    let spread = [h.spread(&down, |i| kh[i]), w.spread(&across, |j| kw[j])];
-    image(channel, context, op.input, &spread, &[c, images].concat(), claims);
+    let spread = [h.spread(&vertical, |i| kh[i]), w.spread(&horizontal, |j| kw[j])];
+    reduce_window(channel, context, op.input, &spread, &[c, images].concat(), claims);
 }
 
 /// The sum-check over an image: Σ_{h,w} A(h)·B(w)·x(h, w), x contracted over channel and batch at `outer`.
-fn image<E: Extension>(
+fn reduce_window<E: Extension>(
     channel: &mut Channel<'_, E>,
     context: &Context<'_>,
     input: usize,
-    [down, across]: &[Vec<E>; 2],
+    [vertical, horizontal]: &[Vec<E>; 2],
     outer: &[E],
     claims: &mut Claims<E>,
 ) {
@@ -275,14 +278,14 @@ fn image<E: Extension>(
     let (w_bits, h_bits) = (bits[0], bits[1]);
     let cells = contract_rows(&context.trace.tensors[input], 1 << (w_bits + h_bits), outer);
     let mut weights = vec![E::ZERO; 1 << (w_bits + h_bits)];
-    for (row, a) in weights.chunks_exact_mut(1 << w_bits).zip(down) {
-        for (cell, b) in row.iter_mut().zip(across) {
+    for (row, a) in weights.chunks_exact_mut(1 << w_bits).zip(vertical) {
+        for (cell, b) in row.iter_mut().zip(horizontal) {
             *cell = *a * *b;
         }
     }
     let mut pairs = [(weights, cells)];
-    let place = sumcheck::products(channel, "image round", w_bits + h_bits, &mut pairs);
+    let pixel_point = sumcheck::products(channel, "image round", w_bits + h_bits, &mut pairs);
     let value = pairs[0].1[0];
     channel.send("pixel", vec![value]);
-    claims.tensors.push((input, [&place, outer].concat(), value));
+    claims.tensors.push((input, [&pixel_point, outer].concat(), value));
 }

@@ -2,7 +2,7 @@
 
 use rayon::prelude::*;
 
-use super::commit::Data;
+use super::commit::BlockData;
 use super::gkr::Level;
 use crate::extension::Extension;
 use crate::field::F;
@@ -12,30 +12,31 @@ use crate::mle;
 use crate::model::Architecture;
 
 /// The values of a column.
-pub(crate) fn column(trace: &Trace, column: Column) -> Data {
-    let wide =
-        |values: &[u32]| Data::Wide(values.iter().map(|v| F::from_u64(u64::from(*v))).collect());
+pub(crate) fn column(trace: &Trace, column: Column) -> BlockData {
+    let wide = |values: &[u32]| {
+        BlockData::Wide(values.iter().map(|v| F::from_u64(u64::from(*v))).collect())
+    };
     match column {
-        Column::Quotient(op) => {
-            Data::Wide(trace.quotients[op].iter().map(|q| F::from_i64(i64::from(*q))).collect())
-        }
+        Column::Quotient(op) => BlockData::Wide(
+            trace.quotients[op].iter().map(|q| F::from_i64(i64::from(*q))).collect(),
+        ),
         Column::Limb(op, limb) => {
             let narrow = |limb: &u16| i16::try_from(*limb).unwrap_or(i16::MAX);
-            Data::Narrow(trace.limbs[op][limb].iter().map(narrow).collect())
+            BlockData::Narrow(trace.limbs[op][limb].iter().map(narrow).collect())
         }
-        Column::Output(op) => Data::Narrow(trace.tensors[op + 1].clone()),
-        Column::TableUses(table) => wide(&trace.table_uses[table]),
-        Column::RangeUses => wide(&trace.range_uses),
-        Column::Input => Data::Narrow(trace.tensors[0].clone()),
-        Column::InputUses => wide(&trace.input_uses),
+        Column::Output(op) => BlockData::Narrow(trace.tensors[op + 1].clone()),
+        Column::TableMultiplicities(table) => wide(&trace.table_multiplicities[table]),
+        Column::RangeMultiplicities => wide(&trace.range_multiplicities),
+        Column::Input => BlockData::Narrow(trace.tensors[0].clone()),
+        Column::InputMultiplicities => wide(&trace.input_multiplicities),
     }
 }
 
 /// Evaluates a witness column's multilinear extension at `point`.
 pub(crate) fn evaluate<E: Extension>(trace: &Trace, name: Column, point: &[E]) -> E {
     match column(trace, name) {
-        Data::Narrow(values) => super::layers::evaluate(&values, point),
-        Data::Wide(values) => {
+        BlockData::Narrow(values) => super::layers::evaluate(&values, point),
+        BlockData::Wide(values) => {
             let eq = mle::eq_table(point);
             eq.iter().zip(&values).map(|(weight, value)| weight.scale(*value)).sum()
         }
@@ -51,9 +52,10 @@ pub(crate) fn level<E: Extension>(
     alpha: E,
 ) -> (Level<E>, usize) {
     // The trace only has input multiplicities when the input is hidden.
-    let segments = layout::all_segments(architecture, batch, !trace.input_uses.is_empty());
-    let own = E::from_i64(architecture.tables.len() as i64 + 1);
-    let input = |value: i64| alpha - own - folding.scale(F::from_i64(value));
+    let segments =
+        layout::all_segments(architecture, batch, !trace.input_multiplicities.is_empty());
+    let input_tag = E::from_i64(architecture.tables.len() as i64 + 1);
+    let input = |value: i64| alpha - input_tag - folding.scale(F::from_i64(value));
     let square = folding * folding;
     let entry = |tag: usize, q: i32, y: i16| {
         let tagged = E::from_i64(tag as i64) + folding.scale(F::from_i64(i64::from(q)));
@@ -61,7 +63,7 @@ pub(crate) fn level<E: Extension>(
     };
     let byte = |value: u16| alpha - folding.scale(F::from_u64(u64::from(value)));
     let bytes: Vec<E> = (0..256).map(byte).collect();
-    let uses = |count: &u32| -E::from(F::from_u64(u64::from(*count)));
+    let multiplicities = |count: &u32| -E::from(F::from_u64(u64::from(*count)));
     let (mut p, mut q) = (Vec::with_capacity(segments.len), Vec::with_capacity(segments.len));
     for (segment, log, _) in &segments.parts {
         match segment {
@@ -87,7 +89,7 @@ pub(crate) fn level<E: Extension>(
                     q.push(entry(id + 1, quotient, y));
                 }
                 p.resize(q.len() - (1 << log), E::ONE);
-                p.extend(trace.table_uses[*id].iter().map(uses));
+                p.extend(trace.table_multiplicities[*id].iter().map(multiplicities));
             }
             Segment::InputLookups => {
                 q.extend(trace.tensors[0].iter().map(|value| input(i64::from(*value))));
@@ -96,12 +98,12 @@ pub(crate) fn level<E: Extension>(
                 let tensor = architecture.input();
                 q.extend((0..1 << log).map(|index| input(layout::input_entry(tensor, index))));
                 p.resize(q.len() - (1 << log), E::ONE);
-                p.extend(trace.input_uses.iter().map(uses));
+                p.extend(trace.input_multiplicities.iter().map(multiplicities));
             }
             Segment::Range => {
                 q.extend_from_slice(&bytes);
                 p.resize(q.len() - (1 << log), E::ONE);
-                p.extend(trace.range_uses.iter().map(uses));
+                p.extend(trace.range_multiplicities.iter().map(multiplicities));
             }
         }
     }

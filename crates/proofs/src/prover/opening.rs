@@ -1,7 +1,7 @@
 //! Opens many claims on one matrix with one combination of its rows.
 
 use super::channel::Channel;
-use super::commit::{Commitment, Committed};
+use super::commit::{Commitment, LigeroCommitment};
 use super::sumcheck;
 use crate::claims::{self, Claim, Group};
 use crate::extension::Extension;
@@ -9,9 +9,9 @@ use crate::field::F;
 use crate::layout::log2_ceil;
 use crate::merkle::Digest;
 use crate::mle;
-use crate::params::Matrix;
+use crate::params::MatrixLayout;
 
-impl Commitment for Committed {
+impl Commitment for LigeroCommitment {
     fn root(&self) -> Digest {
         self.tree.root()
     }
@@ -27,10 +27,10 @@ impl Commitment for Committed {
 
     fn reveal<E: Extension>(&self, channel: &mut Channel<'_, E>, positions: &[usize]) {
         for position in positions {
-            channel.send_last("column", self.column(*position));
+            channel.send_unabsorbed("column", self.column(*position));
         }
         let path = self.tree.open(positions);
-        channel.send_last("path", path.concat());
+        channel.send_unabsorbed("path", path.concat());
     }
 }
 
@@ -39,13 +39,13 @@ impl Commitment for Committed {
 /// `masks` holds the unencoded extra rows if they are committed separately from the data.
 fn open<E: Extension>(
     channel: &mut Channel<'_, E>,
-    committed: &Committed,
+    committed: &LigeroCommitment,
     all: &[Claim<E, E>],
     masks: &[Vec<F>],
 ) {
     let matrix = &committed.matrix;
     let extra = if masks.is_empty() { &committed.extra } else { masks };
-    let by_claim = channel.challenge().powers(all.len());
+    let claim_weights = channel.challenge().powers(all.len());
     let groups = claims::groups(matrix, all);
     let mut pairs: Vec<(Vec<E>, Vec<E>)> = groups
         .iter()
@@ -53,7 +53,7 @@ fn open<E: Extension>(
             Group::Large { columns, claims } => {
                 let job = |index: &usize| {
                     let claim = &all[*index];
-                    (claim.block, claims::row_factors(matrix, claim, by_claim[*index]))
+                    (claim.block, claims::row_factors(matrix, claim, claim_weights[*index]))
                 };
                 let jobs: Vec<_> = claims.iter().map(job).collect();
                 (mle::eq_table(columns), committed.combine_blocks(&jobs))
@@ -62,8 +62,8 @@ fn open<E: Extension>(
                 let mut weights = vec![E::ZERO; matrix.columns()];
                 for index in claims {
                     let claim = &all[*index];
-                    let table = mle::scaled_eq_table(&claim.point, by_claim[*index]);
-                    let offset = matrix.places[claim.block].offset;
+                    let table = mle::scaled_eq_table(&claim.point, claim_weights[*index]);
+                    let offset = matrix.locations[claim.block].offset;
                     for (sum, weight) in weights[offset..].iter_mut().zip(table) {
                         *sum += weight;
                     }
@@ -76,35 +76,36 @@ fn open<E: Extension>(
     let point = sumcheck::products(channel, "column round", matrix.log_columns, &mut pairs);
     channel.send("column values", pairs.iter().map(|(_, vector)| vector[0]).collect());
 
-    let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.all_rows())));
-    let proximity = committed.combine_all(&random[..matrix.all_rows()], extra);
+    let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.total_rows())));
+    let proximity = committed.combine_all(&random[..matrix.total_rows()], extra);
     channel.send("proximity value", vec![mle::evaluate(&proximity, &point)]);
     let mask = masked(matrix, extra);
     if channel.hides() {
         channel.send("mask value", vec![mle::evaluate(&mask, &point)]);
     }
 
-    let by_group = claims::group_weights(
+    let group_coefficients = claims::group_weights(
         channel.challenge(),
         channel.challenge(),
         groups.len(),
         channel.hides(),
     );
     let mut combination = mask;
-    for (vector, weight) in vectors.iter().chain([&proximity]).zip(&by_group) {
+    for (vector, weight) in vectors.iter().chain([&proximity]).zip(&group_coefficients) {
         for (sum, value) in combination.iter_mut().zip(vector) {
             *sum += *weight * *value;
         }
     }
     if channel.hides() {
-        let factors = claims::all_factors(matrix, all, &groups, &by_claim, &by_group, &random);
-        combination.extend(committed.combine_random(&factors, extra));
+        let factors =
+            claims::all_factors(matrix, all, &groups, &claim_weights, &group_coefficients, &random);
+        combination.extend(committed.combine_blinding(&factors, extra));
     }
     channel.send_clear("combination", combination);
 }
 
 /// Returns the mask added to the row combination, or zeros when not hiding.
-fn masked<E: Extension>(matrix: &Matrix, extra: &[Vec<F>]) -> Vec<E> {
+fn masked<E: Extension>(matrix: &MatrixLayout, extra: &[Vec<F>]) -> Vec<E> {
     if extra.len() < E::DEGREE {
         return vec![E::ZERO; matrix.columns()];
     }

@@ -4,19 +4,19 @@
 use rayon::prelude::*;
 
 use super::channel::Tamper;
-use super::commit::{Committed, Data, Hide};
+use super::commit::{Blinding, BlockData, LigeroCommitment};
 use crate::error::Result;
 use crate::extension::{self, Extension};
 use crate::field::F;
-use crate::hiding::{Pads, Plan};
+use crate::hiding::{HidingParams, PadLayout};
 use crate::merkle::{self, SALT, Tree};
 use crate::ntt::Domain;
-use crate::random::{self, Salts, Seed, Source};
+use crate::random::{self, FieldRng, Salts, Seed};
 
 /// Masks for the external commitments. They are fresh for every proof, so they are committed in
 /// subtrees under the witness tree's leaves.
-pub(super) struct Masks {
-    /// Unencoded mask rows, [`Plan::mask_rows`] per commitment.
+pub(super) struct ExternalMasks {
+    /// Unencoded mask rows, [`HidingParams::mask_rows`] per commitment.
     pub(super) messages: Vec<Vec<F>>,
     /// Encoded mask rows.
     words: Vec<Vec<F>>,
@@ -25,9 +25,9 @@ pub(super) struct Masks {
 }
 
 /// Leaves hashed per parallel task.
-const PIECE: usize = 256;
+const CHUNK_SIZE: usize = 256;
 
-impl Masks {
+impl ExternalMasks {
     fn new<E>(
         messages: Vec<Vec<F>>,
         log_length: u32,
@@ -47,9 +47,9 @@ impl Masks {
         tamper.mask_words(&mut words);
         let salts = Salts::new(seed, "mask salts");
         let width = merkle::padded(SALT + 8 * messages.len());
-        let pieces = (0..domain.size()).step_by(PIECE).collect::<Vec<_>>().into_par_iter();
+        let pieces = (0..domain.size()).step_by(CHUNK_SIZE).collect::<Vec<_>>().into_par_iter();
         let hashes = pieces.flat_map_iter(|first| {
-            let count = PIECE.min(domain.size() - first);
+            let count = CHUNK_SIZE.min(domain.size() - first);
             let mut leaves = vec![0; count * width];
             salts.fill(first, &mut leaves, width);
             for (row, word) in words.iter().enumerate() {
@@ -65,48 +65,52 @@ impl Masks {
     }
 
     /// Serialises one mask column with its salt and its authentication path to the witness tree.
-    pub(super) fn reveal(&self, place: usize, depth: u32) -> Vec<u8> {
-        let values = self.words.iter().flat_map(|word| word[place].to_u64().to_le_bytes());
-        let branch = self.tree.branch(place, depth);
-        self.salts.of(place).into_iter().chain(values).chain(branch.into_flattened()).collect()
+    pub(super) fn reveal(&self, position: usize, depth: u32) -> Vec<u8> {
+        let values = self.words.iter().flat_map(|word| word[position].to_u64().to_le_bytes());
+        let branch = self.tree.auth_path(position, depth);
+        self.salts.of(position).into_iter().chain(values).chain(branch.into_flattened()).collect()
     }
 }
 
 /// One proof's randomness and the witness commitment that binds it.
-pub(super) struct Secrets<E> {
+pub(super) struct BlindedWitness<E> {
     pub(super) pads: Vec<E>,
-    pub(super) columns: Committed,
+    pub(super) columns: LigeroCommitment,
     /// `None` if there are no external commitments.
-    pub(super) masks: Option<Masks>,
+    pub(super) masks: Option<ExternalMasks>,
 }
 
-impl<E: Extension> Secrets<E> {
+impl<E: Extension> BlindedWitness<E> {
     /// Samples the pads and masks and commits to them together with the witness.
-    pub(super) fn new(plan: &Plan, values: Vec<Data>, tamper: &mut dyn Tamper<E>) -> Result<Self> {
+    pub(super) fn new(
+        plan: &HidingParams,
+        values: Vec<BlockData>,
+        tamper: &mut dyn Tamper<E>,
+    ) -> Result<Self> {
         let mut seed = random::fresh_seed()?;
         tamper.seed(&mut seed);
-        let mut pads = pads(&plan.pads, &mut Source::new(&seed, "pads"));
+        let mut pads = pads(&plan.pads, &mut FieldRng::new(&seed, "pads"));
         tamper.pads(&mut pads);
-        let mut own = masks(plan, &mut Source::new(&seed, "own masks"));
-        let mut source = Source::new(&seed, "masks");
+        let mut extra_rows = masks(plan, &mut FieldRng::new(&seed, "own masks"));
+        let mut source = FieldRng::new(&seed, "masks");
         let sizes = plan
-            .outside
+            .external
             .iter()
             .flat_map(|matrix| std::iter::repeat_n(matrix.message, plan.mask_rows()));
-        let mut of_outside: Vec<Vec<F>> = sizes.map(|size| source.elements(size)).collect();
-        tamper.masks(&mut own, &mut of_outside);
-        let masks = (!plan.outside.is_empty())
-            .then(|| Masks::new(of_outside, plan.log_places(), &seed, tamper));
-        let below = masks.as_ref().map_or(&[][..], |masks| masks.tree.level(plan.fold()));
-        own.extend(pad_rows(plan, &pads, &mut Source::new(&seed, "pad tails")));
-        let hide = Hide { seed: &seed, label: "columns", extra: own, below };
-        let columns = Committed::new(plan.columns.clone(), values, Some(hide), tamper);
+        let mut external_masks: Vec<Vec<F>> = sizes.map(|size| source.elements(size)).collect();
+        tamper.masks(&mut extra_rows, &mut external_masks);
+        let masks = (!plan.external.is_empty())
+            .then(|| ExternalMasks::new(external_masks, plan.log_query_domain(), &seed, tamper));
+        let mask_roots = masks.as_ref().map_or(&[][..], |masks| masks.tree.level(plan.fold()));
+        extra_rows.extend(pad_rows(plan, &pads, &mut FieldRng::new(&seed, "pad tails")));
+        let hide = Blinding { seed: &seed, label: "columns", extra: extra_rows, mask_roots };
+        let columns = LigeroCommitment::new(plan.columns.clone(), values, Some(hide), tamper);
         Ok(Self { pads, columns, masks })
     }
 }
 
 /// Samples the pads and computes their products.
-fn pads<E: Extension>(layout: &Pads, source: &mut Source) -> Vec<E> {
+fn pads<E: Extension>(layout: &PadLayout, source: &mut FieldRng) -> Vec<E> {
     let mut pads = vec![E::ZERO; layout.len()];
     for pad in &mut pads[..layout.messages] {
         *pad = source.extension();
@@ -115,46 +119,46 @@ fn pads<E: Extension>(layout: &Pads, source: &mut Source) -> Vec<E> {
     for index in random {
         pads[index] = source.extension();
     }
-    let half = Domain::new(layout.log_half());
-    let whole = Domain::new(layout.log_half() + 1);
+    let half_domain = Domain::new(layout.log_half());
+    let full_domain = Domain::new(layout.log_half() + 1);
     // Interpolate both factor polynomials on the small domain and evaluate them on the large one.
-    let on_whole = [0, 1].map(|side| {
+    let evaluations = [0, 1].map(|side| {
         let mut values: Vec<E> = layout.pairs.iter().map(|pair| pads[pair[side]]).collect();
         values.push(pads[random[side]]);
-        values.resize(half.size(), E::ZERO);
-        extension::by_coordinate(&values, |word: &mut Vec<F>| {
-            half.interpolate(word);
-            word.resize(whole.size(), F::ZERO);
-            whole.evaluate(word, half.size());
+        values.resize(half_domain.size(), E::ZERO);
+        extension::map_coordinates(&values, |word: &mut Vec<F>| {
+            half_domain.interpolate(word);
+            word.resize(full_domain.size(), F::ZERO);
+            full_domain.evaluate(word, half_domain.size());
         })
     });
-    let [u, v] = &on_whole;
+    let [u, v] = &evaluations;
     for index in 0..=layout.pairs.len() {
         pads[layout.product(index)] = u[index] * v[index];
     }
-    for place in half.size()..whole.size() {
-        pads[layout.odd() + place - half.size()] = u[place] * v[place];
+    for position in half_domain.size()..full_domain.size() {
+        pads[layout.odd() + position - half_domain.size()] = u[position] * v[position];
     }
     pads
 }
 
 /// Samples the witness matrix's mask rows: first for the combination, then for the linear test.
-fn masks(plan: &Plan, source: &mut Source) -> Vec<Vec<F>> {
+fn masks(plan: &HidingParams, source: &mut FieldRng) -> Vec<Vec<F>> {
     let mut rows: Vec<Vec<F>> = (0..plan.first_pad_row() - plan.columns.rows)
         .map(|_| source.elements(plan.columns.message))
         .collect();
     // The mask of the linear test must not change the coefficient that is tested:
     // m_0 + X^(P − 1)·m_1 has m_0[P − 1] + m_1[0] there.
-    let place = plan.pad_columns() - 1;
+    let position = plan.pad_columns() - 1;
     let (low, high) = rows[plan.mask_rows()..].split_at_mut(plan.security.degree());
     for (low, high) in low.iter_mut().zip(high) {
-        low[place] = -high[0];
+        low[position] = -high[0];
     }
     rows
 }
 
 /// Packs the pads into rows and appends blinding coefficients.
-fn pad_rows<E: Extension>(plan: &Plan, pads: &[E], source: &mut Source) -> Vec<Vec<F>> {
+fn pad_rows<E: Extension>(plan: &HidingParams, pads: &[E], source: &mut FieldRng) -> Vec<Vec<F>> {
     let mut cells: Vec<F> = Vec::with_capacity(plan.pad_rows() * plan.pad_columns());
     for pad in pads {
         cells.extend_from_slice(pad.coordinates().as_ref());

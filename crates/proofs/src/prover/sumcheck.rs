@@ -8,7 +8,7 @@ use crate::extension::Extension;
 use crate::mle;
 
 /// Below this many pairs threads cost more than they save.
-const PARALLEL: usize = 1 << 12;
+const PARALLEL_THRESHOLD: usize = 1 << 12;
 
 /// Proves Σ_g Σ_i a_g(i)·b_g(i) over `rounds` variables, binding the lowest first. Shorter vectors are zero
 /// beyond their end. Returns the point; each vector is folded to its value there.
@@ -44,8 +44,8 @@ fn product_round<E: Extension>(a: &[E], b: &[E]) -> (E, E) {
     };
     let add = |x: (E, E), y: (E, E)| (x.0 + y.0, x.1 + y.1);
     let zero = || (E::ZERO, E::ZERO);
-    if a.len() >= 2 * PARALLEL {
-        let pairs = a.par_chunks(2).with_min_len(PARALLEL / 2).zip(b.par_chunks(2));
+    if a.len() >= 2 * PARALLEL_THRESHOLD {
+        let pairs = a.par_chunks(2).with_min_len(PARALLEL_THRESHOLD / 2).zip(b.par_chunks(2));
         pairs.map(|(a, b)| step(a, b)).reduce(zero, add)
     } else {
         a.chunks(2).zip(b.chunks(2)).fold(zero(), |sum, (a, b)| add(sum, step(a, b)))

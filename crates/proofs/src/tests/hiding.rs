@@ -4,68 +4,68 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use super::models::{self, Model};
-use super::{one_in, security};
+use super::{sample_stride, security};
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::Trace;
-use crate::hiding::Plan;
+use crate::hiding::HidingParams;
 use crate::prover::{Prepared, Tamper};
 use crate::random::Seed;
 use crate::verifier::verify;
 use crate::{Header, Profile, ProofError, Result, Statement};
 
 mod inputs;
+mod leakage;
 mod masks;
 mod pads;
-mod reveals;
 mod rows;
 
 const OPENINGS: u32 = 2;
 
-type On<'a, T> = Option<Box<dyn Fn(&mut T) + Sync + 'a>>;
+type Hook<'a, T> = Option<Box<dyn Fn(&mut T) + Sync + 'a>>;
 type OnWords<'a> = dyn Fn(&mut [F], usize) + Sync + 'a;
 type OnMessage<'a, E> = dyn Fn(&'static str, usize, &mut Vec<E>) + Sync + 'a;
 
 /// A malicious hiding prover. All hooks are disabled by default.
-struct Cheat<'a, E> {
-    trace: On<'a, Trace>,
-    pads: On<'a, Vec<E>>,
-    own_masks: On<'a, [Vec<F>]>,
-    outer_masks: On<'a, [Vec<F>]>,
-    mask_words: On<'a, [Vec<F>]>,
+struct MaliciousProver<'a, E> {
+    trace: Hook<'a, Trace>,
+    pads: Hook<'a, Vec<E>>,
+    witness_masks: Hook<'a, [Vec<F>]>,
+    external_masks: Hook<'a, [Vec<F>]>,
+    mask_words: Hook<'a, [Vec<F>]>,
     words: Option<Box<OnWords<'a>>>,
     message: Option<Box<OnMessage<'a, E>>>,
     /// Whether to overwrite the tested coefficient with the value that the verifier expects.
-    adapts: bool,
+    forge_coefficient: bool,
     seed: Option<Seed>,
     /// Labels and lengths of the messages that were sent.
     seen: Vec<(&'static str, usize)>,
 }
 
-impl<E> Default for Cheat<'_, E> {
+impl<E> Default for MaliciousProver<'_, E> {
     fn default() -> Self {
         Self {
             trace: None,
             pads: None,
-            own_masks: None,
-            outer_masks: None,
+            witness_masks: None,
+            external_masks: None,
             mask_words: None,
             words: None,
             message: None,
-            adapts: false,
+            forge_coefficient: false,
             seed: None,
             seen: Vec::new(),
         }
     }
 }
 
-fn call<T: ?Sized>(hand: &On<'_, T>, on: &mut T) {
-    if let Some(hand) = hand {
-        hand(on);
+fn call<T: ?Sized>(hook: &Hook<'_, T>, on: &mut T) {
+    if let Some(hook) = hook {
+        hook(on);
     }
 }
 
-impl<E: Extension> Tamper<E> for Cheat<'_, E> {
+impl<E: Extension> Tamper<E> for MaliciousProver<'_, E> {
     fn trace(&mut self, trace: &mut Trace) {
         call(&self.trace, trace);
     }
@@ -73,25 +73,25 @@ impl<E: Extension> Tamper<E> for Cheat<'_, E> {
         call(&self.pads, pads);
     }
     fn masks(&mut self, columns: &mut [Vec<F>], weights: &mut [Vec<F>]) {
-        call(&self.own_masks, columns);
-        call(&self.outer_masks, weights);
+        call(&self.witness_masks, columns);
+        call(&self.external_masks, weights);
     }
     fn mask_words(&mut self, words: &mut [Vec<F>]) {
         call(&self.mask_words, words);
     }
     fn code_words(&mut self, words: &mut [F], length: usize) {
-        if let Some(cheat) = &self.words {
-            cheat(words, length);
+        if let Some(tamper) = &self.words {
+            tamper(words, length);
         }
     }
     fn message(&mut self, label: &'static str, nth: usize, elements: &mut Vec<E>) {
         self.seen.push((label, elements.len()));
-        if let Some(cheat) = &self.message {
-            cheat(label, nth, elements);
+        if let Some(tamper) = &self.message {
+            tamper(label, nth, elements);
         }
     }
-    fn test(&mut self, polynomial: &mut [E], tested: usize, target: E) {
-        if self.adapts {
+    fn linear_test_polynomial(&mut self, polynomial: &mut [E], tested: usize, target: E) {
+        if self.forge_coefficient {
             polynomial[tested] = target;
         }
     }
@@ -112,8 +112,8 @@ fn hiding<E: Extension>(model: &Model, seed: u8) -> Prepared {
     registered::<E>(model, seed, Some(OPENINGS))
 }
 
-fn plan<E: Extension>(model: &Model, batch: usize) -> Plan {
-    Plan::new(security::<E>(), &model.architecture, batch, OPENINGS, false).unwrap()
+fn plan<E: Extension>(model: &Model, batch: usize) -> HidingParams {
+    HidingParams::new(security::<E>(), &model.architecture, batch, OPENINGS, false).unwrap()
 }
 
 fn small<E: Extension>() -> (Model, Prepared) {
@@ -123,29 +123,36 @@ fn small<E: Extension>() -> (Model, Prepared) {
 }
 
 /// Generates a tampered proof and verifies it against the output it claims.
-fn verdict<E: Extension>(
+fn verify_tampered<E: Extension>(
     prepared: &Prepared,
     input: &[i16],
-    cheat: &mut Cheat<'_, E>,
+    tamper: &mut MaliciousProver<'_, E>,
 ) -> Result<()> {
     prepared.opened.store(0, Ordering::SeqCst);
-    let proof = prepared.prove_tampered(input, 1, b"c", cheat).unwrap();
+    let proof = prepared.prove_tampered(input, 1, b"c", tamper).unwrap();
     let statement = Statement { batch: 1, input, output: &proof.output, context: b"c" };
     verify(prepared.header(), &statement, &proof.bytes)
 }
 
-const EQUATION: Result<()> = Err(ProofError::Rejected("an equation behind pads is false"));
+const EQUATION_FAILURE: Result<()> = Err(ProofError::Rejected("an equation behind pads is false"));
 /// The error for a witness column that contradicts the row combination or linear test.
-const OWN: Result<()> = Err(ProofError::Rejected("a column does not fit what was sent of it"));
+const WITNESS_MISMATCH: Result<()> =
+    Err(ProofError::Rejected("a column does not fit what was sent of it"));
 /// The error for a masked weight column that contradicts the row combination.
-const OUTER: Result<()> = Err(ProofError::Rejected("a column does not fit the combination"));
+const EXTERNAL_MISMATCH: Result<()> =
+    Err(ProofError::Rejected("a column does not fit the combination"));
 
 /// Control: inactive hooks do not invalidate a proof.
-fn an_idle_cheat_is_accepted<E: Extension>() {
+fn inactive_hooks_produce_valid_proof<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
-    verdict(&prepared, &input, &mut Cheat::<E>::default()).unwrap();
-    verdict(&prepared, &input, &mut Cheat::<E> { adapts: true, ..Cheat::default() }).unwrap();
+    verify_tampered(&prepared, &input, &mut MaliciousProver::<E>::default()).unwrap();
+    verify_tampered(
+        &prepared,
+        &input,
+        &mut MaliciousProver::<E> { forge_coefficient: true, ..MaliciousProver::default() },
+    )
+    .unwrap();
 }
 
 /// Invalid witnesses are rejected whether or not the prover forges the tested coefficient.
@@ -157,51 +164,64 @@ fn false_witnesses_are_rejected<E: Extension>() {
         |t| t.tensors[1][0] ^= 1,
         |t| t.quotients[1][0] += 1,
         |t| t.limbs[0][0][0] ^= 1,
-        |t| t.range_uses.fill(0),
+        |t| t.range_multiplicities.fill(0),
     ];
-    for cheat in cheats {
-        for (adapts, expected) in [(false, EQUATION), (true, OWN)] {
-            let mut cheat = Cheat::<E> { trace: Some(Box::new(cheat)), adapts, ..Cheat::default() };
-            assert_eq!(verdict(&prepared, &input, &mut cheat), expected);
+    for tamper in cheats {
+        for (forge_coefficient, expected) in [(false, EQUATION_FAILURE), (true, WITNESS_MISMATCH)] {
+            let mut tamper = MaliciousProver::<E> {
+                trace: Some(Box::new(tamper)),
+                forge_coefficient,
+                ..MaliciousProver::default()
+            };
+            assert_eq!(verify_tampered(&prepared, &input, &mut tamper), expected);
         }
     }
 }
 
-fn other_weights_are_rejected<E: Extension>() {
+fn substituted_weights_are_rejected<E: Extension>() {
     let (model, mut prepared) = small::<E>();
     let input = model.input(1, 4);
     prepared.packed[1].weights[0] += 1;
-    assert_eq!(verdict(&prepared, &input, &mut Cheat::<E>::default()), EQUATION);
+    assert_eq!(
+        verify_tampered(&prepared, &input, &mut MaliciousProver::<E>::default()),
+        EQUATION_FAILURE
+    );
     prepared.packed[1].weights[0] -= 1;
     prepared.packed[2].bias[0] += 1;
-    assert_eq!(verdict(&prepared, &input, &mut Cheat::<E>::default()), EQUATION);
+    assert_eq!(
+        verify_tampered(&prepared, &input, &mut MaliciousProver::<E>::default()),
+        EQUATION_FAILURE
+    );
     prepared.packed[2].bias[0] -= 1;
-    verdict(&prepared, &input, &mut Cheat::<E>::default()).unwrap();
+    verify_tampered(&prepared, &input, &mut MaliciousProver::<E>::default()).unwrap();
 }
 
 /// Modifying any message causes rejection, even though equation checks are deferred.
 fn every_message_is_bound<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
-    let mut honest = Cheat::<E>::default();
-    verdict(&prepared, &input, &mut honest).unwrap();
+    let mut honest = MaliciousProver::<E>::default();
+    verify_tampered(&prepared, &input, &mut honest).unwrap();
     assert!(honest.seen.len() > 60);
-    for (nth, (label, len)) in honest.seen.iter().enumerate().step_by(one_in::<E>(3)) {
-        let change = move |_: &'static str, now: usize, elements: &mut Vec<E>| {
-            if now == nth {
+    for (nth, (label, len)) in honest.seen.iter().enumerate().step_by(sample_stride::<E>(3)) {
+        let change = move |_: &'static str, message_index: usize, elements: &mut Vec<E>| {
+            if message_index == nth {
                 elements[len - 1] += E::ONE;
             }
         };
         // Also forge the linear test to match the modified message.
-        let mut cheat =
-            Cheat::<E> { message: Some(Box::new(change)), adapts: true, ..Cheat::default() };
-        let found = verdict(&prepared, &input, &mut cheat);
-        assert!(matches!(found, Err(ProofError::Rejected(_))), "{label}: {found:?}");
+        let mut tamper = MaliciousProver::<E> {
+            message: Some(Box::new(change)),
+            forge_coefficient: true,
+            ..MaliciousProver::default()
+        };
+        let result = verify_tampered(&prepared, &input, &mut tamper);
+        assert!(matches!(result, Err(ProofError::Rejected(_))), "{label}: {result:?}");
     }
 }
 
 /// §4.19: proving fails once the header's opening budget is exhausted.
-fn one_opening_too_many_is_refused<E: Extension>() {
+fn opening_budget_is_enforced<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
     for _ in 0..OPENINGS {
@@ -218,7 +238,7 @@ fn one_opening_too_many_is_refused<E: Extension>() {
 }
 
 /// §4.17: a proof is rejected under a different profile or opening budget.
-fn profiles_do_not_mix<E: Extension>() {
+fn proof_is_bound_to_opening_budget<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
     let plain = registered::<E>(&model, 0, None);
@@ -241,11 +261,11 @@ fn profiles_do_not_mix<E: Extension>() {
     }
 }
 
-over_both!(
-    an_idle_cheat_is_accepted,
+test_both_extensions!(
+    inactive_hooks_produce_valid_proof,
     false_witnesses_are_rejected,
-    other_weights_are_rejected,
+    substituted_weights_are_rejected,
     every_message_is_bound,
-    one_opening_too_many_is_refused,
-    profiles_do_not_mix,
+    opening_budget_is_enforced,
+    proof_is_bound_to_opening_budget,
 );

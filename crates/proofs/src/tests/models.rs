@@ -2,7 +2,7 @@
 //! over unpadded tensors and wide integers: independent of the crate's own forward pass.
 
 use crate::model::{
-    Architecture, Kind, Op, OpWeights, Table, Tensor, Weights, Window, check_bounds,
+    Architecture, Op, OpKind, OpWeights, Table, Tensor, Weights, Window, check_bounds,
 };
 
 #[path = "../../fuzz/rng.rs"]
@@ -43,45 +43,49 @@ impl Model {
         let mut tensors = vec![input.to_vec()];
         for (index, op) in self.architecture.ops().iter().enumerate() {
             let shape = &self.architecture.tensors()[index + 1].shape;
-            let (x, own) = (&tensors[op.input], &self.weights[index]);
+            let (x, op_weights) = (&tensors[op.input], &self.weights[index]);
             let in_shape = &self.architecture.tensors()[op.input].shape;
             let area: usize = shape[1..].iter().product();
             let cell = |cell: usize| -> i16 {
                 let (acc, channel): (i128, usize) = match &op.kind {
-                    Kind::Dense { row_axes, n } => {
+                    OpKind::Dense { row_axes, n } => {
                         let k: usize = in_shape[*row_axes..].iter().product();
                         let (row, column) = (cell / n, cell % n);
                         let term = |i: usize| {
-                            i128::from(x[row * k + i]) * i128::from(own.weights[i * n + column])
+                            i128::from(x[row * k + i])
+                                * i128::from(op_weights.weights[i * n + column])
                         };
-                        ((0..k).map(term).sum::<i128>() + i128::from(own.bias[column]), column)
+                        (
+                            (0..k).map(term).sum::<i128>() + i128::from(op_weights.bias[column]),
+                            column,
+                        )
                     }
-                    Kind::Conv2d { window, .. } => {
+                    OpKind::Conv2d { window, .. } => {
                         let o = cell / area;
-                        let mut sum = i128::from(own.bias[o]);
+                        let mut sum = i128::from(op_weights.bias[o]);
                         for c in 0..in_shape[0] {
-                            sum += each(window, cell % area, shape, in_shape, |i, j, place| {
+                            sum += each(window, cell % area, shape, in_shape, |i, j, offset| {
                                 let w = ((o * in_shape[0] + c) * window.kernel[0] + i)
                                     * window.kernel[1]
                                     + j;
-                                i128::from(x[c * in_shape[1] * in_shape[2] + place])
-                                    * i128::from(own.weights[w])
+                                i128::from(x[c * in_shape[1] * in_shape[2] + offset])
+                                    * i128::from(op_weights.weights[w])
                             });
                         }
                         (sum, o)
                     }
-                    Kind::Add { other, scales } => {
+                    OpKind::Add { other, scales } => {
                         let [a, b] = scales.map(i128::from);
                         (a * i128::from(x[cell]) + b * i128::from(tensors[*other][cell]), 0)
                     }
-                    Kind::AvgPool { window } => {
+                    OpKind::AvgPool { window } => {
                         let c = cell / area;
-                        let sum = each(window, cell % area, shape, in_shape, |_, _, place| {
-                            i128::from(x[c * in_shape[1] * in_shape[2] + place])
+                        let sum = each(window, cell % area, shape, in_shape, |_, _, offset| {
+                            i128::from(x[c * in_shape[1] * in_shape[2] + offset])
                         });
                         (sum, 0)
                     }
-                    Kind::Table => (i128::from(x[cell]), 0),
+                    OpKind::Table => (i128::from(x[cell]), 0),
                 };
                 let v = acc * i128::from(op.multiplier(channel)) + (1 << (op.shift - 1));
                 let q = v.div_euclid(1 << op.shift);
@@ -133,7 +137,7 @@ pub(crate) fn weights(count: usize, channels: usize, rng: &mut Rng) -> OpWeights
 /// Builds a model: fills in weights, and tables as wide as the bound needs.
 pub(crate) fn build(
     input: &[usize],
-    ops: Vec<(Kind, usize, bool)>,
+    ops: Vec<(OpKind, usize, bool)>,
     activations: &[(i16, i16)],
     seed: u64,
 ) -> Model {
@@ -148,13 +152,14 @@ pub(crate) fn build(
         list.push(Op { kind, input: reads, multipliers: vec![1], shift: 24, table });
         let _ = per_channel;
         let partial =
-            Architecture::new_unread(input.clone(), tables.clone(), list.clone()).unwrap();
+            Architecture::new_allow_unused(input.clone(), tables.clone(), list.clone()).unwrap();
         let (_, channels) = partial.weight_counts(index);
         if per_channel && channels > 0 {
             list[index].multipliers = vec![1; channels];
         }
     }
-    let partial = Architecture::new_unread(input.clone(), tables.clone(), list.clone()).unwrap();
+    let partial =
+        Architecture::new_allow_unused(input.clone(), tables.clone(), list.clone()).unwrap();
     let weights: Weights = (0..list.len())
         .map(|index| {
             let (w, c) = partial.weight_counts(index);
@@ -168,7 +173,8 @@ pub(crate) fn build(
         }
         loop {
             let architecture =
-                Architecture::new_unread(input.clone(), tables.clone(), list.clone()).unwrap();
+                Architecture::new_allow_unused(input.clone(), tables.clone(), list.clone())
+                    .unwrap();
             let refused = check_bounds(&architecture, &weights).err().map(|e| e.to_string());
             if !refused.is_some_and(|text| text.contains(&format!("operation {index},"))) {
                 break;
@@ -189,27 +195,27 @@ pub(crate) fn window(kernel: [usize; 2], strides: [usize; 2], pads: [usize; 4]) 
 
 /// One dense layer.
 pub(crate) fn dense(k: usize, n: usize, per_channel: bool) -> Model {
-    build(&[k], vec![(Kind::Dense { row_axes: 0, n }, 0, per_channel)], &[(-128, 127)], 7)
+    build(&[k], vec![(OpKind::Dense { row_axes: 0, n }, 0, per_channel)], &[(-128, 127)], 7)
 }
 
 /// A perceptron of three layers.
 pub(crate) fn mlp(sizes: [usize; 4]) -> Model {
-    let op = |layer: usize| (Kind::Dense { row_axes: 0, n: sizes[layer + 1] }, layer, layer == 1);
+    let op = |layer: usize| (OpKind::Dense { row_axes: 0, n: sizes[layer + 1] }, layer, layer == 1);
     build(&[sizes[0]], (0..3).map(op).collect(), &[(0, 127), (-128, 127)], 11)
 }
 
 /// Builds a model with every operation kind, shared tensors, a self-addition, odd sizes, strides
 /// and padding.
-pub(crate) fn everything() -> Model {
+pub(crate) fn all_ops() -> Model {
     let ops = vec![
-        (Kind::Conv2d { o: 3, window: window([3, 2], [2, 1], [1, 0, 1, 1]) }, 0, true),
-        (Kind::Conv2d { o: 3, window: window([3, 3], [1, 1], [1, 1, 1, 1]) }, 1, false),
-        (Kind::Add { other: 2, scales: [3, -5] }, 1, false),
-        (Kind::Add { other: 3, scales: [1 << 10, 77] }, 3, false),
-        (Kind::AvgPool { window: window([2, 2], [1, 2], [0, 1, 1, 0]) }, 4, false),
-        (Kind::Table, 5, false),
-        (Kind::Dense { row_axes: 1, n: 5 }, 6, true),
-        (Kind::Dense { row_axes: 0, n: 7 }, 7, false),
+        (OpKind::Conv2d { o: 3, window: window([3, 2], [2, 1], [1, 0, 1, 1]) }, 0, true),
+        (OpKind::Conv2d { o: 3, window: window([3, 3], [1, 1], [1, 1, 1, 1]) }, 1, false),
+        (OpKind::Add { other: 2, scales: [3, -5] }, 1, false),
+        (OpKind::Add { other: 3, scales: [1 << 10, 77] }, 3, false),
+        (OpKind::AvgPool { window: window([2, 2], [1, 2], [0, 1, 1, 0]) }, 4, false),
+        (OpKind::Table, 5, false),
+        (OpKind::Dense { row_axes: 1, n: 5 }, 6, true),
+        (OpKind::Dense { row_axes: 0, n: 7 }, 7, false),
     ];
     build(&[2, 7, 5], ops, &[(0, 127), (-128, 127), (-300, 300)], 3)
 }

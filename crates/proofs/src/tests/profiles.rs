@@ -6,10 +6,10 @@ use crate::extension::{Cubic, Quadratic};
 use crate::field::MODULUS;
 use crate::forward::channel_axis;
 use crate::header::Profile;
-use crate::hiding::{self, Plan};
+use crate::hiding::{self, HidingParams};
 use crate::layout::{self, log2_ceil};
-use crate::model::{Architecture, Kind, limits};
-use crate::params::{LOG_COLUMNS, Matrix, Security};
+use crate::model::{Architecture, OpKind, limits};
+use crate::params::{LOG_COLUMNS, MatrixLayout, Security};
 use crate::prover::Prepared;
 use crate::verifier::{verify, verify_hidden_input};
 use crate::{Header, Statement};
@@ -29,13 +29,13 @@ fn queries(message: usize, log_length: u32, count: usize) -> f64 {
 
 /// Rounds of the sum-checks between lookups and openings.
 fn rounds(architecture: &Architecture, batch: usize) -> usize {
-    let mut rounds = layout::tensor_log(architecture.output(), batch);
+    let mut rounds = layout::tensor_log_size(architecture.output(), batch);
     for (index, op) in architecture.ops().iter().enumerate() {
         if op.multipliers.len() > 1 {
             rounds += channel_axis(architecture, index).1;
         }
         rounds += layout::weight_shape(architecture, index).map_or(0, |(k_bits, ..)| k_bits);
-        if matches!(op.kind, Kind::Conv2d { .. } | Kind::AvgPool { .. }) {
+        if matches!(op.kind, OpKind::Conv2d { .. } | OpKind::AvgPool { .. }) {
             let bits = layout::axis_bits(&architecture.tensors()[op.input], batch);
             rounds += bits[0] + bits[1];
         }
@@ -45,9 +45,9 @@ fn rounds(architecture: &Architecture, batch: usize) -> usize {
 
 /// Returns an opening's algebraic error: batching of claims and groups (at most one per claim), the
 /// column sum-check, and the tensor and line proximity gaps.
-fn opening(matrix: &Matrix, claims: usize, size: f64) -> f64 {
+fn opening(matrix: &MatrixLayout, claims: usize, size: f64) -> f64 {
     let length = f64::from(1_u32 << matrix.log_length);
-    let proximity = (log2_ceil(matrix.all_rows()) as f64 + 1.0) * length;
+    let proximity = (log2_ceil(matrix.total_rows()) as f64 + 1.0) * length;
     (2.0 * claims as f64 + 2.0 * matrix.log_columns as f64 + proximity) / size
 }
 
@@ -65,28 +65,29 @@ fn terms(header: &Header, batch: usize, hides_input: bool) -> Terms {
         ("sum-checks", 2.0 * rounds(architecture, batch) as f64 / size),
     ];
     let Some(openings) = header.profile.openings() else {
-        let all = [header.column_matrix(batch), header.weight_matrix()];
+        let all = [header.witness_matrix(batch), header.weight_matrix()];
         for matrix in &all {
             terms.push(("opening", opening(matrix, claims, size)));
         }
         // Each commitment is queried at independent positions.
-        let own = |matrix: &Matrix| queries(matrix.message, matrix.log_length, matrix.queries);
+        let own =
+            |matrix: &MatrixLayout| queries(matrix.message, matrix.log_length, matrix.queries);
         terms.push(("queries", all.iter().map(own).sum()));
         return terms;
     };
-    let plan = Plan::new(security, architecture, batch, openings, hides_input).unwrap();
-    for matrix in plan.outside.iter().chain([&plan.columns]) {
+    let plan = HidingParams::new(security, architecture, batch, openings, hides_input).unwrap();
+    for matrix in plan.external.iter().chain([&plan.columns]) {
         terms.push(("opening", opening(matrix, claims, size)));
     }
-    let length = f64::from(1_u32 << plan.log_places());
+    let length = f64::from(1_u32 << plan.log_query_domain());
     terms.push(("products of pads", f64::from(2_u32 << plan.pads.log_half()) / size));
     // There is at most one equation per message, plus three for the product check.
     terms.push(("equations", (plan.pads.messages + 3) as f64 / size));
     terms.push(("two comparisons at once", length / size));
     // The faulty code is fixed before the shared positions are drawn, so take the maximum.
     let own = [queries(plan.test_length(), plan.columns.log_length, plan.queries)];
-    let outside = plan.outside.iter().map(|m| queries(m.message, m.log_length, plan.queries));
-    terms.push(("queries", outside.chain(own).fold(0.0, f64::max)));
+    let external = plan.external.iter().map(|m| queries(m.message, m.log_length, plan.queries));
+    terms.push(("queries", external.chain(own).fold(0.0, f64::max)));
     terms
 }
 
@@ -98,25 +99,25 @@ fn header(model: &Model, profile: Profile) -> Header {
 /// The total soundness error meets the profile's bound for concrete models. In the cubic extension
 /// only the query error is significant.
 #[test]
-fn the_budget_is_kept() {
+fn soundness_bound_holds() {
     let all = [
         (models::dense(64, 64, false), 1),
         (models::dense(3, 1, false), 1),
         (models::mlp([784, 128, 64, 10]), 16),
-        (models::everything(), 3),
+        (models::all_ops(), 3),
         (models::dense(1024, 1024, true), 64),
     ];
     for security in Security::ALL {
-        let promised = 0.5_f64.powi(security.bits() as i32);
+        let error_bound = 0.5_f64.powi(security.bits() as i32);
         for (model, batch) in &all {
             for openings in [None, Some(1), Some(16), Some(hiding::OPENINGS_MAX)] {
                 for hides_input in [false, openings.is_some()] {
                     let header = header(model, Profile::new(security, openings));
                     let terms = terms(&header, *batch, hides_input);
                     let sum: f64 = terms.iter().map(|(_, error)| error).sum();
-                    assert!(sum < promised, "{security:?} {openings:?}: {terms:?}");
+                    assert!(sum < error_bound, "{security:?} {openings:?}: {terms:?}");
                     // The bound should also be tight, because extra queries increase proof size.
-                    assert!(sum > promised / 16.0, "{security:?} {openings:?}: {terms:?}");
+                    assert!(sum > error_bound / 16.0, "{security:?} {openings:?}: {terms:?}");
                     let rest: f64 = terms[..terms.len() - 1].iter().map(|(_, error)| error).sum();
                     let least =
                         security.bits() + if security == Security::Bits100 { 2 } else { 30 };
@@ -129,7 +130,7 @@ fn the_budget_is_kept() {
 
 /// Checks the soundness bound for the largest allowed proof, as tabulated in docs/design/proofs.md.
 #[test]
-fn the_budget_is_kept_at_the_limits() {
+fn soundness_bound_holds_at_limits() {
     for security in Security::ALL {
         let size = size(security);
         let longest = f64::from(1_u32 << 18);
@@ -152,7 +153,7 @@ fn the_budget_is_kept_at_the_limits() {
 }
 
 #[test]
-fn securities_fit_their_extensions() {
+fn profiles_round_trip_and_match_extensions() {
     assert_eq!(security::<Quadratic>(), Security::Bits100);
     assert_eq!(security::<Cubic>(), Security::Bits128);
     for security in Security::ALL {
@@ -183,7 +184,7 @@ fn securities_fit_their_extensions() {
 
 /// §4.17: a proof is rejected under any other profile, even with the same weight root.
 #[test]
-fn no_profile_takes_the_proof_of_another() {
+fn proof_is_bound_to_profile() {
     let model = models::mlp([5, 4, 3, 2]);
     let input = model.input(1, 1);
     let all = Security::ALL.map(|security| [None, Some(3)].map(|o| Profile::new(security, o)));
@@ -220,8 +221,8 @@ fn no_profile_takes_the_proof_of_another() {
 
 /// Golden test of the proof bytes at 128-bit security.
 #[test]
-fn bytes_of_128_bits_are_those_of_version_1() {
-    let model = models::everything();
+fn v1_128_bit_proof_matches_golden_hash() {
+    let model = models::all_ops();
     let architecture = model.architecture.clone();
     let prepared =
         Prepared::registered(architecture, &model.weights, Profile::Plain128, &[0; 32]).unwrap();
@@ -233,7 +234,7 @@ fn bytes_of_128_bits_are_those_of_version_1() {
 
 /// Inserting or removing one word or one whole element causes rejection at either degree.
 #[test]
-fn elements_have_the_length_of_their_degree() {
+fn wrong_element_length_is_rejected() {
     let model = models::dense(3, 2, false);
     let input = model.input(1, 1);
     for security in Security::ALL {
@@ -245,13 +246,13 @@ fn elements_have_the_length_of_their_degree() {
         let output = &proof.output;
         let statement = Statement { batch: 1, input: &input, output, context: b"" };
         verify(prepared.header(), &statement, &proof.bytes).unwrap();
-        for place in [32, 32 + 8 * security.degree()] {
+        for offset in [32, 32 + 8 * security.degree()] {
             for words in [1, security.degree()] {
                 let mut shorter = proof.bytes.clone();
-                shorter.drain(place..place + 8 * words);
+                shorter.drain(offset..offset + 8 * words);
                 assert!(verify(prepared.header(), &statement, &shorter).is_err());
                 let mut longer = proof.bytes.clone();
-                longer.splice(place..place, vec![0; 8 * words]);
+                longer.splice(offset..offset, vec![0; 8 * words]);
                 assert!(verify(prepared.header(), &statement, &longer).is_err());
             }
         }

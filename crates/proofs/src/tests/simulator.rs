@@ -11,11 +11,11 @@ use super::security;
 use crate::extension::{self, Extension};
 use crate::field::F;
 use crate::header::{Header, Profile};
-use crate::hiding::Plan;
+use crate::hiding::HidingParams;
 use crate::merkle::{self, Digest, Tree};
 use crate::ntt::Domain;
 use crate::transcript::Transcript;
-use crate::verifier::{self, Tested, verify, verify_hidden_input, verify_with};
+use crate::verifier::{self, LinearTest, verify, verify_hidden_input, verify_with};
 use crate::{ProofError, Statement};
 
 const OPENINGS: u32 = 4;
@@ -64,8 +64,8 @@ impl Simulator {
     /// Builds a tree from the `known` leaves, with random hashes elsewhere.
     fn tree(&mut self, log_length: u32, known: impl Iterator<Item = (usize, Digest)>) -> Tree {
         let mut leaves: Vec<Digest> = (0..1 << log_length).map(|_| self.digest()).collect();
-        for (place, hash) in known {
-            leaves[place] = hash;
+        for (position, hash) in known {
+            leaves[position] = hash;
         }
         Tree::new(leaves)
     }
@@ -80,7 +80,7 @@ impl Simulator {
         let architecture = model.architecture.clone();
         let profile = Profile::new(security::<E>(), Some(OPENINGS));
         let mut header = Header { architecture, profile, weight_root: [0; 32] };
-        let plan = Plan::new(
+        let plan = HidingParams::new(
             security::<E>(),
             &header.architecture,
             statement.batch,
@@ -96,29 +96,36 @@ impl Simulator {
         }
         let supply = proof.clone();
         let transcript = Transcript::programmed("simulator");
-        let mut settled =
-            verifier::inference::<E>(&header, statement, hides_input, &plan, transcript, &supply)
-                .unwrap();
-        proof.truncate(supply.len() - settled.reader.remaining());
+        let mut deferred = verifier::inference_checks::<E>(
+            &header,
+            statement,
+            hides_input,
+            &plan,
+            transcript,
+            &supply,
+        )
+        .unwrap();
+        proof.truncate(supply.len() - deferred.reader.remaining());
         let mut test: Vec<E> = (0..plan.test_length()).map(|_| self.extension()).collect();
-        test[plan.pad_columns() - 1] = settled.target;
+        test[plan.pad_columns() - 1] = deferred.target;
         proof.extend(extension::to_bytes(&test));
-        settled.reader.elements::<E>("linear test", test.len()).unwrap();
-        let _: E = settled.reader.transcript.challenge();
+        deferred.reader.elements::<E>("linear test", test.len()).unwrap();
+        let _: E = deferred.reader.transcript.challenge();
 
         // The query positions are now known, so construct columns that pass at those positions.
-        let places = settled.reader.transcript.positions(plan.queries, plan.log_places());
+        let positions = deferred.reader.transcript.positions(plan.queries, plan.log_query_domain());
         let mut roots = Vec::new();
-        let mut masks = vec![Vec::new(); places.len()];
-        for (matrix, opened) in plan.outside.iter().zip(&settled.outside) {
-            let columns: Vec<Vec<F>> = places.iter().map(|_| self.elements(matrix.rows)).collect();
+        let mut masks = vec![Vec::new(); positions.len()];
+        for (matrix, opened) in plan.external.iter().zip(&deferred.external) {
+            let columns: Vec<Vec<F>> =
+                positions.iter().map(|_| self.elements(matrix.rows)).collect();
             let leaves: Vec<Vec<u8>> = columns.iter().map(|column| self.leaf(column)).collect();
             let hashes = leaves.iter().map(|leaf| salted(leaf));
-            let tree = self.tree(matrix.log_length, places.iter().copied().zip(hashes));
+            let tree = self.tree(matrix.log_length, positions.iter().copied().zip(hashes));
             roots.push(tree.root());
             proof.extend(leaves.concat());
-            proof.extend(tree.open(&places).concat());
-            let words = opened.words(matrix.log_length, &places);
+            proof.extend(tree.open(&positions).concat());
+            let words = opened.encode_at(matrix.log_length, &positions);
             for ((column, word), mask) in columns.iter().zip(words).zip(&mut masks) {
                 let (factors, of_masks) = opened.factors.split_at(matrix.rows);
                 mask.extend(self.masks(word - combine(column, factors), of_masks));
@@ -128,36 +135,37 @@ impl Simulator {
 
         let leaves: Vec<Vec<u8>> = masks.iter().map(|mask| self.leaf(mask)).collect();
         let hashes = leaves.iter().map(|leaf| merkle::mask_leaves(&pad(leaf), 1)[0]);
-        let below = self.tree(plan.log_places(), places.iter().copied().zip(hashes));
-        for (place, leaf) in places.iter().zip(leaves) {
+        let mask_roots = self.tree(plan.log_query_domain(), positions.iter().copied().zip(hashes));
+        for (position, leaf) in positions.iter().zip(leaves) {
             proof.extend(leaf);
-            proof.extend(below.branch(*place, plan.fold()).concat());
+            proof.extend(mask_roots.auth_path(*position, plan.fold()).concat());
         }
 
-        let mut own: Vec<usize> = places.iter().map(|place| place >> plan.fold()).collect();
+        let mut own: Vec<usize> =
+            positions.iter().map(|position| position >> plan.fold()).collect();
         own.dedup();
-        let tested = Tested::new(&plan, &settled.functional);
+        let linear_test = LinearTest::new(&plan, &deferred.functional);
         let log_length = plan.columns.log_length;
-        let words = settled.columns.words(log_length, &own);
-        let tests = verifier::words(&test, log_length, &own);
+        let words = deferred.columns.encode_at(log_length, &own);
+        let tests = verifier::encode_at(&test, log_length, &own);
         let domain = Domain::new(log_length);
         let mut hashes = Vec::new();
-        for ((place, word), test) in own.iter().zip(words).zip(tests) {
+        for ((position, word), test) in own.iter().zip(words).zip(tests) {
             let first = plan.columns.rows;
-            let mut column = self.elements(plan.columns.all_rows());
+            let mut column = self.elements(plan.columns.total_rows());
             // Solve for the mask values that satisfy each check.
             let masks = plan.mask_rows();
             column[first..first + masks + E::DEGREE].fill(F::ZERO);
-            let point = domain.point(*place);
-            let missing = test - tested.at(point, &column);
-            column[first + masks..][..E::DEGREE].copy_from_slice(missing.coordinates().as_ref());
-            assert_eq!(tested.at(point, &column), test);
-            let factors = &settled.columns.factors;
-            let missing = word - combine(&column, factors);
-            let mask = self.masks(missing, &factors[first..first + masks]);
+            let point = domain.point(*position);
+            let residual = test - linear_test.at(point, &column);
+            column[first + masks..][..E::DEGREE].copy_from_slice(residual.coordinates().as_ref());
+            assert_eq!(linear_test.at(point, &column), test);
+            let factors = &deferred.columns.factors;
+            let residual = word - combine(&column, factors);
+            let mask = self.masks(residual, &factors[first..first + masks]);
             column[first..first + masks].copy_from_slice(&mask);
             let leaf = self.leaf(&column);
-            let node = &below.level(plan.fold())[*place][..];
+            let node = &mask_roots.level(plan.fold())[*position][..];
             hashes.push(salted(&[&leaf, node].concat()));
             proof.extend(leaf);
         }
@@ -167,11 +175,11 @@ impl Simulator {
         (header, proof, roots.get(1).copied())
     }
 
-    /// Solves Σ factor · value = `missing` for degree + 1 values, choosing the last at random.
-    fn masks<E: Extension>(&mut self, missing: E, factors: &[E]) -> Vec<F> {
+    /// Solves Σ factor · value = `residual` for degree + 1 values, choosing the last at random.
+    fn masks<E: Extension>(&mut self, residual: E, factors: &[E]) -> Vec<F> {
         let (last, factors) = factors.split_last().unwrap();
         let free = self.element();
-        let rest = missing - last.scale(free);
+        let rest = residual - last.scale(free);
         // Solve the square system over F by Gaussian elimination on the augmented matrix.
         let row = |index: usize| -> Vec<F> {
             let all = factors.iter().chain([&rest]);
@@ -202,8 +210,8 @@ fn simulated_proofs_are_accepted_under_programmed_challenges<E: Extension>() {
     let programmed = || Transcript::programmed("simulator");
     for (model, batch, hides_input) in [
         (models::mlp([5, 4, 3, 2]), 1, false),
-        (models::everything(), 2, false),
-        (models::everything(), 1, true),
+        (models::all_ops(), 2, false),
+        (models::all_ops(), 1, true),
     ] {
         let mut simulator = Simulator { rng: Rng(1) };
         let input = if hides_input { Vec::new() } else { model.input(batch, 1) };
@@ -223,13 +231,13 @@ fn simulated_proofs_are_accepted_under_programmed_challenges<E: Extension>() {
         };
         assert!(matches!(found, Err(ProofError::Rejected(_))));
         // Corrupted proofs must still fail under programmed challenges.
-        for place in (0..proof.len()).step_by(1511) {
-            let mut damaged = proof.clone();
-            damaged[place] ^= 1;
-            let found = verify_with(&header, &statement, root, programmed(), &damaged);
-            assert!(found.is_err(), "byte {place}");
+        for position in (0..proof.len()).step_by(1511) {
+            let mut corrupted = proof.clone();
+            corrupted[position] ^= 1;
+            let found = verify_with(&header, &statement, root, programmed(), &corrupted);
+            assert!(found.is_err(), "byte {position}");
         }
     }
 }
 
-over_both!(simulated_proofs_are_accepted_under_programmed_challenges);
+test_both_extensions!(simulated_proofs_are_accepted_under_programmed_challenges);

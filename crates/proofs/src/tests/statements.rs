@@ -1,10 +1,10 @@
 //! Tests that a valid proof is bound to its statement, model and encoding.
 
 use super::models;
-use super::{one_in, security};
+use super::{sample_stride, security};
 use crate::extension::Extension;
 use crate::field::MODULUS;
-use crate::model::{Architecture, Kind};
+use crate::model::{Architecture, OpKind};
 use crate::prover::{Prepared, Proof};
 use crate::verifier::verify;
 use crate::{Header, Profile, Statement};
@@ -41,7 +41,7 @@ impl Case {
 }
 
 /// §4.1, 22: context, input, output and batch are part of what is proved.
-fn a_proof_is_for_one_statement<E: Extension>() {
+fn proof_is_bound_to_statement<E: Extension>() {
     let case = case::<E>(&models::mlp([5, 4, 3, 2]), 1);
     let header = case.prepared.header();
     let honest = case.statement();
@@ -67,8 +67,8 @@ fn a_proof_is_for_one_statement<E: Extension>() {
 }
 
 /// §4.3, 4, 13, 17, 23: any architecture change alters the digest and invalidates the proof.
-fn a_proof_is_for_one_model<E: Extension>() {
-    let model = models::everything();
+fn proof_is_bound_to_model<E: Extension>() {
+    let model = models::all_ops();
     let case = case::<E>(&model, 1);
     let header = case.prepared.header();
     verify(header, &case.statement(), &case.proof.bytes).unwrap();
@@ -89,7 +89,7 @@ fn a_proof_is_for_one_model<E: Extension>() {
     }
     change(&|a| a.tables[0].values[4001] += 1);
     change(&|a| a.tables[1].q_lo += 1);
-    change(&|a| a.ops[2].kind = Kind::Add { other: 2, scales: [-5, 3] });
+    change(&|a| a.ops[2].kind = OpKind::Add { other: 2, scales: [-5, 3] });
     change(&|a| a.ops.swap(2, 3));
     change(&|a| a.tensors[0].hi += 1);
     assert!(others.len() > 20);
@@ -104,7 +104,7 @@ fn a_proof_is_for_one_model<E: Extension>() {
 }
 
 /// §4.13: a square layer and its transpose have equal sizes and different commitments.
-fn a_transposed_layer_is_another_model<E: Extension>() {
+fn transposed_weights_change_digest<E: Extension>() {
     let mut model = models::dense(6, 6, false);
     let case = case::<E>(&model, 1);
     let weights = model.weights[0].weights.clone();
@@ -117,25 +117,25 @@ fn a_transposed_layer_is_another_model<E: Extension>() {
 }
 
 /// §4.12: x and x + p are one element; only x is accepted.
-fn elements_have_one_encoding<E: Extension>() {
+fn noncanonical_elements_are_rejected<E: Extension>() {
     let case = case::<E>(&models::dense(3, 2, false), 1);
     let proof = &case.proof.bytes;
     let mut tried = 0;
-    for place in (32..proof.len() - 8).step_by(8 * one_in::<E>(4)) {
-        let word = u64::from_le_bytes(proof[place..place + 8].try_into().unwrap());
+    for offset in (32..proof.len() - 8).step_by(8 * sample_stride::<E>(4)) {
+        let word = u64::from_le_bytes(proof[offset..offset + 8].try_into().unwrap());
         if let Some(alias) = word.checked_add(MODULUS) {
-            let mut damaged = proof.clone();
-            damaged[place..place + 8].copy_from_slice(&alias.to_le_bytes());
-            assert!(!case.accepts(&damaged));
+            let mut corrupted = proof.clone();
+            corrupted[offset..offset + 8].copy_from_slice(&alias.to_le_bytes());
+            assert!(!case.accepts(&corrupted));
             tried += 1;
         }
     }
-    assert!(tried > 50 / one_in::<E>(4), "{tried} aliases");
+    assert!(tried > 50 / sample_stride::<E>(4), "{tried} aliases");
 }
 
-over_both!(
-    a_proof_is_for_one_statement,
-    a_proof_is_for_one_model,
-    a_transposed_layer_is_another_model,
-    elements_have_one_encoding,
+test_both_extensions!(
+    proof_is_bound_to_statement,
+    proof_is_bound_to_model,
+    transposed_weights_change_digest,
+    noncanonical_elements_are_rejected,
 );

@@ -39,7 +39,7 @@ pub(crate) trait Channel<E: Extension> {
     /// The product of two received elements (not of sums of them).
     fn product(&mut self, a: &Self::Value, b: &Self::Value) -> Result<Self::Value>;
     /// Requires `value` to be zero. Hiding channels defer the check to the linear test.
-    fn zero(&mut self, value: &Self::Value, otherwise: &'static str) -> Result<()>;
+    fn require_zero(&mut self, value: &Self::Value, reason: &'static str) -> Result<()>;
 
     /// The next message of one element.
     fn receive_one(&mut self, label: &'static str) -> Result<Self::Value> {
@@ -149,7 +149,7 @@ impl<E: Extension> Channel<E> for Reader<'_> {
         Ok(*a * *b)
     }
 
-    fn zero(&mut self, value: &E, otherwise: &'static str) -> Result<()> {
-        if *value == E::ZERO { Ok(()) } else { Err(ProofError::Rejected(otherwise)) }
+    fn require_zero(&mut self, value: &E, reason: &'static str) -> Result<()> {
+        if *value == E::ZERO { Ok(()) } else { Err(ProofError::Rejected(reason)) }
     }
 }

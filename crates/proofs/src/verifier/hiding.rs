@@ -22,24 +22,24 @@
 //!    nothing.
 
 use super::channel::Reader;
-use super::opening::{self, Opened};
-use super::padded::{Padded, PaddedReader};
-use super::places::{self, Tested};
-use super::{Found, channel::Channel, converse, layers};
+use super::opening::{self, RowCombination};
+use super::padded::{MaskedReader, PadExpr};
+use super::queries::{self, LinearTest};
+use super::{OpeningClaims, channel::Channel, layers, reduce_to_claims};
 use crate::claims::Claim;
 use crate::error::{ProofError, Result};
-use crate::extension::{Extension, inverses};
+use crate::extension::{Extension, batch_inverse};
 use crate::field::F;
 use crate::forward;
 use crate::header::{Header, Statement};
-use crate::hiding::{Pads, Plan};
+use crate::hiding::{HidingParams, PadLayout};
 use crate::layout::{self, Column};
 use crate::merkle::Digest;
 use crate::ntt::Domain;
 use crate::transcript::Transcript;
 
 /// The deferred checks of a hiding proof: the linear test and the column queries.
-pub(crate) struct Settled<'a, E> {
+pub(crate) struct DeferredChecks<'a, E> {
     /// Positioned after the equation batching challenge.
     pub(crate) reader: Reader<'a>,
     /// Root of the witness commitment.
@@ -49,35 +49,35 @@ pub(crate) struct Settled<'a, E> {
     /// The functional's expected value.
     pub(crate) target: E,
     /// The row combination that the witness columns must match.
-    pub(crate) columns: Opened<E>,
+    pub(crate) columns: RowCombination<E>,
     /// The row combination for each external commitment.
-    pub(crate) outside: Vec<Opened<E>>,
+    pub(crate) external: Vec<RowCombination<E>>,
 }
 
 /// Claims on the witness commitment and on each external commitment.
-type Claimed<E> = (Vec<Claim<E, Padded<E>>>, Vec<Vec<Claim<E, Padded<E>>>>);
+type CommitmentClaims<E> = (Vec<Claim<E, PadExpr<E>>>, Vec<Vec<Claim<E, PadExpr<E>>>>);
 
 /// Reads the proof up to the linear test polynomial and collects the equations without checking
 /// them.
-fn settle<'a, E: Extension>(
-    plan: &'a Plan,
+fn collect_checks<'a, E: Extension>(
+    plan: &'a HidingParams,
     transcript: Transcript,
     proof: &'a [u8],
-    talk: impl FnOnce(&mut PaddedReader<'a, E>) -> Result<Claimed<E>>,
-) -> Result<Settled<'a, E>> {
+    reduce_claims: impl FnOnce(&mut MaskedReader<'a, E>) -> Result<CommitmentClaims<E>>,
+) -> Result<DeferredChecks<'a, E>> {
     let mut reader = Reader::new(transcript, proof);
     let root = reader.receive_digest("columns root")?;
-    let mut channel = PaddedReader::new(reader, &plan.pads);
-    let (own, claims) = talk(&mut channel)?;
-    let columns = opening::argue(&mut channel, &plan.columns, &own)?;
-    let mut outside = Vec::with_capacity(claims.len());
-    for (matrix, claims) in plan.outside.iter().zip(&claims) {
-        outside.push(opening::argue(&mut channel, matrix, claims)?);
+    let mut channel = MaskedReader::new(reader, &plan.pads);
+    let (witness_claims, claims) = reduce_claims(&mut channel)?;
+    let columns = opening::reduce_to_combination(&mut channel, &plan.columns, &witness_claims)?;
+    let mut external = Vec::with_capacity(claims.len());
+    for (matrix, claims) in plan.external.iter().zip(&claims) {
+        external.push(opening::reduce_to_combination(&mut channel, matrix, claims)?);
     }
     if !channel.is_complete() {
         return Err(ProofError::Rejected("BUG: a product that was not asked for"));
     }
-    products(&mut channel, &plan.pads)?;
+    constrain_pad_products(&mut channel, &plan.pads)?;
     let factor = channel.challenge();
     let (mut functional, mut target) = (vec![E::ZERO; plan.pads.len()], E::ZERO);
     // Skip power 0, because a malicious linear test mask could cancel a constant-weight equation.
@@ -85,18 +85,18 @@ fn settle<'a, E: Extension>(
     for (equation, power) in channel.equations.iter().zip(powers) {
         equation.collect(power, &mut functional, &mut target);
     }
-    Ok(Settled { reader: channel.reader, root, functional, target, columns, outside })
+    Ok(DeferredChecks { reader: channel.reader, root, functional, target, columns, external })
 }
 
 /// Collects the deferred checks of an inference proof.
-pub(crate) fn inference<'a, E: Extension>(
+pub(crate) fn inference_checks<'a, E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
     hides_input: bool,
-    plan: &'a Plan,
+    plan: &'a HidingParams,
     transcript: Transcript,
     proof: &'a [u8],
-) -> Result<Settled<'a, E>> {
+) -> Result<DeferredChecks<'a, E>> {
     let (batch, architecture) = (statement.batch, &header.architecture);
     let output = forward::padded(architecture.output(), batch, statement.output)?;
     let input = if hides_input {
@@ -104,41 +104,41 @@ pub(crate) fn inference<'a, E: Extension>(
     } else {
         Some(forward::padded(architecture.input(), batch, statement.input)?)
     };
-    settle(plan, transcript, proof, |channel| {
-        let all = converse(channel, header, batch, hides_input, &output)?;
-        let found = all.with_input(channel, header, batch, input.as_deref())?;
-        let Found { columns, weights } = found;
-        let mut outside = Vec::with_capacity(plan.outside.len());
-        if plan.outside.len() > usize::from(hides_input) {
-            outside.push(weights);
+    collect_checks(plan, transcript, proof, |channel| {
+        let all = reduce_to_claims(channel, header, batch, hides_input, &output)?;
+        let found = all.resolve_tensor_claims(channel, header, batch, input.as_deref())?;
+        let OpeningClaims { columns, weights } = found;
+        let mut external = Vec::with_capacity(plan.external.len());
+        if plan.external.len() > usize::from(hides_input) {
+            external.push(weights);
         }
         if hides_input {
             // Open the input commitment at the lookup point too, proving that it equals the witness
             // input.
             let blocks = layout::all_columns(architecture, batch, true);
             let index = layers::block(&blocks, Column::Input)?;
-            let claim = columns.get(index).ok_or_else(super::missing)?;
-            outside.push(vec![Claim { block: 0, ..claim.clone() }]);
+            let claim = columns.get(index).ok_or_else(super::layout_error)?;
+            external.push(vec![Claim { block: 0, ..claim.clone() }]);
         }
-        Ok((columns, outside))
+        Ok((columns, external))
     })
 }
 
 /// Collects the deferred checks of a link proof: one evaluation per block, claimed for both
 /// commitments.
-fn same_weights<'a, E: Extension>(
+fn link_checks<'a, E: Extension>(
     header: &Header,
-    plan: &'a Plan,
+    plan: &'a HidingParams,
     transcript: Transcript,
     proof: &'a [u8],
-) -> Result<Settled<'a, E>> {
-    settle(plan, transcript, proof, |channel| {
+) -> Result<DeferredChecks<'a, E>> {
+    collect_checks(plan, transcript, proof, |channel| {
         let blocks = layout::weight_blocks(&header.architecture);
         let points: Vec<Vec<E>> =
             blocks.iter().map(|(_, shape)| channel.challenges(shape.log_size)).collect();
         let values = channel.receive("weights", blocks.len())?;
         let claims = points.into_iter().zip(values).enumerate();
-        let claims: Vec<Claim<E, Padded<E>>> =
+        let claims: Vec<Claim<E, PadExpr<E>>> =
             claims.map(|(block, (point, value))| Claim { block, point, value }).collect();
         Ok((Vec::new(), vec![claims.clone(), claims]))
     })
@@ -149,23 +149,23 @@ pub(crate) fn functional<E: Extension>(
     header: &Header,
     statement: &Statement<'_>,
     hides_input: bool,
-    plan: &Plan,
+    plan: &HidingParams,
     transcript: Transcript,
     proof: &[u8],
 ) -> Result<(Vec<E>, E)> {
-    let settled = inference(header, statement, hides_input, plan, transcript, proof)?;
-    Ok((settled.functional, settled.target))
+    let deferred = inference_checks(header, statement, hides_input, plan, transcript, proof)?;
+    Ok((deferred.functional, deferred.target))
 }
 
 /// Derives a link proof's linear test functional and target for the prover.
 pub(crate) fn link_functional<E: Extension>(
     header: &Header,
-    plan: &Plan,
+    plan: &HidingParams,
     transcript: Transcript,
     proof: &[u8],
 ) -> Result<(Vec<E>, E)> {
-    let settled = same_weights(header, plan, transcript, proof)?;
-    Ok((settled.functional, settled.target))
+    let deferred = link_checks(header, plan, transcript, proof)?;
+    Ok((deferred.functional, deferred.target))
 }
 
 /// Checks a hiding proof of a statement.
@@ -179,14 +179,14 @@ pub(super) fn verify<E: Extension>(
 ) -> Result<()> {
     let hides = input.is_some();
     let security = header.profile.security();
-    let plan = Plan::new(security, &header.architecture, statement.batch, openings, hides)?;
-    let settled = inference::<E>(header, statement, hides, &plan, transcript, proof)?;
+    let plan = HidingParams::new(security, &header.architecture, statement.batch, openings, hides)?;
+    let deferred = inference_checks::<E>(header, statement, hides, &plan, transcript, proof)?;
     let mut roots = Vec::with_capacity(2);
-    if plan.outside.len() > usize::from(hides) {
+    if plan.external.len() > usize::from(hides) {
         roots.push(header.weight_root);
     }
     roots.extend(input.copied());
-    settled.finish(&plan, &roots)
+    deferred.finish(&plan, &roots)
 }
 
 /// Verifies that two headers commit to the same weights.
@@ -197,60 +197,64 @@ pub(super) fn verify_link<E: Extension>(
     transcript: Transcript,
     proof: &[u8],
 ) -> Result<()> {
-    let Some(plan) = Plan::link(old.profile.security(), &old.architecture, openings)? else {
+    let Some(plan) = HidingParams::link(old.profile.security(), &old.architecture, openings)?
+    else {
         // A model without weights has only one possible commitment.
         let same = proof.is_empty() && old.weight_root == new.weight_root;
         return if same { Ok(()) } else { Err(ProofError::Rejected("another empty model")) };
     };
-    let settled = same_weights::<E>(old, &plan, transcript, proof)?;
-    settled.finish(&plan, &[old.weight_root, new.weight_root])
+    let deferred = link_checks::<E>(old, &plan, transcript, proof)?;
+    deferred.finish(&plan, &[old.weight_root, new.weight_root])
 }
 
-impl<E: Extension> Settled<'_, E> {
+impl<E: Extension> DeferredChecks<'_, E> {
     /// Checks the linear test and all columns.
-    fn finish(self, plan: &Plan, roots: &[Digest]) -> Result<()> {
-        let Self { mut reader, root, functional, target, columns, outside } = self;
+    fn finish(self, plan: &HidingParams, roots: &[Digest]) -> Result<()> {
+        let Self { mut reader, root, functional, target, columns, external } = self;
         let test: Vec<E> = reader.elements("linear test", plan.test_length())?;
         if test.get(plan.pad_columns() - 1) != Some(&target) {
             return Err(ProofError::Rejected("an equation behind pads is false"));
         }
-        let both = reader.transcript.challenge();
-        let places = reader.transcript.positions(plan.queries, plan.log_places());
-        let below = places::check_outside(&mut reader, plan, roots, &outside, &places)?;
-        let tested = Tested::new(plan, &functional);
-        places::check_columns(
+        let batching_challenge = reader.transcript.challenge();
+        let positions = reader.transcript.positions(plan.queries, plan.log_query_domain());
+        let mask_roots = queries::check_external(&mut reader, plan, roots, &external, &positions)?;
+        let linear_test = LinearTest::new(plan, &functional);
+        queries::check_columns(
             &mut reader,
             plan,
             &root,
             &columns,
-            &tested,
+            &linear_test,
             &test,
-            both,
-            &places,
-            &below,
+            batching_challenge,
+            &positions,
+            &mask_roots,
         )?;
         reader.finish()
     }
 }
 
 /// Adds equations that check the committed pad products: U·V = W at a random point.
-fn products<E: Extension>(channel: &mut PaddedReader<'_, E>, layout: &Pads) -> Result<()> {
-    let unlucky = || ProofError::Rejected("a challenge in a small subgroup");
+fn constrain_pad_products<E: Extension>(
+    channel: &mut MaskedReader<'_, E>,
+    layout: &PadLayout,
+) -> Result<()> {
+    let subgroup_error = || ProofError::Rejected("a challenge in a small subgroup");
     let at = channel.challenge();
     let factors = channel.receive_clear("factors of products", 2)?;
-    let weights = lagrange(layout.log_half(), at).ok_or_else(unlucky)?;
+    let weights = lagrange(layout.log_half(), at).ok_or_else(subgroup_error)?;
     for (side, value) in factors.iter().enumerate() {
-        let places = layout.pairs.iter().map(|pair| pair[side]);
-        let places = places.chain([layout.random_factors()[side]]);
-        let terms = places.zip(weights.iter().copied()).collect();
-        channel.equations.push(Padded::form(-*value, terms));
+        let positions = layout.pairs.iter().map(|pair| pair[side]);
+        let positions = positions.chain([layout.random_factors()[side]]);
+        let terms = positions.zip(weights.iter().copied()).collect();
+        channel.equations.push(PadExpr::form(-*value, terms));
     }
-    let weights = lagrange(layout.log_half() + 1, at).ok_or_else(unlucky)?;
+    let weights = lagrange(layout.log_half() + 1, at).ok_or_else(subgroup_error)?;
     let half = 1 << layout.log_half();
     let even = (0..=layout.pairs.len()).map(|index| layout.product(index));
     let odd = (0..half).map(|index| layout.odd() + index);
     let terms = even.zip(weights.iter().copied()).chain(odd.zip(weights[half..].iter().copied()));
-    channel.equations.push(Padded::form(-(factors[0] * factors[1]), terms.collect()));
+    channel.equations.push(PadExpr::form(-(factors[0] * factors[1]), terms.collect()));
     Ok(())
 }
 
@@ -259,10 +263,10 @@ fn products<E: Extension>(channel: &mut PaddedReader<'_, E>, layout: &Pads) -> R
 pub(crate) fn lagrange<E: Extension>(log_size: u32, at: E) -> Option<Vec<E>> {
     let domain = Domain::new(log_size);
     let size = domain.size();
-    let points: Vec<F> = (0..size).map(|place| domain.point(place)).collect();
+    let points: Vec<F> = (0..size).map(|position| domain.point(position)).collect();
     let distances: Vec<E> = points.iter().map(|point| at - E::from(*point)).collect();
     let scale = F::from_u64(size as u64).inverse()?;
     let factor = (at.pow(size as u64) - E::ONE).scale(scale);
-    let inverses = inverses(&distances)?;
+    let inverses = batch_inverse(&distances)?;
     Some(points.iter().zip(inverses).map(|(x, inverse)| (factor * inverse).scale(*x)).collect())
 }

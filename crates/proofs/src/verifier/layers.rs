@@ -11,7 +11,7 @@ use crate::forward::channel_axis;
 use crate::header::Header;
 use crate::layout::{self, Block, Column, WeightBlock};
 use crate::mle;
-use crate::model::{Architecture, Kind, Op, Window};
+use crate::model::{Architecture, Op, OpKind, Window};
 use crate::windows;
 
 /// Claims made so far.
@@ -29,7 +29,7 @@ pub(crate) fn output_block(architecture: &Architecture, batch: usize, op: usize)
 
 /// Returns the block index of a witness column.
 pub(crate) fn block(columns: &[(Column, Block)], name: Column) -> Result<usize> {
-    columns.iter().position(|(column, _)| *column == name).ok_or_else(super::missing)
+    columns.iter().position(|(column, _)| *column == name).ok_or_else(super::layout_error)
 }
 
 /// `acc·m` at the lookup point: q·2^s + Σ 2^(8i)·limb_i − 2^(s−1).
@@ -66,46 +66,47 @@ pub(crate) fn verify<E: Extension, C: Channel<E>>(
     let op = &architecture.ops()[index];
     let mut point = point.to_vec();
     let claim = if let [multiplier] = op.multipliers[..] {
-        let inverse = F::from_u64(u64::from(multiplier)).inverse().ok_or_else(super::missing)?;
+        let inverse =
+            F::from_u64(u64::from(multiplier)).inverse().ok_or_else(super::layout_error)?;
         sum.times(E::from(inverse))
     } else {
         bind_channel(channel, architecture, index, sum, &mut point)?
     };
     match &op.kind {
-        Kind::Dense { .. } => dense(channel, architecture, index, claim, &point, claims),
-        Kind::Conv2d { window, .. } => {
+        OpKind::Dense { .. } => dense(channel, architecture, index, claim, &point, claims),
+        OpKind::Conv2d { window, .. } => {
             convolution(channel, architecture, batch, index, window, claim, &point, claims)
         }
-        Kind::AvgPool { window } => {
+        OpKind::AvgPool { window } => {
             let bits = layout::axis_bits(&architecture.tensors()[index + 1], batch);
-            let (across, rest) = point.split_at(bits[0]);
-            let (down, outer) = rest.split_at(bits[1]);
-            let [h, w] = sides(architecture, index, window);
+            let (horizontal, rest) = point.split_at(bits[0]);
+            let (vertical, outer) = rest.split_at(bits[1]);
+            let [h, w] = axes(architecture, index, window);
             let spread = [
-                h.spread(&mle::eq_table(down), |_| E::ONE),
-                w.spread(&mle::eq_table(across), |_| E::ONE),
+                h.spread(&mle::eq_table(vertical), |_| E::ONE),
+                w.spread(&mle::eq_table(horizontal), |_| E::ONE),
             ];
-            image(channel, architecture, batch, op.input, &spread, claim, outer, claims)
+            reduce_window(channel, architecture, batch, op.input, &spread, claim, outer, claims)
         }
-        Kind::Add { other, scales } => {
+        OpKind::Add { other, scales } => {
             let [a, b] = channel.receive_array("addends")?;
             let scale = |value: &C::Value, scale: i32| value.times(E::from_i64(i64::from(scale)));
             let sum = scale(&a, scales[0]) + scale(&b, scales[1]);
-            channel.zero(&(sum - claim), "a sum of two tensors is wrong")?;
+            channel.require_zero(&(sum - claim), "a sum of two tensors is wrong")?;
             claims.tensors.push((op.input, point.clone(), a));
             claims.tensors.push((*other, point, b));
             Ok(())
         }
-        Kind::Table => {
+        OpKind::Table => {
             claims.tensors.push((op.input, point, claim));
             Ok(())
         }
     }
 }
 
-fn sides(architecture: &Architecture, index: usize, window: &Window) -> [windows::Side; 2] {
+fn axes(architecture: &Architecture, index: usize, window: &Window) -> [windows::WindowAxis; 2] {
     let input = architecture.ops()[index].input;
-    windows::sides(
+    windows::axes(
         window,
         &architecture.tensors()[input].shape,
         &architecture.tensors()[index + 1].shape,
@@ -128,7 +129,7 @@ fn bind_channel<E: Extension, C: Channel<E>>(
     let (eq_old, eq_new) = (mle::eq_table(own), mle::eq_table(&bound));
     let terms = eq_old.iter().zip(&eq_new).zip(&op.multipliers);
     let weight: E = terms.map(|((a, b), m)| (*a * *b).scale(F::from_u64(u64::from(*m)))).sum();
-    channel.zero(&(claim.times(weight) - last), "a requantisation is wrong")?;
+    channel.require_zero(&(claim.times(weight) - last), "a requantisation is wrong")?;
     own.copy_from_slice(&bound);
     Ok(claim)
 }
@@ -150,11 +151,11 @@ fn without_bias<E: Extension, C: Channel<E>>(
 
 fn weight_block(architecture: &Architecture, name: WeightBlock) -> Result<usize> {
     let blocks = layout::weight_blocks(architecture);
-    blocks.iter().position(|(found, _)| *found == name).ok_or_else(super::missing)
+    blocks.iter().position(|(found, _)| *found == name).ok_or_else(super::layout_error)
 }
 
 /// Verifies the sum-check over k and returns its point and the claim on the left factor.
-fn inner<E: Extension, C: Channel<E>>(
+fn reduce_inner_product<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
     index: usize,
@@ -162,11 +163,11 @@ fn inner<E: Extension, C: Channel<E>>(
     channels: &[E],
     claims: &mut Claims<E, C::Value>,
 ) -> Result<(Vec<E>, C::Value)> {
-    let (k_bits, ..) = layout::weight_shape(architecture, index).ok_or_else(super::missing)?;
+    let (k_bits, ..) = layout::weight_shape(architecture, index).ok_or_else(super::layout_error)?;
     let (last, k) = sumcheck::products(channel, "inner round", claim, k_bits)?;
     let [left, weight]: [C::Value; 2] = channel.receive_array("factors")?;
     let product = channel.product(&left, &weight)?;
-    channel.zero(&(product - last), "a matrix product is wrong")?;
+    channel.require_zero(&(product - last), "a matrix product is wrong")?;
     let block = weight_block(architecture, WeightBlock::Weights(index))?;
     claims.weights.push(Claim { block, point: [&k, channels].concat(), value: weight });
     Ok((k, left))
@@ -183,7 +184,7 @@ fn dense<E: Extension, C: Channel<E>>(
     let (_, n_bits) = channel_axis(architecture, index);
     let (channels, rows) = point.split_at(n_bits);
     let claim = without_bias(channel, architecture, index, claim, channels, claims)?;
-    let (k, left) = inner(channel, architecture, index, claim, channels, claims)?;
+    let (k, left) = reduce_inner_product(channel, architecture, index, claim, channels, claims)?;
     claims.tensors.push((architecture.ops()[index].input, [&k, rows].concat(), left));
     Ok(())
 }
@@ -200,41 +201,44 @@ fn convolution<E: Extension, C: Channel<E>>(
     claims: &mut Claims<E, C::Value>,
 ) -> Result<()> {
     let bits = layout::axis_bits(&architecture.tensors()[index + 1], batch);
-    let (across, rest) = point.split_at(bits[0]);
-    let (down, rest) = rest.split_at(bits[1]);
+    let (horizontal, rest) = point.split_at(bits[0]);
+    let (vertical, rest) = rest.split_at(bits[1]);
     let (channels, images) = rest.split_at(bits[2]);
     let claim = without_bias(channel, architecture, index, claim, channels, claims)?;
-    let (k, left) = inner(channel, architecture, index, claim, channels, claims)?;
+    let (k, left) = reduce_inner_product(channel, architecture, index, claim, channels, claims)?;
     let [kh_bits, kw_bits] = window.kernel.map(layout::log2_ceil);
     let (kw, rest) = k.split_at(kw_bits);
     let (kh, c) = rest.split_at(kh_bits);
     let (kw, kh) = (mle::eq_table(kw), mle::eq_table(kh));
-    let [h, w] = sides(architecture, index, window);
-    let spread =
-        [h.spread(&mle::eq_table(down), |i| kh[i]), w.spread(&mle::eq_table(across), |j| kw[j])];
+    let [h, w] = axes(architecture, index, window);
+    let spread = [
+        h.spread(&mle::eq_table(vertical), |i| kh[i]),
+        w.spread(&mle::eq_table(horizontal), |j| kw[j]),
+    ];
     let input = architecture.ops()[index].input;
-    image(channel, architecture, batch, input, &spread, left, &[c, images].concat(), claims)
+    reduce_window(channel, architecture, batch, input, &spread, left, &[c, images].concat(), claims)
 }
 
 /// Verifies Σ_{h,w} A(h)·B(w)·x(h, w) = claim, with the channel and batch axes fixed at `outer`.
 #[allow(clippy::too_many_arguments, reason = "one equation over an image")]
-fn image<E: Extension, C: Channel<E>>(
+fn reduce_window<E: Extension, C: Channel<E>>(
     channel: &mut C,
     architecture: &Architecture,
     batch: usize,
     input: usize,
-    [down, across]: &[Vec<E>; 2],
+    [vertical, horizontal]: &[Vec<E>; 2],
     claim: C::Value,
     outer: &[E],
     claims: &mut Claims<E, C::Value>,
 ) -> Result<()> {
     let bits = layout::axis_bits(&architecture.tensors()[input], batch);
     let (w_bits, h_bits) = (bits[0], bits[1]);
-    let (last, place) = sumcheck::products(channel, "image round", claim, w_bits + h_bits)?;
+    let (last, pixel_point) = sumcheck::products(channel, "image round", claim, w_bits + h_bits)?;
     let pixel = channel.receive_one("pixel")?;
-    let weight = mle::evaluate(across, &place[..w_bits]) * mle::evaluate(down, &place[w_bits..]);
-    channel.zero(&(pixel.times(weight) - last), "a window over an image is wrong")?;
-    let point = [&place, outer].concat();
+    let weight = mle::evaluate(horizontal, &pixel_point[..w_bits])
+        * mle::evaluate(vertical, &pixel_point[w_bits..]);
+    channel.require_zero(&(pixel.times(weight) - last), "a window over an image is wrong")?;
+    let point = [&pixel_point, outer].concat();
     if point.len() != bits.iter().sum::<usize>() {
         return Err(ProofError::Rejected("BUG: a point of another length"));
     }

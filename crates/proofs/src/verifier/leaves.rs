@@ -23,7 +23,7 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
 ) -> Result<()> {
     let value = |column: Column| {
         let found = blocks.iter().position(|(name, _)| *name == column);
-        found.and_then(|index| values.get(index)).ok_or_else(super::missing)
+        found.and_then(|index| values.get(index)).ok_or_else(super::layout_error)
     };
     let square = folding * folding;
     // Tag 0 is the byte range, tables start at tag 1, and the input range follows them.
@@ -50,20 +50,20 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
             Segment::Table(id) => {
                 let tag = E::from_i64(*id as i64 + 1);
                 let (q, y) = table_at(architecture, *id, low);
-                let uses = value(Column::TableUses(*id))?.times(-E::ONE);
-                (uses, public(alpha - tag - folding * q - square * y))
+                let multiplicities = value(Column::TableMultiplicities(*id))?.times(-E::ONE);
+                (multiplicities, public(alpha - tag - folding * q - square * y))
             }
             Segment::InputLookups => {
                 let looked_up = value(Column::Input)?.times(folding);
                 (public(E::ONE), public(alpha - input_tag) - looked_up)
             }
             Segment::InputRange => {
-                let uses = value(Column::InputUses)?.times(-E::ONE);
-                (uses, public(alpha - input_tag - folding * input_at(architecture, low)))
+                let multiplicities = value(Column::InputMultiplicities)?.times(-E::ONE);
+                (multiplicities, public(alpha - input_tag - folding * input_at(architecture, low)))
             }
             Segment::Range => {
-                let uses = value(Column::RangeUses)?.times(-E::ONE);
-                (uses, public(alpha - folding * identity(low)))
+                let multiplicities = value(Column::RangeMultiplicities)?.times(-E::ONE);
+                (multiplicities, public(alpha - folding * identity(low)))
             }
         };
         numerator = numerator + p.times(weight);
@@ -71,8 +71,8 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
     }
     // Leaves beyond the last are 0/1.
     denominator = denominator + public(E::ONE - covered);
-    channel.zero(&(numerator - leaves.p.clone()), "the look-up numerators are others")?;
-    channel.zero(&(denominator - leaves.q.clone()), "the look-up denominators are others")
+    channel.require_zero(&(numerator - leaves.p.clone()), "the look-up numerators are others")?;
+    channel.require_zero(&(denominator - leaves.q.clone()), "the look-up denominators are others")
 }
 
 /// Evaluates the multilinear extension of the sequence 0, 1, 2, …

@@ -28,7 +28,7 @@ use crate::layout::log2_ceil;
 use crate::merkle::{self, Digest};
 use crate::mle;
 use crate::ntt::Domain;
-use crate::params::Matrix;
+use crate::params::MatrixLayout;
 
 /// The verifier's counterpart of `prover::commit::Commitment`.
 pub(crate) trait Commitment {
@@ -41,33 +41,33 @@ pub(crate) trait Commitment {
     ) -> Result<()>;
 }
 
-impl Commitment for Matrix {
+impl Commitment for MatrixLayout {
     fn verify<E: Extension>(
         &self,
         channel: &mut Reader<'_>,
         root: &Digest,
         claims: &[Claim<E, E>],
     ) -> Result<()> {
-        let opened = argue(channel, self, claims)?;
+        let opened = reduce_to_combination(channel, self, claims)?;
         check_columns(channel, self, root, &opened)
     }
 }
 
 /// A linear combination of rows sent by the prover, with its coefficients.
-pub(crate) struct Opened<E> {
+pub(crate) struct RowCombination<E> {
     /// One coefficient per row.
     pub(crate) factors: Vec<E>,
     combination: Vec<E>,
 }
 
-impl<E: Extension> Opened<E> {
+impl<E: Extension> RowCombination<E> {
     /// Returns the combination's codeword symbols at `positions`.
-    pub(crate) fn words(&self, log_length: u32, positions: &[usize]) -> Vec<E> {
-        words(&self.combination, log_length, positions)
+    pub(crate) fn encode_at(&self, log_length: u32, positions: &[usize]) -> Vec<E> {
+        encode_at(&self.combination, log_length, positions)
     }
 
     /// Returns the codeword symbols of the combination plus `factor` times `longer` at `positions`.
-    pub(crate) fn words_with(
+    pub(crate) fn encode_sum_at(
         &self,
         factor: E,
         longer: &[E],
@@ -78,20 +78,20 @@ impl<E: Extension> Opened<E> {
         for (sum, element) in sum.iter_mut().zip(&self.combination) {
             *sum += *element;
         }
-        words(&sum, log_length, positions)
+        encode_at(&sum, log_length, positions)
     }
 }
 
 /// Reduces all claims to one row combination, which the queried columns must then match.
-pub(crate) fn argue<E: Extension, C: Channel<E>>(
+pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     channel: &mut C,
-    matrix: &Matrix,
+    matrix: &MatrixLayout,
     all: &[Claim<E, C::Value>],
-) -> Result<Opened<E>> {
-    let by_claim = channel.challenge().powers(all.len());
+) -> Result<RowCombination<E>> {
+    let claim_weights = channel.challenge().powers(all.len());
     let groups = claims::groups(matrix, all);
     let zero = || C::Value::public(E::ZERO);
-    let terms = all.iter().zip(&by_claim).map(|(claim, weight)| claim.value.times(*weight));
+    let terms = all.iter().zip(&claim_weights).map(|(claim, weight)| claim.value.times(*weight));
     let total = terms.fold(zero(), |sum, term| sum + term);
     let (last, point) = sumcheck::products(channel, "column round", total, matrix.log_columns)?;
     let values = channel.receive("column values", groups.len())?;
@@ -99,32 +99,34 @@ pub(crate) fn argue<E: Extension, C: Channel<E>>(
         Group::Large { columns, .. } => mle::eq(columns, &point),
         Group::Row { claims, .. } => {
             let of = |index: &usize| {
-                by_claim[*index] * mle::eq(&claims::row_point(matrix, &all[*index]), &point)
+                claim_weights[*index] * mle::eq(&claims::row_point(matrix, &all[*index]), &point)
             };
             claims.iter().map(of).sum()
         }
     };
     let terms = groups.iter().map(weighted).zip(&values).map(|(weight, value)| value.times(weight));
     let found = terms.fold(zero(), |sum, term| sum + term);
-    channel.zero(&(found - last), "the columns do not add up")?;
+    channel.require_zero(&(found - last), "the columns do not add up")?;
 
-    let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.all_rows())));
+    let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.total_rows())));
     let proximity = channel.receive_one("proximity value")?;
     // The mask is fixed with its value, before the weights of the combination are known.
     let mask = if channel.hides() { channel.receive_one("mask value")? } else { zero() };
-    let by_group = claims::group_weights(
+    let group_coefficients = claims::group_weights(
         channel.challenge(),
         channel.challenge(),
         groups.len(),
         channel.hides(),
     );
     let combination = channel.receive_clear("combination", matrix.message)?;
-    let terms = values.iter().chain([&proximity]).zip(&by_group);
+    let terms = values.iter().chain([&proximity]).zip(&group_coefficients);
     let expected = terms.fold(mask, |sum, (value, weight)| sum + value.times(*weight));
     let found = inner_product(&combination, &mle::eq_table(&point));
-    channel.zero(&(C::Value::public(found) - expected), "the combination has another value")?;
-    let factors = claims::all_factors(matrix, all, &groups, &by_claim, &by_group, &random);
-    Ok(Opened { factors, combination })
+    channel
+        .require_zero(&(C::Value::public(found) - expected), "the combination has another value")?;
+    let factors =
+        claims::all_factors(matrix, all, &groups, &claim_weights, &group_coefficients, &random);
+    Ok(RowCombination { factors, combination })
 }
 
 fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
@@ -132,9 +134,13 @@ fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
 }
 
 /// Encodes `vector` and returns its codeword symbols at `positions`.
-pub(crate) fn words<E: Extension>(vector: &[E], log_length: u32, positions: &[usize]) -> Vec<E> {
+pub(crate) fn encode_at<E: Extension>(
+    vector: &[E],
+    log_length: u32,
+    positions: &[usize],
+) -> Vec<E> {
     let domain = Domain::new(log_length);
-    extension::by_coordinate(vector, |word| {
+    extension::map_coordinates(vector, |word| {
         word.resize(domain.size(), F::ZERO);
         domain.evaluate_at(word, vector.len(), positions);
         *word = positions.iter().map(|position| word[*position]).collect();
@@ -157,12 +163,12 @@ pub(crate) fn combine<E: Extension>(bytes: &[u8], factors: &Factors<E>) -> Resul
 /// Opens random columns and compares each with the codeword of the combination.
 fn check_columns<E: Extension>(
     channel: &mut Reader<'_>,
-    matrix: &Matrix,
+    matrix: &MatrixLayout,
     root: &Digest,
-    opened: &Opened<E>,
+    opened: &RowCombination<E>,
 ) -> Result<()> {
     let positions = channel.transcript.positions(matrix.queries, matrix.log_length);
-    let words = opened.words(matrix.log_length, &positions);
+    let words = opened.encode_at(matrix.log_length, &positions);
     let (width, factors) = (8 * matrix.rows, Factors::new(&opened.factors));
     let mut leaves = Vec::with_capacity(positions.len() * width);
     for word in words {
@@ -173,7 +179,8 @@ fn check_columns<E: Extension>(
         }
     }
     let leaves = merkle::leaves(&leaves, positions.len());
-    let found = merkle::root_of(matrix.log_length, &positions, &leaves, || channel.take_digest());
+    let found =
+        merkle::compute_root(matrix.log_length, &positions, &leaves, || channel.take_digest());
     if found != Some(*root) {
         return Err(ProofError::Rejected("a column is not in the commitment"));
     }

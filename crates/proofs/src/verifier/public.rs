@@ -26,7 +26,7 @@ pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
     output: &[i16],
 ) -> Result<(usize, Vec<E>, C::Value)> {
     let tensor = architecture.output();
-    let log = layout::tensor_log(tensor, batch);
+    let log = layout::tensor_log_size(tensor, batch);
     let random = channel.challenges(log);
     // Cells in the padding are zero in `output`, so this sums over real cells alone.
     let claim = C::Value::public(evaluate(output, &random));
@@ -41,6 +41,6 @@ pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
         weight *= a.iter().zip(&b).take(dimension).map(|(a, b)| *a * *b).sum::<E>();
         from += bits;
     }
-    channel.zero(&(value.times(weight) - last), "the output is another one")?;
+    channel.require_zero(&(value.times(weight) - last), "the output is another one")?;
     Ok((architecture.ops().len(), point, value))
 }

@@ -3,7 +3,7 @@
 
 use super::channel::{Channel, Value};
 use crate::error::{ProofError, Result};
-use crate::extension::{Extension, inverses};
+use crate::extension::{Extension, batch_inverse};
 
 /// Evaluates the quadratic g at `x`, given g(0), its leading coefficient and g(1).
 fn quadratic<E: Extension, V: Value<E>>(at_0: &V, leading: &V, at_1: &V, x: E) -> V {
@@ -37,7 +37,7 @@ pub(crate) fn weighted<E: Extension, C: Channel<E>>(
     mut claim: C::Value,
     outer: &[E],
 ) -> Result<(C::Value, Vec<E>)> {
-    let inverse = inverses(outer).ok_or(ProofError::Rejected("a challenge of zero"))?;
+    let inverse = batch_inverse(outer).ok_or(ProofError::Rejected("a challenge of zero"))?;
     let mut point = Vec::with_capacity(outer.len());
     for (r, inverse) in outer.iter().zip(inverse) {
         let [at_0, leading] = channel.receive_array(label)?;

@@ -5,7 +5,7 @@ use super::models;
 use crate::error::ProofError;
 use crate::extension::Quadratic;
 use crate::forward;
-use crate::model::{Architecture, Kind, Op, Table, Tensor, limits};
+use crate::model::{Architecture, Op, OpKind, Table, Tensor, limits};
 use crate::prover::Prepared;
 use crate::transcript::Transcript;
 use crate::verifier::verify;
@@ -15,11 +15,11 @@ use crate::{Header, Profile, Statement};
 /// Non-zero padding yields valid proofs for a model that differs from its files, which a verifier
 /// cannot detect from the root. Registering the files again exposes it, because the digest differs.
 #[test]
-fn a_dishonest_registrar_is_found_by_registering_again_and_not_by_a_proof() {
+fn only_reregistration_detects_malicious_padding() {
     // Three channels are padded to four. The table maps 0 to 5, so padding weights are multiplied
     // by 5.
     let dense = |n, input| Op {
-        kind: Kind::Dense { row_axes: 0, n },
+        kind: OpKind::Dense { row_axes: 0, n },
         input,
         multipliers: vec![1 << 18],
         shift: 24,
@@ -32,51 +32,51 @@ fn a_dishonest_registrar_is_found_by_registering_again_and_not_by_a_proof() {
         vec![dense(3, 0), dense(1, 1)],
     )
     .unwrap();
-    let own = |weights: &[i16], channels: usize| crate::model::OpWeights {
+    let op_weights = |weights: &[i16], channels: usize| crate::model::OpWeights {
         weights: weights.to_vec(),
         bias: vec![0; channels],
     };
-    let weights = vec![own(&[100, 5, -7, 30, -60, 9], 3), own(&[90, -80, 70], 1)];
+    let weights = vec![op_weights(&[100, 5, -7, 30, -60, 9], 3), op_weights(&[90, -80, 70], 1)];
     let honest = Prepared::new(architecture.clone(), &weights).unwrap();
     let mut packed = forward::pack(&architecture, &weights);
     assert_eq!(packed[1].weights.len(), 4);
     packed[1].weights[3] = 32_000;
-    let cheat = Prepared::commit(architecture, packed, Profile::Plain100, &[0; 32]);
+    let malicious = Prepared::commit(architecture, packed, Profile::Plain100, &[0; 32]);
 
     let input = [17, -99];
     let [true_proof, false_proof] =
-        [&honest, &cheat].map(|prepared| prepared.prove(&input, 1, b"r").unwrap());
+        [&honest, &malicious].map(|prepared| prepared.prove(&input, 1, b"r").unwrap());
     assert_ne!(true_proof.output, false_proof.output, "the padding counts");
     let statement = |output| Statement { batch: 1, input: &input, output, context: b"r" };
-    verify(cheat.header(), &statement(&false_proof.output), &false_proof.bytes).unwrap();
+    verify(malicious.header(), &statement(&false_proof.output), &false_proof.bytes).unwrap();
     // The digests differ, and the false proof fails against the honest header.
-    assert_ne!(cheat.header().digest(), honest.header().digest());
+    assert_ne!(malicious.header().digest(), honest.header().digest());
     assert!(verify(honest.header(), &statement(&false_proof.output), &false_proof.bytes).is_err());
 }
 
 /// Decoding an untrusted header validates all sizes, ranges, tables and multipliers.
 #[test]
-fn a_header_made_by_hand_obeys_the_format() {
+fn invalid_headers_are_rejected() {
     let model = models::dense(3, 2, false);
     let header = Prepared::new(model.architecture, &model.weights).unwrap().header().to_bytes();
-    let refused = |change: &dyn Fn(&mut Architecture)| {
+    let assert_rejected = |change: &dyn Fn(&mut Architecture)| {
         let mut other = Header::from_bytes(&header).unwrap();
         change(&mut other.architecture);
         let found = Header::from_bytes(&other.to_bytes());
         assert!(matches!(found, Err(ProofError::InvalidModel(_))), "{found:?}");
     };
-    refused(&|a| a.ops[0].multipliers = vec![0]);
-    refused(&|a| a.ops[0].multipliers = vec![1, 2, 3]);
-    refused(&|a| a.ops[0].shift = 48);
-    refused(&|a| a.ops[0].input = 1);
-    refused(&|a| a.ops[0].table = 1);
-    refused(&|a| a.ops[0].kind = Kind::Dense { row_axes: 0, n: 0 });
-    refused(&|a| a.ops[0].kind = Kind::Dense { row_axes: 0, n: limits::WEIGHTS });
-    refused(&|a| a.tables[0].values.clear());
-    refused(&|a| a.tables[0].q_lo = 1);
-    refused(&|a| a.tables = vec![a.tables[0].clone(); limits::TABLES + 1]);
-    refused(&|a| a.tensors[0].lo = a.tensors[0].hi + 1);
-    refused(&|a| a.tensors[0].shape = vec![1; limits::RANK + 1]);
+    assert_rejected(&|a| a.ops[0].multipliers = vec![0]);
+    assert_rejected(&|a| a.ops[0].multipliers = vec![1, 2, 3]);
+    assert_rejected(&|a| a.ops[0].shift = 48);
+    assert_rejected(&|a| a.ops[0].input = 1);
+    assert_rejected(&|a| a.ops[0].table = 1);
+    assert_rejected(&|a| a.ops[0].kind = OpKind::Dense { row_axes: 0, n: 0 });
+    assert_rejected(&|a| a.ops[0].kind = OpKind::Dense { row_axes: 0, n: limits::WEIGHTS });
+    assert_rejected(&|a| a.tables[0].values.clear());
+    assert_rejected(&|a| a.tables[0].q_lo = 1);
+    assert_rejected(&|a| a.tables = vec![a.tables[0].clone(); limits::TABLES + 1]);
+    assert_rejected(&|a| a.tensors[0].lo = a.tensors[0].hi + 1);
+    assert_rejected(&|a| a.tensors[0].shape = vec![1; limits::RANK + 1]);
 }
 
 /// §4.21 (Khovratovich, Rothblum, Soukhanov): the attack needs a proved circuit that computes the hash. The layer set
@@ -84,7 +84,8 @@ fn a_header_made_by_hand_obeys_the_format() {
 /// BLAKE3 is 112 dependent 32-bit additions with exclusive-ors.
 #[test]
 fn no_operation_is_a_hash_and_depth_is_capped() {
-    let table = |input| Op { kind: Kind::Table, input, multipliers: vec![256], shift: 8, table: 0 };
+    let table =
+        |input| Op { kind: OpKind::Table, input, multipliers: vec![256], shift: 8, table: 0 };
     let chain = |count: usize| {
         let ops = (0..count).map(table).collect();
         let identity = Table { q_lo: -2, values: (-2..=2).collect() };
@@ -101,15 +102,15 @@ fn no_operation_is_a_hash_and_depth_is_capped() {
     for code in (0..=u8::MAX).filter(|code| !(1..=5).contains(code)) {
         let mut other = bytes.clone();
         other[kind] = code;
-        let said = Architecture::from_bytes(&other).unwrap_err().to_string();
-        assert!(said.contains("unknown operation"), "{code}: {said}");
+        let message = Architecture::from_bytes(&other).unwrap_err().to_string();
+        assert!(message.contains("unknown operation"), "{code}: {message}");
     }
     // Sizes: a table of more than 2^16 values, and tables of more than 2^18 in all.
     let long = |values: usize, count: usize| {
         let table = Table { q_lo: -2, values: vec![0; values] };
         let ops = (0..count)
             .map(|id| Op {
-                kind: Kind::Table,
+                kind: OpKind::Table,
                 input: id,
                 multipliers: vec![256],
                 shift: 8,
@@ -129,7 +130,7 @@ fn the_digest_is_absorbed_first() {
     let (input, output) = ([3, -4], [5]);
     let statement = Statement { batch: 1, input: &input, output: &output, context: b"c" };
     let digest = [7; 32];
-    let by_hand = |first: &[u8]| {
+    let expected_challenge = |first: &[u8]| {
         let mut transcript = Transcript::new("maxwell 2026 proof of inference v1");
         transcript.absorb("model", first);
         transcript.absorb("context", b"c");
@@ -138,17 +139,17 @@ fn the_digest_is_absorbed_first() {
         transcript.absorb("output", &[5, 0]);
         transcript.challenge::<Quadratic>()
     };
-    assert_eq!(statement.transcript(&digest).challenge::<Quadratic>(), by_hand(&digest));
-    assert_ne!(by_hand(&digest), by_hand(&[8; 32]));
+    assert_eq!(statement.transcript(&digest).challenge::<Quadratic>(), expected_challenge(&digest));
+    assert_ne!(expected_challenge(&digest), expected_challenge(&[8; 32]));
     // The digest covers every byte of the architecture, profile and root.
     let model = models::dense(3, 2, false);
     let header = Prepared::new(model.architecture, &model.weights).unwrap().header().clone();
     let bytes = header.to_bytes();
-    for place in 5..bytes.len() {
+    for offset in 5..bytes.len() {
         let mut other = bytes.clone();
-        other[place] ^= 1;
+        other[offset] ^= 1;
         if let Ok(other) = Header::from_bytes(&other) {
-            assert_ne!(other.digest(), header.digest(), "byte {place}");
+            assert_ne!(other.digest(), header.digest(), "byte {offset}");
         }
     }
 }

@@ -2,11 +2,11 @@
 //! cites the entries it covers in the bug list (design document, §4).
 
 use super::models::{self, Model};
-use super::{one_in, security};
+use super::{sample_stride, security};
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::Trace;
-use crate::model::Kind;
+use crate::model::OpKind;
 use crate::prover::{Prepared, Tamper};
 use crate::verifier::verify;
 use crate::{Profile, ProofError, Statement};
@@ -17,7 +17,7 @@ type OnBytes<'a> = dyn Fn(&'static str, &mut Vec<u8>) + Sync + 'a;
 type OnWords<'a> = dyn Fn(&mut [F], usize) + Sync + 'a;
 
 /// A malicious prover with optional hooks for the witness, messages, raw bytes and codewords.
-struct Cheat<'a, E> {
+struct MaliciousProver<'a, E> {
     trace: Option<Box<OnTrace<'a>>>,
     message: Option<Box<OnMessage<'a, E>>>,
     bytes: Option<Box<OnBytes<'a>>>,
@@ -26,35 +26,35 @@ struct Cheat<'a, E> {
     seen: Vec<(&'static str, usize)>,
 }
 
-impl<E> Default for Cheat<'_, E> {
+impl<E> Default for MaliciousProver<'_, E> {
     fn default() -> Self {
         Self { trace: None, message: None, bytes: None, words: None, seen: Vec::new() }
     }
 }
 
-impl<E: Extension> Tamper<E> for Cheat<'_, E> {
+impl<E: Extension> Tamper<E> for MaliciousProver<'_, E> {
     fn trace(&mut self, trace: &mut Trace) {
-        if let Some(cheat) = &self.trace {
-            cheat(trace);
+        if let Some(tamper) = &self.trace {
+            tamper(trace);
         }
     }
 
     fn message(&mut self, label: &'static str, nth: usize, elements: &mut Vec<E>) {
         self.seen.push((label, elements.len()));
-        if let Some(cheat) = &self.message {
-            cheat(label, nth, elements);
+        if let Some(tamper) = &self.message {
+            tamper(label, nth, elements);
         }
     }
 
     fn code_words(&mut self, words: &mut [F], length: usize) {
-        if let Some(cheat) = &self.words {
-            cheat(words, length);
+        if let Some(tamper) = &self.words {
+            tamper(words, length);
         }
     }
 
     fn bytes(&mut self, label: &'static str, bytes: &mut Vec<u8>) {
-        if let Some(cheat) = &self.bytes {
-            cheat(label, bytes);
+        if let Some(tamper) = &self.bytes {
+            tamper(label, bytes);
         }
     }
 }
@@ -71,74 +71,81 @@ fn prepared<E: Extension>(model: Model) -> (Model, Prepared) {
 }
 
 /// Generates a tampered proof and verifies it against the output it claims.
-fn verdict<E: Extension>(
+fn verify_tampered<E: Extension>(
     prepared: &Prepared,
     input: &[i16],
     batch: usize,
-    cheat: &mut Cheat<'_, E>,
+    tamper: &mut MaliciousProver<'_, E>,
 ) -> crate::Result<()> {
-    let proof = prepared.prove_tampered(input, batch, b"c", cheat).unwrap();
+    let proof = prepared.prove_tampered(input, batch, b"c", tamper).unwrap();
     let statement = Statement { batch, input, output: &proof.output, context: b"c" };
     verify(prepared.header(), &statement, &proof.bytes)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "the result of the call, not kept")]
-fn assert_rejected(found: crate::Result<()>, what: &str) {
-    assert!(matches!(found, Err(ProofError::Rejected(_))), "{what}: {found:?}");
+fn assert_rejected(result: crate::Result<()>, description: &str) {
+    assert!(matches!(result, Err(ProofError::Rejected(_))), "{description}: {result:?}");
 }
 
 /// The witness tests below would mean nothing if the hooks alone broke a proof.
-fn an_idle_cheat_is_accepted<E: Extension>() {
+fn inactive_hooks_produce_valid_proof<E: Extension>() {
     let (model, prepared) = small::<E>();
-    verdict(&prepared, &model.input(2, 1), 2, &mut Cheat::<E>::default()).unwrap();
+    verify_tampered(&prepared, &model.input(2, 1), 2, &mut MaliciousProver::<E>::default())
+        .unwrap();
 }
 
 /// §4.1, 2, 5, 6, 8, 14, 15: every element of every message is bound.
 fn every_message_is_bound<E: Extension>() {
-    for (model, prepared) in [small::<E>(), prepared::<E>(models::everything())] {
+    for (model, prepared) in [small::<E>(), prepared::<E>(models::all_ops())] {
         let input = model.input(1, 2);
-        let mut honest = Cheat::<E>::default();
-        verdict(&prepared, &input, 1, &mut honest).unwrap();
-        for (nth, (label, len)) in honest.seen.iter().enumerate().step_by(one_in::<E>(5)) {
+        let mut honest = MaliciousProver::<E>::default();
+        verify_tampered(&prepared, &input, 1, &mut honest).unwrap();
+        for (nth, (label, len)) in honest.seen.iter().enumerate().step_by(sample_stride::<E>(5)) {
             for element in [0, len - 1] {
-                let change = move |_: &'static str, now: usize, elements: &mut Vec<E>| {
-                    if now == nth {
+                let change = move |_: &'static str, message_index: usize, elements: &mut Vec<E>| {
+                    if message_index == nth {
                         elements[element] += E::ONE;
                     }
                 };
-                let mut cheat = Cheat::<E> { message: Some(Box::new(change)), ..Cheat::default() };
-                assert_rejected(verdict(&prepared, &input, 1, &mut cheat), label);
+                let mut tamper = MaliciousProver::<E> {
+                    message: Some(Box::new(change)),
+                    ..MaliciousProver::default()
+                };
+                assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), label);
             }
         }
     }
 }
 
 /// §4.6: a missing or an extra element shifts everything that follows.
-fn messages_have_their_length<E: Extension>() {
+fn wrong_message_length_is_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
-    let mut honest = Cheat::<E>::default();
-    verdict(&prepared, &input, 1, &mut honest).unwrap();
-    for nth in (0..honest.seen.len()).step_by(one_in::<E>(4)) {
+    let mut honest = MaliciousProver::<E>::default();
+    verify_tampered(&prepared, &input, 1, &mut honest).unwrap();
+    for nth in (0..honest.seen.len()).step_by(sample_stride::<E>(4)) {
         for longer in [true, false] {
-            let change = move |_: &'static str, now: usize, elements: &mut Vec<E>| {
-                if now == nth && longer {
+            let change = move |_: &'static str, message_index: usize, elements: &mut Vec<E>| {
+                if message_index == nth && longer {
                     elements.push(E::ZERO);
-                } else if now == nth {
+                } else if message_index == nth {
                     elements.pop();
                 }
             };
-            let mut cheat = Cheat::<E> { message: Some(Box::new(change)), ..Cheat::default() };
-            assert_rejected(verdict(&prepared, &input, 1, &mut cheat), "length");
+            let mut tamper = MaliciousProver::<E> {
+                message: Some(Box::new(change)),
+                ..MaliciousProver::default()
+            };
+            assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), "length");
         }
     }
 }
 
-type WitnessCheat = (&'static str, fn(&mut Trace));
+type WitnessMutation = (&'static str, fn(&mut Trace));
 
 /// §4.4, 7, 8, 9, 10, 11, 24: invalid witnesses, each made as self-consistent as possible.
 fn false_witnesses_are_rejected<E: Extension>() {
-    let cheats: [WitnessCheat; 12] = [
+    let cheats: [WitnessMutation; 12] = [
         ("a wrong output alone", |t| t.tensors[3][0] ^= 1),
         ("a wrong hidden activation", |t| t.tensors[1][0] ^= 1),
         ("a wrong quotient alone", |t| t.quotients[1][0] += 1),
@@ -159,10 +166,10 @@ fn false_witnesses_are_rejected<E: Extension>() {
             limbs[0][cell] += 256;
         }),
         ("uses moved from one table entry to another", |t| {
-            t.table_uses[0][0] += 1;
-            t.table_uses[0][1] = t.table_uses[0][1].wrapping_sub(1);
+            t.table_multiplicities[0][0] += 1;
+            t.table_multiplicities[0][1] = t.table_multiplicities[0][1].wrapping_sub(1);
         }),
-        ("no uses at all", |t| t.range_uses.fill(0)),
+        ("no uses at all", |t| t.range_multiplicities.fill(0)),
         ("a padding cell of the output", |t| {
             let last = t.tensors[2].len() - 1;
             t.tensors[2][last] ^= 1;
@@ -174,9 +181,10 @@ fn false_witnesses_are_rejected<E: Extension>() {
     ];
     let (model, prepared) = small::<E>();
     let input = model.input(1, 3);
-    for (what, cheat) in cheats {
-        let mut cheat = Cheat::<E> { trace: Some(Box::new(cheat)), ..Cheat::default() };
-        assert_rejected(verdict(&prepared, &input, 1, &mut cheat), what);
+    for (description, tamper) in cheats {
+        let mut tamper =
+            MaliciousProver::<E> { trace: Some(Box::new(tamper)), ..MaliciousProver::default() };
+        assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), description);
     }
 }
 
@@ -185,26 +193,32 @@ fn move_quotient(trace: &mut Trace, op: usize, cell: usize, by: i32) {
     let table = 1; // The last operation of `mlp` uses table 1, whose q_lo is −4000.
     let entry = |q: i32| (q + 4000) as usize;
     let old = trace.quotients[op][cell];
-    trace.table_uses[table][entry(old)] -= 1;
-    trace.table_uses[table][entry(old + by)] += 1;
+    trace.table_multiplicities[table][entry(old)] -= 1;
+    trace.table_multiplicities[table][entry(old + by)] += 1;
     trace.quotients[op][cell] = old + by;
     trace.tensors[op + 1][cell] = (old + by).clamp(-128, 127) as i16;
 }
 
 /// §4.13: proves with different weights under the unchanged commitment.
-fn other_weights_are_rejected<E: Extension>() {
+fn substituted_weights_are_rejected<E: Extension>() {
     let (model, mut prepared) = small::<E>();
     let input = model.input(1, 4);
     for op in 0..3 {
-        let kept = prepared.packed[op].clone();
+        let original = prepared.packed[op].clone();
         prepared.packed[op].weights[0] += 1;
-        assert_rejected(verdict(&prepared, &input, 1, &mut Cheat::<E>::default()), "weight");
-        prepared.packed[op] = kept.clone();
+        assert_rejected(
+            verify_tampered(&prepared, &input, 1, &mut MaliciousProver::<E>::default()),
+            "weight",
+        );
+        prepared.packed[op] = original.clone();
         prepared.packed[op].bias[0] += 1;
-        assert_rejected(verdict(&prepared, &input, 1, &mut Cheat::<E>::default()), "bias");
-        prepared.packed[op] = kept;
+        assert_rejected(
+            verify_tampered(&prepared, &input, 1, &mut MaliciousProver::<E>::default()),
+            "bias",
+        );
+        prepared.packed[op] = original;
     }
-    verdict(&prepared, &input, 1, &mut Cheat::<E>::default()).unwrap();
+    verify_tampered(&prepared, &input, 1, &mut MaliciousProver::<E>::default()).unwrap();
 }
 
 /// §4.15: roots, columns and paths.
@@ -212,20 +226,22 @@ fn commitments_are_bound<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 4);
     for label in ["columns root", "column", "path"] {
-        let flip = move |found: &'static str, bytes: &mut Vec<u8>| {
-            if found == label {
+        let flip = move |result: &'static str, bytes: &mut Vec<u8>| {
+            if result == label {
                 bytes[0] ^= 1;
             }
         };
-        let cut = move |found: &'static str, bytes: &mut Vec<u8>| {
-            if found == label {
+        let cut = move |result: &'static str, bytes: &mut Vec<u8>| {
+            if result == label {
                 bytes.truncate(bytes.len() - 8);
             }
         };
-        let mut cheat = Cheat::<E> { bytes: Some(Box::new(flip)), ..Cheat::default() };
-        assert_rejected(verdict(&prepared, &input, 1, &mut cheat), label);
-        let mut cheat = Cheat::<E> { bytes: Some(Box::new(cut)), ..Cheat::default() };
-        assert_rejected(verdict(&prepared, &input, 1, &mut cheat), label);
+        let mut tamper =
+            MaliciousProver::<E> { bytes: Some(Box::new(flip)), ..MaliciousProver::default() };
+        assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), label);
+        let mut tamper =
+            MaliciousProver::<E> { bytes: Some(Box::new(cut)), ..MaliciousProver::default() };
+        assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), label);
     }
 }
 
@@ -238,14 +254,15 @@ fn assert_message_rejected<E: Extension>(
 ) {
     let (model, prepared) = prepared::<E>(model);
     let input = model.input(1, 6);
-    let change = |found: &'static str, _: usize, elements: &mut Vec<E>| {
-        if found == label {
+    let change = |result: &'static str, _: usize, elements: &mut Vec<E>| {
+        if result == label {
             change(elements);
         }
     };
-    let mut cheat = Cheat::<E> { message: Some(Box::new(change)), ..Cheat::default() };
-    let found = verdict(&prepared, &input, 1, &mut cheat);
-    assert_eq!(found, Err(ProofError::Rejected(leak(reason))), "{label}");
+    let mut tamper =
+        MaliciousProver::<E> { message: Some(Box::new(change)), ..MaliciousProver::default() };
+    let result = verify_tampered(&prepared, &input, 1, &mut tamper);
+    assert_eq!(result, Err(ProofError::Rejected(leak(reason))), "{label}");
 }
 
 fn leak(text: &str) -> &'static str {
@@ -254,16 +271,16 @@ fn leak(text: &str) -> &'static str {
 
 /// §4.14: errors that cancel in an addition (3·5 − 5·3 = 0) or in a product are caught when the
 /// individual claims are checked.
-fn cancelling_claims_are_opened<E: Extension>() {
+fn cancelling_claims_are_rejected<E: Extension>() {
     let reason = "the columns do not add up";
     let cancel = |elements: &mut Vec<E>| {
         elements[0] += E::from_i64(5);
         elements[1] += E::from_i64(3);
     };
     let ops = vec![
-        (Kind::Dense { row_axes: 0, n: 6 }, 0, false),
-        (Kind::Table, 1, false),
-        (Kind::Add { other: 2, scales: [3, -5] }, 1, false),
+        (OpKind::Dense { row_axes: 0, n: 6 }, 0, false),
+        (OpKind::Table, 1, false),
+        (OpKind::Add { other: 2, scales: [3, -5] }, 1, false),
     ];
     let model = models::build(&[4], ops, &[(-128, 127)], 5);
     assert_message_rejected::<E>("addends", cancel, model, reason);
@@ -285,13 +302,14 @@ fn zero_denominators_are_rejected<E: Extension>() {
             elements.fill(E::ZERO);
         }
     };
-    let mut cheat = Cheat::<E> { message: Some(Box::new(zeros)), ..Cheat::default() };
-    let found = verdict(&prepared, &input, 1, &mut cheat);
-    assert_eq!(found, Err(ProofError::Rejected("a look-up denominator is zero")));
+    let mut tamper =
+        MaliciousProver::<E> { message: Some(Box::new(zeros)), ..MaliciousProver::default() };
+    let result = verify_tampered(&prepared, &input, 1, &mut tamper);
+    assert_eq!(result, Err(ProofError::Rejected("a look-up denominator is zero")));
 }
 
 /// §4.3, 10: a value looked up in another operation's table, with the use counted there.
-fn tables_are_separate<E: Extension>() {
+fn cross_table_lookup_is_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     for seed in 0..20 {
         let input = model.input(1, seed);
@@ -299,15 +317,16 @@ fn tables_are_separate<E: Extension>() {
             // Operation 0 has ReLU (table 0); take a negative value from table 1 instead.
             let Some(cell) = t.quotients[0].iter().position(|q| *q < 0) else { return };
             let entry = (t.quotients[0][cell] + 4000) as usize;
-            t.table_uses[0][entry] -= 1;
-            t.table_uses[1][entry] += 1;
+            t.table_multiplicities[0][entry] -= 1;
+            t.table_multiplicities[1][entry] += 1;
             t.tensors[1][cell] = t.quotients[0][cell].max(-128) as i16;
         };
-        let mut cheat = Cheat::<E> { trace: Some(Box::new(swap)), ..Cheat::default() };
+        let mut tamper =
+            MaliciousProver::<E> { trace: Some(Box::new(swap)), ..MaliciousProver::default() };
         let packed = &prepared.packed;
         let honest = crate::forward::run(&model.architecture, packed, &input, 1).unwrap();
         if honest.quotients[0].iter().any(|q| *q < 0) {
-            assert_rejected(verdict(&prepared, &input, 1, &mut cheat), "another table");
+            assert_rejected(verify_tampered(&prepared, &input, 1, &mut tamper), "another table");
             return;
         }
     }
@@ -319,29 +338,30 @@ fn tables_are_separate<E: Extension>() {
 fn rows_far_from_the_code_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
-    let rows = prepared.header().column_matrix(1).rows;
+    let rows = prepared.header().witness_matrix(1).rows;
     for row in 0..rows {
         let corrupt = move |words: &mut [F], length: usize| {
             for value in words[row * length..(row + 1) * length].iter_mut().step_by(2) {
                 *value += F::ONE;
             }
         };
-        let mut cheat = Cheat::<E> { words: Some(Box::new(corrupt)), ..Cheat::default() };
-        let found = verdict(&prepared, &input, 1, &mut cheat);
+        let mut tamper =
+            MaliciousProver::<E> { words: Some(Box::new(corrupt)), ..MaliciousProver::default() };
+        let result = verify_tampered(&prepared, &input, 1, &mut tamper);
         let reason = "a column does not fit the combination";
-        assert_eq!(found, Err(ProofError::Rejected(reason)), "row {row}");
+        assert_eq!(result, Err(ProofError::Rejected(reason)), "row {row}");
     }
 }
 
-over_both!(
-    an_idle_cheat_is_accepted,
+test_both_extensions!(
+    inactive_hooks_produce_valid_proof,
     every_message_is_bound,
-    messages_have_their_length,
+    wrong_message_length_is_rejected,
     false_witnesses_are_rejected,
-    other_weights_are_rejected,
+    substituted_weights_are_rejected,
     commitments_are_bound,
-    cancelling_claims_are_opened,
+    cancelling_claims_are_rejected,
     zero_denominators_are_rejected,
-    tables_are_separate,
+    cross_table_lookup_is_rejected,
     rows_far_from_the_code_are_rejected,
 );

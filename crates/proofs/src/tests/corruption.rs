@@ -1,7 +1,7 @@
 //! Tests that corrupted plain and hiding proofs are rejected without panicking.
 
 use super::models::{self, Rng};
-use super::{one_in, security};
+use super::{sample_stride, security};
 use crate::extension::Extension;
 use crate::prover::Prepared;
 use crate::verifier::verify;
@@ -41,10 +41,10 @@ impl Case {
         self.accepted_by(&self.header, proof)
     }
 
-    fn flip(&self, place: usize) {
-        let mut damaged = self.proof.clone();
-        damaged[place] ^= 1 << (place % 8);
-        assert!(!self.accepts(&damaged), "byte {place}");
+    fn flip(&self, offset: usize) {
+        let mut corrupted = self.proof.clone();
+        corrupted[offset] ^= 1 << (offset % 8);
+        assert!(!self.accepts(&corrupted), "byte {offset}");
     }
 
     /// Random mutations of proof and header.
@@ -54,10 +54,10 @@ impl Case {
         for round in 0..rounds {
             let proof = mutated(&self.proof, &mut rng);
             assert!(proof == self.proof || !self.accepts(&proof), "round {round} of seed {seed}");
-            let mut damaged = header.clone();
-            let place = rng.below(damaged.len().min(64));
-            damaged[place] ^= 1 << rng.below(8);
-            if let Ok(other) = Header::from_bytes(&damaged) {
+            let mut corrupted = header.clone();
+            let offset = rng.below(corrupted.len().min(64));
+            corrupted[offset] ^= 1 << rng.below(8);
+            if let Ok(other) = Header::from_bytes(&corrupted) {
                 assert!(!self.accepted_by(&other, &self.proof), "round {round} of seed {seed}");
             }
         }
@@ -72,18 +72,18 @@ fn mutated(proof: &[u8], rng: &mut Rng) -> Vec<u8> {
         if proof.len() <= FRONT {
             break;
         }
-        let place = if rng.below(2) == 0 { rng.below(proof.len()) } else { rng.below(FRONT) };
+        let offset = if rng.below(2) == 0 { rng.below(proof.len()) } else { rng.below(FRONT) };
         match rng.below(6) {
-            0 => proof[place] = rng.next() as u8,
-            1 => proof[place] ^= 1 << rng.below(8),
-            2 => proof.truncate(place.max(1)),
-            3 => proof.insert(place, rng.next() as u8),
+            0 => proof[offset] = rng.next() as u8,
+            1 => proof[offset] ^= 1 << rng.below(8),
+            2 => proof.truncate(offset.max(1)),
+            3 => proof.insert(offset, rng.next() as u8),
             4 => {
-                proof.remove(place);
+                proof.remove(offset);
             }
             _ => {
                 let other = rng.below(proof.len());
-                proof.swap(place, other);
+                proof.swap(offset, other);
             }
         }
     }
@@ -91,7 +91,7 @@ fn mutated(proof: &[u8], rng: &mut Rng) -> Vec<u8> {
 }
 
 /// §4.12, 20: rejects flipped, trailing and missing bytes. A slow test covers every byte.
-fn damaged_proofs_are_rejected<E: Extension>() {
+fn corrupted_proofs_are_rejected<E: Extension>() {
     for case in Case::both::<E>() {
         let proof = &case.proof;
         assert!(case.accepts(proof));
@@ -100,39 +100,39 @@ fn damaged_proofs_are_rejected<E: Extension>() {
         for _ in 0..100 {
             assert!(!case.accepts(&proof[..rng.below(proof.len())]));
         }
-        let step = one_in::<E>(3);
+        let step = sample_stride::<E>(3);
         let front = (0..3000).step_by(step * if case.header.profile().hides() { 5 } else { 1 });
-        for place in front.chain((3000..proof.len()).step_by(61 * step)) {
-            case.flip(place);
+        for offset in front.chain((3000..proof.len()).step_by(61 * step)) {
+            case.flip(offset);
         }
     }
 }
 
 fn every_byte_flip_is_rejected<E: Extension>() {
     for case in Case::both::<E>() {
-        for place in 0..case.proof.len() {
-            case.flip(place);
+        for offset in 0..case.proof.len() {
+            case.flip(offset);
         }
     }
 }
 
-fn thousands_of_mutations<E: Extension>() {
+fn random_mutations_are_rejected<E: Extension>() {
     let [plain, hiding] = Case::both::<E>();
-    plain.mutate(10_000 / one_in::<E>(4), 1);
+    plain.mutate(10_000 / sample_stride::<E>(4), 1);
     hiding.mutate(1_000, 1);
 }
 
-fn a_million_mutations<E: Extension>() {
+fn million_mutations_are_rejected<E: Extension>() {
     let [plain, hiding] = Case::both::<E>();
     plain.mutate(1_000_000, 2);
     hiding.mutate(100_000, 2);
 }
 
-over_both!(
-    damaged_proofs_are_rejected,
+test_both_extensions!(
+    corrupted_proofs_are_rejected,
     #[ignore = "slow: one verification per byte"]
     every_byte_flip_is_rejected,
-    thousands_of_mutations,
+    random_mutations_are_rejected,
     #[ignore = "slow: a million mutations"]
-    a_million_mutations,
+    million_mutations_are_rejected,
 );

@@ -2,32 +2,32 @@
 //! all tests with the `scalar` feature, which disables SIMD everywhere, including in BLAKE3.
 
 use super::models::{self, Rng};
-use crate::lanes::WITHOUT_VECTORS;
 use crate::prover::Prepared;
+use crate::simd::FORCE_SCALAR;
 use crate::verifier::verify;
 use crate::{Profile, Result, Statement};
 
 /// Runs `work` with SIMD disabled on this thread.
 fn scalar<T>(work: impl FnOnce() -> T) -> T {
-    WITHOUT_VECTORS.set(true);
+    FORCE_SCALAR.set(true);
     let result = work();
-    WITHOUT_VECTORS.set(false);
+    FORCE_SCALAR.set(false);
     result
 }
 
-fn said(verdict: &Result<()>) -> String {
+fn describe(verdict: &Result<()>) -> String {
     format!("{verdict:?}")
 }
 
 #[test]
-fn proofs_and_verdicts_are_the_same_without_vectors() {
+fn simd_and_scalar_results_match() {
     let one_thread = rayon::ThreadPoolBuilder::new().num_threads(1).build().unwrap();
     let mut rng = Rng(7);
     for (model, profile) in [
         (models::dense(100, 33, true), Profile::Plain100),
         (models::mlp([50, 32, 17, 10]), Profile::Plain128),
-        (models::everything(), Profile::Plain100),
-        (models::everything(), Profile::Plain128),
+        (models::all_ops(), Profile::Plain100),
+        (models::all_ops(), Profile::Plain128),
     ] {
         let input = model.input(2, 4);
         let make = || {
@@ -46,12 +46,16 @@ fn proofs_and_verdicts_are_the_same_without_vectors() {
         verdict(&proof.bytes).unwrap();
         scalar(|| verdict(&proof.bytes)).unwrap();
         for _ in 0..60 {
-            let mut damaged = proof.bytes.clone();
-            let place = rng.below(damaged.len());
-            damaged[place] ^= 1 << rng.below(8);
-            let found = verdict(&damaged);
+            let mut corrupted = proof.bytes.clone();
+            let offset = rng.below(corrupted.len());
+            corrupted[offset] ^= 1 << rng.below(8);
+            let found = verdict(&corrupted);
             assert!(found.is_err());
-            assert_eq!(said(&scalar(|| verdict(&damaged))), said(&found), "byte {place}");
+            assert_eq!(
+                describe(&scalar(|| verdict(&corrupted))),
+                describe(&found),
+                "byte {offset}"
+            );
         }
     }
 }

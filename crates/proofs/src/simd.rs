@@ -26,13 +26,13 @@ static ARCH: LazyLock<Arch> =
 #[cfg(test)]
 thread_local! {
     /// Disables SIMD dispatch on this thread.
-    pub(crate) static WITHOUT_VECTORS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub(crate) static FORCE_SCALAR: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 /// Runs a kernel with the best instruction set available on this CPU.
 pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
     #[cfg(test)]
-    if WITHOUT_VECTORS.get() {
+    if FORCE_SCALAR.get() {
         return Arch::Scalar.dispatch(work);
     }
     ARCH.dispatch(work)
@@ -86,23 +86,23 @@ pub(crate) type Words = [u64; WIDTH];
 /// a + b mod p in each lane.
 #[inline(always)]
 pub(crate) fn add_words(a: Words, b: Words) -> Words {
-    each(a, b, add)
+    zip_lanes(a, b, add)
 }
 
 /// a − b mod p in each lane.
 #[inline(always)]
 pub(crate) fn subtract_words(a: Words, b: Words) -> Words {
-    each(a, b, subtract)
+    zip_lanes(a, b, subtract)
 }
 
 /// a·b mod p in each lane.
 #[inline(always)]
 pub(crate) fn multiply_words(a: Words, b: Words) -> Words {
-    each(a, b, multiply)
+    zip_lanes(a, b, multiply)
 }
 
 #[inline(always)]
-fn each(a: Words, b: Words, of: impl Fn(u64, u64) -> u64) -> Words {
+fn zip_lanes(a: Words, b: Words, of: impl Fn(u64, u64) -> u64) -> Words {
     let mut out = [0; WIDTH];
     for lane in 0..WIDTH {
         out[lane] = of(a[lane], b[lane]);
@@ -112,18 +112,18 @@ fn each(a: Words, b: Words, of: impl Fn(u64, u64) -> u64) -> Words {
 
 /// Eight extension elements in coordinate-major layout.
 #[derive(Clone, Copy)]
-struct Wide<E: Extension>(E::Each<Words>);
+struct PackedExtension<E: Extension>(E::PerCoordinate<Words>);
 
-impl<E: Extension> Wide<E> {
+impl<E: Extension> PackedExtension<E> {
     #[inline(always)]
     fn zero() -> Self {
-        Self(E::each(|_| [0; WIDTH]))
+        Self(E::per_coordinate(|_| [0; WIDTH]))
     }
 
     #[inline(always)]
     fn splat(element: E) -> Self {
-        let own = element.coordinates();
-        Self(E::each(|index| [own[index].to_u64(); WIDTH]))
+        let coords = element.coordinates();
+        Self(E::per_coordinate(|index| [coords[index].to_u64(); WIDTH]))
     }
 
     /// Every `step`-th element, from `first`.
@@ -131,9 +131,9 @@ impl<E: Extension> Wide<E> {
     fn load(elements: &[E], first: usize, step: usize) -> Self {
         let mut wide = Self::zero();
         for lane in 0..WIDTH {
-            let own = elements[first + step * lane].coordinates();
+            let coords = elements[first + step * lane].coordinates();
             for index in 0..E::DEGREE {
-                wide.0[index][lane] = own[index].to_u64();
+                wide.0[index][lane] = coords[index].to_u64();
             }
         }
         wide
@@ -142,18 +142,18 @@ impl<E: Extension> Wide<E> {
     #[inline(always)]
     fn store(self, elements: &mut [E]) {
         for (lane, element) in elements[..WIDTH].iter_mut().enumerate() {
-            *element = E::from_fn(|index| F::of_lane(self.0[index][lane]));
+            *element = E::from_fn(|index| F::from_lane(self.0[index][lane]));
         }
     }
 
     #[inline(always)]
     fn plus(self, other: Self) -> Self {
-        Self(E::each(|index| add_words(self.0[index], other.0[index])))
+        Self(E::per_coordinate(|index| add_words(self.0[index], other.0[index])))
     }
 
     #[inline(always)]
     fn minus(self, other: Self) -> Self {
-        Self(E::each(|index| subtract_words(self.0[index], other.0[index])))
+        Self(E::per_coordinate(|index| subtract_words(self.0[index], other.0[index])))
     }
 
     #[inline(always)]
@@ -163,7 +163,7 @@ impl<E: Extension> Wide<E> {
 
     #[inline(always)]
     fn sum(self) -> E {
-        E::from_fn(|index| self.0[index].into_iter().map(F::of_lane).sum())
+        E::from_fn(|index| self.0[index].into_iter().map(F::from_lane).sum())
     }
 }
 
@@ -179,12 +179,13 @@ impl<E: Extension> WithSimd for Fold<'_, E> {
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) {
-        let x = Wide::splat(self.x);
+        let x = PackedExtension::splat(self.x);
         let (groups, rest) = self.out.as_chunks_mut::<WIDTH>();
         let done = 2 * WIDTH * groups.len();
         for (group, out) in groups.iter_mut().enumerate() {
             let values = &self.values[2 * WIDTH * group..2 * WIDTH * (group + 1)];
-            let (low, high) = (Wide::load(values, 0, 2), Wide::load(values, 1, 2));
+            let (low, high) =
+                (PackedExtension::load(values, 0, 2), PackedExtension::load(values, 1, 2));
             low.plus(x.times(high.minus(low))).store(out);
         }
         for (out, pair) in rest.iter_mut().zip(self.values[done..].chunks_exact(2)) {
@@ -205,11 +206,11 @@ impl<E: Extension> WithSimd for Expand<'_, E> {
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) {
-        let x = Wide::splat(self.x);
+        let x = PackedExtension::splat(self.x);
         let (low, low_rest) = self.low.as_chunks_mut::<WIDTH>();
         let (high, high_rest) = self.high.as_chunks_mut::<WIDTH>();
         for (a, b) in low.iter_mut().zip(high) {
-            let whole = Wide::load(a, 0, 1);
+            let whole = PackedExtension::load(a, 0, 1);
             let part = whole.times(x);
             part.store(b);
             whole.minus(part).store(a);
@@ -241,10 +242,10 @@ impl<E: Extension> WithSimd for Fractions<'_, E> {
             let range = 2 * WIDTH * group..2 * WIDTH * (group + 1);
             let (p, q) = (&self.p[range.clone()], &self.q[range]);
             let [p0, p1, q0, q1] = [
-                Wide::load(p, 0, 2),
-                Wide::load(p, 1, 2),
-                Wide::load(q, 0, 2),
-                Wide::load(q, 1, 2),
+                PackedExtension::load(p, 0, 2),
+                PackedExtension::load(p, 1, 2),
+                PackedExtension::load(q, 0, 2),
+                PackedExtension::load(q, 1, 2),
             ];
             p0.times(q1).plus(p1.times(q0)).store(p_out);
             q0.times(q1).store(q_out);
@@ -260,12 +261,12 @@ impl<E: Extension> WithSimd for Fractions<'_, E> {
 /// qr·(pl + λ·ql) + pr·ql.
 #[inline(always)]
 fn term<E: Extension>(
-    lambda: Wide<E>,
-    pl: Wide<E>,
-    pr: Wide<E>,
-    ql: Wide<E>,
-    qr: Wide<E>,
-) -> Wide<E> {
+    lambda: PackedExtension<E>,
+    pl: PackedExtension<E>,
+    pr: PackedExtension<E>,
+    ql: PackedExtension<E>,
+    qr: PackedExtension<E>,
+) -> PackedExtension<E> {
     qr.times(pl.plus(lambda.times(ql))).plus(pr.times(ql))
 }
 
@@ -282,17 +283,21 @@ impl<E: Extension> WithSimd for FractionRound<'_, E> {
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) -> [E; 3] {
-        let lambda = Wide::splat(self.lambda);
-        let mut sums = [Wide::zero(); 3];
+        let lambda = PackedExtension::splat(self.lambda);
+        let mut sums = [PackedExtension::zero(); 3];
         for (group, weights) in self.weights.chunks_exact(WIDTH).enumerate() {
             let range = 2 * WIDTH * group..2 * WIDTH * (group + 1);
             let [pl, pr, ql, qr] = self.halves.map(|half| &half[range.clone()]);
-            let weight = Wide::load(weights, 0, 1);
+            let weight = PackedExtension::load(weights, 0, 1);
             // Avoid `map`: a call that is not inlined is not vectorised.
-            let (low_pl, up_pl) = (Wide::load(pl, 0, 2), Wide::load(pl, 1, 2));
-            let (low_pr, up_pr) = (Wide::load(pr, 0, 2), Wide::load(pr, 1, 2));
-            let (low_ql, up_ql) = (Wide::load(ql, 0, 2), Wide::load(ql, 1, 2));
-            let (low_qr, up_qr) = (Wide::load(qr, 0, 2), Wide::load(qr, 1, 2));
+            let (low_pl, up_pl) =
+                (PackedExtension::load(pl, 0, 2), PackedExtension::load(pl, 1, 2));
+            let (low_pr, up_pr) =
+                (PackedExtension::load(pr, 0, 2), PackedExtension::load(pr, 1, 2));
+            let (low_ql, up_ql) =
+                (PackedExtension::load(ql, 0, 2), PackedExtension::load(ql, 1, 2));
+            let (low_qr, up_qr) =
+                (PackedExtension::load(qr, 0, 2), PackedExtension::load(qr, 1, 2));
             let low = term(lambda, low_pl, low_pr, low_ql, low_qr);
             let up = term(
                 lambda,
@@ -305,7 +310,7 @@ impl<E: Extension> WithSimd for FractionRound<'_, E> {
             sums[1] = sums[1].plus(weight.times(up));
             sums[2] = sums[2].plus(weight);
         }
-        sums.map(Wide::sum)
+        sums.map(PackedExtension::sum)
     }
 }
 
@@ -327,8 +332,8 @@ impl WithSimd for Butterflies<'_> {
             let (low, high) = block.split_at_mut(span);
             for ((a, b), twiddle) in low.iter_mut().zip(high).zip(self.twiddles) {
                 let (x, y) = (a.to_u64(), b.to_u64());
-                *a = F::of_lane(add(x, y));
-                *b = F::of_lane(multiply(subtract(x, y), twiddle.to_u64()));
+                *a = F::from_lane(add(x, y));
+                *b = F::from_lane(multiply(subtract(x, y), twiddle.to_u64()));
             }
         }
     }
@@ -379,7 +384,7 @@ impl WithSimd for LastButterflies<'_> {
             }
             for (place, row) in rows.iter().enumerate() {
                 for (lane, value) in row.iter().enumerate() {
-                    tile[lane * WIDTH + place] = F::of_lane(*value);
+                    tile[lane * WIDTH + place] = F::from_lane(*value);
                 }
             }
         }
@@ -387,7 +392,7 @@ impl WithSimd for LastButterflies<'_> {
 }
 
 /// An NTT layer whose upper half is zero: `b ← a·w`.
-pub(crate) struct Copies<'a> {
+pub(crate) struct ZeroPaddedButterflies<'a> {
     /// Lower half.
     pub(crate) low: &'a [F],
     /// Upper half, written where the lower one has values.
@@ -396,13 +401,13 @@ pub(crate) struct Copies<'a> {
     pub(crate) twiddles: &'a [F],
 }
 
-impl WithSimd for Copies<'_> {
+impl WithSimd for ZeroPaddedButterflies<'_> {
     type Output = ();
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) {
         for ((a, b), twiddle) in self.low.iter().zip(self.high).zip(self.twiddles) {
-            *b = F::of_lane(multiply(a.to_u64(), twiddle.to_u64()));
+            *b = F::from_lane(multiply(a.to_u64(), twiddle.to_u64()));
         }
     }
 }
@@ -421,7 +426,7 @@ impl WithSimd for Scale<'_> {
     fn with_simd<S: Simd>(self, _: S) {
         let factor = self.factor.to_u64();
         for (from, to) in self.from.iter().zip(self.to) {
-            *to = F::of_lane(multiply(from.to_u64(), factor));
+            *to = F::from_lane(multiply(from.to_u64(), factor));
         }
     }
 }
@@ -444,7 +449,7 @@ impl WithSimd for Dot<'_> {
             let products = multiply_words(factors.map(F::to_u64), values.map(F::to_u64));
             sums = add_words(sums, products);
         }
-        sums.iter().map(|word| F::of_lane(*word)).sum()
+        sums.iter().map(|word| F::from_lane(*word)).sum()
     }
 }
 
@@ -454,15 +459,15 @@ pub(crate) struct NarrowDot<'a, E: Extension> {
     /// At most 2^16 values.
     pub(crate) values: &'a [i16],
     /// As long as `values` or longer.
-    pub(crate) limbs: E::Each<[&'a [u32]; 2]>,
+    pub(crate) limbs: E::PerCoordinate<[&'a [u32]; 2]>,
 }
 
 impl<E: Extension> WithSimd for NarrowDot<'_, E> {
-    type Output = E::Each<[u64; 2]>;
+    type Output = E::PerCoordinate<[u64; 2]>;
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) -> Self::Output {
-        let mut sums = E::each(|_| [0; 2]);
+        let mut sums = E::per_coordinate(|_| [0; 2]);
         for index in 0..E::DEGREE {
             for (sum, limbs) in sums[index].iter_mut().zip(self.limbs[index]) {
                 let mut total = 0_u64;
@@ -485,8 +490,8 @@ pub(crate) struct NarrowRows<'a, E: Extension, const TILE: usize> {
     pub(crate) first: usize,
     pub(crate) tile: usize,
     /// Limbs of each row's factor.
-    pub(crate) factors: &'a [E::Each<[u32; 2]>],
-    pub(crate) sums: &'a mut E::Each<[[u64; TILE]; 2]>,
+    pub(crate) factors: &'a [E::PerCoordinate<[u32; 2]>],
+    pub(crate) sums: &'a mut E::PerCoordinate<[[u64; TILE]; 2]>,
 }
 
 impl<E: Extension, const TILE: usize> WithSimd for NarrowRows<'_, E, TILE> {
@@ -559,7 +564,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4000))]
         /// Compares the kernels with scalar field arithmetic, covering full vectors and remainders.
         #[test]
-        fn lanes_are_the_field(words in [word(), word(), word(), word(), word()], low in any::<u64>(), high in any::<u64>()) {
+        fn simd_matches_scalar_arithmetic(words in [word(), word(), word(), word(), word()], low in any::<u64>(), high in any::<u64>()) {
             let [a, b, w, ..] = words;
             let of = |x| F::from_u64(x);
             prop_assert_eq!(of(add(a, b)), of(a) + of(b));
@@ -573,7 +578,7 @@ mod tests {
             prop_assert_eq!(&values[..19], &[of(a) + of(b); 19][..]);
             prop_assert_eq!(&values[19..], &[(of(a) - of(b)) * of(w); 19][..]);
             let mut copied = vec![F::ZERO; 19];
-            run(Copies { low: &x, high: &mut copied, twiddles: &t });
+            run(ZeroPaddedButterflies { low: &x, high: &mut copied, twiddles: &t });
             prop_assert_eq!(&copied, &vec![of(a) * of(w); 19]);
             run(Scale { from: &x, to: &mut copied, factor: of(b) });
             prop_assert_eq!(copied, vec![of(a) * of(b); 19]);

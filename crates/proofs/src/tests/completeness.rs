@@ -3,7 +3,7 @@
 use super::models::{self, Model};
 use super::security;
 use crate::extension::Extension;
-use crate::model::Kind;
+use crate::model::OpKind;
 use crate::prover::Prepared;
 use crate::verifier::{verify, verify_hidden_input};
 use crate::{Header, Profile, Statement, commit_input};
@@ -42,44 +42,44 @@ fn check_hiding<E: Extension>(model: &Model, batch: usize) {
     verify_hidden_input(&header, &statement, &commitment, &hidden.bytes).unwrap();
 }
 
-fn one_dense_layer<E: Extension>() {
+fn dense_layer_verifies<E: Extension>() {
     for (k, n) in [(64, 64), (3, 1), (1, 5), (100, 33)] {
         check::<E>(&models::dense(k, n, false), 1);
         check::<E>(&models::dense(k, n, n > 1), 3);
     }
 }
 
-fn a_perceptron_with_and_without_batch<E: Extension>() {
+fn mlp_verifies_with_and_without_batching<E: Extension>() {
     let model = models::mlp([50, 32, 17, 10]);
     check::<E>(&model, 1);
     check::<E>(&model, 5);
 }
 
-fn every_operation<E: Extension>() {
-    check::<E>(&models::everything(), 1);
-    check::<E>(&models::everything(), 3);
+fn all_operations_verify<E: Extension>() {
+    check::<E>(&models::all_ops(), 1);
+    check::<E>(&models::all_ops(), 3);
 }
 
 /// Nothing to commit to: the weight matrix has no rows, and is not opened.
-fn a_model_without_weights<E: Extension>() {
+fn weightless_model_verifies<E: Extension>() {
     let ops = vec![
-        (Kind::AvgPool { window: models::window([2, 2], [2, 2], [0; 4]) }, 0, false),
-        (Kind::Table, 1, false),
+        (OpKind::AvgPool { window: models::window([2, 2], [2, 2], [0; 4]) }, 0, false),
+        (OpKind::Table, 1, false),
     ];
     check::<E>(&models::build(&[2, 4, 4], ops, &[(0, 127)], 3), 2);
 }
 
-over_both!(
-    one_dense_layer,
-    a_perceptron_with_and_without_batch,
-    every_operation,
-    a_model_without_weights,
+test_both_extensions!(
+    dense_layer_verifies,
+    mlp_verifies_with_and_without_batching,
+    all_operations_verify,
+    weightless_model_verifies,
 );
 
 /// Compares the padded forward pass with the reference on 10^4 inputs across 2,500 random models,
 /// with frequent boundary values.
 #[test]
-fn the_forward_pass_agrees_with_the_book() {
+fn forward_pass_matches_reference() {
     let mut rng = models::Rng(1);
     for seed in 0..2_500 {
         let window = models::window(
@@ -89,14 +89,14 @@ fn the_forward_pass_agrees_with_the_book() {
         );
         let per_channel = rng.below(2) == 0;
         let first = match rng.below(5) {
-            0 => Kind::Conv2d { o: 1 + rng.below(4), window },
-            1 => Kind::AvgPool { window },
-            2 => Kind::Dense { row_axes: rng.below(3), n: 1 + rng.below(5) },
-            3 => Kind::Add { other: 0, scales: [rng.int(-9, -1) as i32, rng.int(1, 9) as i32] },
-            _ => Kind::Table,
+            0 => OpKind::Conv2d { o: 1 + rng.below(4), window },
+            1 => OpKind::AvgPool { window },
+            2 => OpKind::Dense { row_axes: rng.below(3), n: 1 + rng.below(5) },
+            3 => OpKind::Add { other: 0, scales: [rng.int(-9, -1) as i32, rng.int(1, 9) as i32] },
+            _ => OpKind::Table,
         };
         let shape = [1 + rng.below(3), 3 + rng.below(3), 3 + rng.below(3)];
-        let ops = vec![(first, 0, per_channel), (Kind::Dense { row_axes: 0, n: 2 }, 1, false)];
+        let ops = vec![(first, 0, per_channel), (OpKind::Dense { row_axes: 0, n: 2 }, 1, false)];
         let model = models::build(&shape, ops, &[(-128, 127), (0, 255)], seed);
         let packed = crate::forward::pack(&model.architecture, &model.weights);
         let input = model.input(4, seed);
@@ -109,8 +109,8 @@ fn the_forward_pass_agrees_with_the_book() {
 /// Golden test of the deterministic proof bytes. A protocol change that alters them must also
 /// change the protocol label or version.
 #[test]
-fn bytes_are_those_of_version_1() {
-    let model = models::everything();
+fn v1_proof_matches_golden_hash() {
+    let model = models::all_ops();
     let prepared = Prepared::new(model.architecture.clone(), &model.weights).unwrap();
     let proof = prepared.prove(&model.input(2, 1), 2, b"vector").unwrap();
     let hash = |bytes: &[u8]| blake3::hash(bytes).to_hex()[..16].to_owned();

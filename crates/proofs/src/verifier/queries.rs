@@ -2,30 +2,30 @@
 //! column against the prover's messages.
 
 use super::channel::Reader;
-use super::opening::{self, Opened};
+use super::opening::{self, RowCombination};
 use crate::dot::{Factors, dot};
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
 use crate::field::F;
-use crate::hiding::Plan;
-use crate::lanes::{self, Scale};
+use crate::hiding::HidingParams;
 use crate::merkle::{self, Digest, SALT};
 use crate::ntt::Domain;
+use crate::simd::{self, Scale};
 
 /// Checks the columns and masks of the external commitments. Returns each position's mask subtree
 /// root, or an empty vector if there are no external commitments.
-pub(super) fn check_outside<E: Extension>(
+pub(super) fn check_external<E: Extension>(
     reader: &mut Reader<'_>,
-    plan: &Plan,
+    plan: &HidingParams,
     roots: &[Digest],
-    opened: &[Opened<E>],
-    places: &[usize],
+    opened: &[RowCombination<E>],
+    positions: &[usize],
 ) -> Result<Vec<Digest>> {
     // The value that the mask must contribute, per commitment and position.
-    let mut missing = Vec::with_capacity(opened.len());
-    for ((matrix, root), opened) in plan.outside.iter().zip(roots).zip(opened) {
-        let mut words = opened.words(matrix.log_length, places);
-        let mut leaves = Leaves::new(SALT + 8 * matrix.rows, places.len());
+    let mut residuals = Vec::with_capacity(opened.len());
+    for ((matrix, root), opened) in plan.external.iter().zip(roots).zip(opened) {
+        let mut words = opened.encode_at(matrix.log_length, positions);
+        let mut leaves = LeafBuffer::new(SALT + 8 * matrix.rows, positions.len());
         let factors = Factors::new(&opened.factors);
         for word in &mut words {
             let bytes = reader.take(SALT + 8 * matrix.rows)?;
@@ -33,27 +33,27 @@ pub(super) fn check_outside<E: Extension>(
             *word -= opening::combine(&bytes[SALT..], &factors)?;
         }
         let (log_length, leaves) = (matrix.log_length, leaves.hash(merkle::salted_leaves));
-        let found = merkle::root_of(log_length, places, &leaves, || reader.take_digest());
+        let found = merkle::compute_root(log_length, positions, &leaves, || reader.take_digest());
         if found != Some(*root) {
             return Err(ProofError::Rejected("a column is not in the commitment"));
         }
-        missing.push(words);
+        residuals.push(words);
     }
-    if missing.is_empty() {
+    if residuals.is_empty() {
         return Ok(Vec::new());
     }
     let depth = plan.fold() as usize;
     let bytes = SALT + 8 * plan.mask_rows() * opened.len();
-    let mut leaves = Leaves::new(bytes, places.len());
-    let mut siblings = Vec::with_capacity(places.len() * depth);
-    for index in 0..places.len() {
+    let mut leaves = LeafBuffer::new(bytes, positions.len());
+    let mut siblings = Vec::with_capacity(positions.len() * depth);
+    for index in 0..positions.len() {
         let bytes = reader.take(bytes)?;
         leaves.push(bytes, &[]);
         let values = opening::column(&bytes[SALT..])?;
-        let each = values.chunks_exact(plan.mask_rows()).zip(plan.outside.iter().zip(opened));
-        for ((mask, (matrix, opened)), missing) in each.zip(&missing) {
+        let each = values.chunks_exact(plan.mask_rows()).zip(plan.external.iter().zip(opened));
+        for ((mask, (matrix, opened)), residuals) in each.zip(&residuals) {
             let factors = opened.factors.get(matrix.rows..).unwrap_or_default();
-            if missing.get(index) != Some(&dot(factors, mask)) {
+            if residuals.get(index) != Some(&dot(factors, mask)) {
                 return Err(ProofError::Rejected("a column does not fit the combination"));
             }
         }
@@ -63,26 +63,26 @@ pub(super) fn check_outside<E: Extension>(
         }
     }
     let leaves = leaves.hash(merkle::mask_leaves);
-    Ok(merkle::climb(leaves, places, plan.fold(), &siblings))
+    Ok(merkle::ancestors(leaves, positions, plan.fold(), &siblings))
 }
 
 /// A buffer of padded Merkle leaves for batch hashing.
-struct Leaves {
+struct LeafBuffer {
     width: usize,
     all: Vec<u8>,
 }
 
-impl Leaves {
+impl LeafBuffer {
     fn new(bytes: usize, count: usize) -> Self {
         let width = merkle::padded(bytes);
         Self { width, all: Vec::with_capacity(count * width) }
     }
 
     /// Appends a leaf and its mask subtree root, if any.
-    fn push(&mut self, bytes: &[u8], below: &[u8]) {
+    fn push(&mut self, bytes: &[u8], mask_roots: &[u8]) {
         let end = self.all.len() + self.width;
         self.all.extend_from_slice(bytes);
-        self.all.extend_from_slice(below);
+        self.all.extend_from_slice(mask_roots);
         self.all.resize(end, 0);
     }
 
@@ -92,14 +92,14 @@ impl Leaves {
 }
 
 /// The linear test, precomputed for evaluation at many positions.
-pub(crate) struct Tested<'a, E> {
-    plan: &'a Plan,
+pub(crate) struct LinearTest<'a, E> {
+    plan: &'a HidingParams,
     /// The polynomial of each row of pads.
     coefficients: Vec<Factors<E>>,
 }
 
-impl<'a, E: Extension> Tested<'a, E> {
-    pub(crate) fn new(plan: &'a Plan, functional: &[E]) -> Self {
+impl<'a, E: Extension> LinearTest<'a, E> {
+    pub(crate) fn new(plan: &'a HidingParams, functional: &[E]) -> Self {
         let rows = plan.reversed_rows(functional);
         Self { plan, coefficients: rows.iter().map(|row| Factors::new(row)).collect() }
     }
@@ -128,41 +128,48 @@ fn powers(x: F, log: usize) -> Vec<F> {
     let (mut powers, mut next) = (vec![F::ONE; 1 << log], x);
     for half in (0..log).map(|log| 1 << log) {
         let (low, rest) = powers.split_at_mut(half);
-        lanes::run(Scale { from: low, to: &mut rest[..half], factor: next });
+        simd::run(Scale { from: low, to: &mut rest[..half], factor: next });
         next *= next;
     }
     powers
 }
 
 #[allow(clippy::too_many_arguments, reason = "one comparison of everything that was sent")]
-/// Checks the witness columns against the row combination plus `both` times the linear test. The
+/// Checks the witness columns against the row combination plus `batching_challenge` times the linear test. The
 /// challenge is drawn after the two are sent, so one comparison checks both.
 pub(super) fn check_columns<E: Extension>(
     reader: &mut Reader<'_>,
-    plan: &Plan,
+    plan: &HidingParams,
     root: &Digest,
-    opened: &Opened<E>,
-    tested: &Tested<'_, E>,
+    opened: &RowCombination<E>,
+    linear_test: &LinearTest<'_, E>,
     test: &[E],
-    both: E,
-    places: &[usize],
-    below: &[Digest],
+    batching_challenge: E,
+    positions: &[usize],
+    mask_roots: &[Digest],
 ) -> Result<()> {
     let matrix = &plan.columns;
-    let mut own: Vec<usize> = places.iter().map(|place| place >> plan.fold()).collect();
-    own.dedup();
-    let words = opened.words_with(both, test, matrix.log_length, &own);
+    let mut witness_positions: Vec<usize> =
+        positions.iter().map(|position| position >> plan.fold()).collect();
+    witness_positions.dedup();
+    let words =
+        opened.encode_sum_at(batching_challenge, test, matrix.log_length, &witness_positions);
     let (domain, factors) = (Domain::new(matrix.log_length), Factors::new(&opened.factors));
-    let bytes = SALT + 8 * matrix.all_rows();
-    let mut leaves = Leaves::new(if below.is_empty() { bytes } else { bytes + 32 }, own.len());
-    for (place, word) in own.iter().zip(words) {
+    let bytes = SALT + 8 * matrix.total_rows();
+    let mut leaves = LeafBuffer::new(
+        if mask_roots.is_empty() { bytes } else { bytes + 32 },
+        witness_positions.len(),
+    );
+    for (position, word) in witness_positions.iter().zip(words) {
         let bytes = reader.take(bytes)?;
         let column = opening::column(&bytes[SALT..])?;
         let combined = factors.dot(&column);
-        if combined + both * tested.at(domain.point(*place), &column) != word {
+        if combined + batching_challenge * linear_test.at(domain.point(*position), &column) != word
+        {
             return Err(ProofError::Rejected("a column does not fit what was sent of it"));
         }
-        let mut nodes = places.iter().zip(below).filter(|(q, _)| **q >> plan.fold() == *place);
+        let mut nodes =
+            positions.iter().zip(mask_roots).filter(|(q, _)| **q >> plan.fold() == *position);
         let node = nodes.next().map(|(_, node)| node);
         if nodes.any(|(_, other)| Some(other) != node) {
             return Err(ProofError::Rejected("a mask is not in the commitment"));
@@ -170,7 +177,9 @@ pub(super) fn check_columns<E: Extension>(
         leaves.push(bytes, node.map_or(&[], |node| &node[..]));
     }
     let leaves = leaves.hash(merkle::salted_leaves);
-    let found = merkle::root_of(matrix.log_length, &own, &leaves, || reader.take_digest());
+    let found = merkle::compute_root(matrix.log_length, &witness_positions, &leaves, || {
+        reader.take_digest()
+    });
     if found != Some(*root) {
         return Err(ProofError::Rejected("a column is not in the commitment"));
     }
