@@ -145,7 +145,10 @@ class FakeEngine:
     def _run(self) -> None:
         while self.link.is_open:
             waits = [self.link] if self.link.wants_write else []
-            select.select([self.link, self._wakeup_read], waits, [], 1)
+            readable, _, _ = select.select([self.link, self._wakeup_read], waits, [], 1)
+            # Drain before running the calls, or the wakeup of the next call would be lost.
+            if self._wakeup_read in readable:
+                self._wakeup_read.recv(100)
             for request in self.link.read():
                 self.requests.append(request.verb)
                 if self.holds is not None and isinstance(request.verb, self.holds):
@@ -159,8 +162,6 @@ class FakeEngine:
                     self.link.flush()
             if self.link.is_open:
                 self.link.flush()
-            if select.select([self._wakeup_read], [], [], 0)[0]:
-                self._wakeup_read.recv(100)
 
     def respond(self, number: int, result: messages.Result) -> None:
         self.link.put(messages.RpcResponse(number, result))
