@@ -38,7 +38,7 @@ MIB = 1 << 20
 PEAK = """
 import sys
 import numpy as np
-from maxwell.proofs import ProofModel, backend
+from maxwell.proofs import ProofModel, native_backend
 text, weights, batch, openings, security = sys.argv[1:]
 model = ProofModel.from_json(open(text).read(), open(weights, "rb").read())
 
@@ -55,12 +55,12 @@ def reset():
 x = np.zeros((int(batch), *model.input_shape), np.int16)
 before = peak("VmRSS")
 reset()
-made = backend.register(model, security=int(security), **({} if openings == "0" else dict(
+made = native_backend.register(model, security=int(security), **({} if openings == "0" else dict(
     seed=bytes(range(32)), openings=int(openings))))
 registered = peak("VmHWM") - before
 before = peak("VmRSS")
 reset()
-backend.prove(made, x, model.output_shape, b"")
+native_backend.prove(made, x, model.output_shape, b"")
 print(registered, peak("VmHWM") - before)
 """
 

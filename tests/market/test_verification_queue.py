@@ -167,7 +167,7 @@ def slow_reward_book(monkeypatch: pytest.MonkeyPatch, *, deterministic: bool = F
     def queue(*args: object, **keys: object) -> VerificationQueue:
         return VerificationQueue(*args, **keys, clock_ns=clock)  # type: ignore[arg-type]
 
-    monkeypatch.setattr("maxwell.market.rewards.JudgingQueue", queue)
+    monkeypatch.setattr("maxwell.market.rewards.VerificationQueue", queue)
     book = RewardBook(
         [reward("prime")],
         ledger(100_000),

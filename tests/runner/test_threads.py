@@ -14,7 +14,7 @@ CODE = """
 import sys
 from pathlib import Path
 from maxwell.errors import MaxwellError
-from maxwell.engine import admission
+from maxwell.engine.drivers.wasm import admission
 
 called = []
 sys.setprofile(lambda frame, event, arg: called.append(frame.f_code.co_name))
