@@ -10,11 +10,12 @@ import marshal
 import os
 from typing import Final, cast
 
+from maxwell.util.framing import FrameSplitter, frame
+
 Message = tuple[object, ...]
 
 CONFINED: Final = "maxwell:confined"
 """A marker in `argv[0]` that runs the command through the sandbox's signal proxy."""
-_HEAD: Final = 4
 _READ_BYTES: Final = 1 << 16
 
 
@@ -25,7 +26,7 @@ def send(descriptor: int, *message: object) -> None:
         OSError: the reader has closed the pipe.
     """
     data = marshal.dumps(message)  # type: ignore[arg-type]
-    rest = memoryview(len(data).to_bytes(_HEAD, "little") + data)
+    rest = memoryview(frame(data))
     while rest:
         rest = rest[os.write(descriptor, rest) :]
 
@@ -39,7 +40,7 @@ class MessageReader:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._buffer = bytearray()
+        self._frames = FrameSplitter()
         self.closed = False
 
     def fileno(self) -> int:
@@ -50,15 +51,8 @@ class MessageReader:
         """Blocks until data arrives and returns all complete messages."""
         data = os.read(self._descriptor, _READ_BYTES)
         self.closed = not data
-        self._buffer += data
-        messages: list[Message] = []
-        while len(self._buffer) >= _HEAD:
-            end = _HEAD + int.from_bytes(self._buffer[:_HEAD], "little")
-            if len(self._buffer) < end:
-                break
-            messages.append(cast("Message", marshal.loads(self._buffer[_HEAD:end])))  # noqa: S302
-            del self._buffer[:end]
-        return messages
+        bodies = self._frames.feed(data)
+        return [cast("Message", marshal.loads(body)) for body in bodies]  # noqa: S302
 
     def read_one(self) -> Message | None:
         """Reads one message, or None at EOF. Use only when no second message can be pending."""

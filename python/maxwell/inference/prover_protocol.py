@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 import msgspec
 
 from maxwell.proofs.claims import Order
+from maxwell.util.framing import HEADER_BYTES, body_length, frame
 
 if TYPE_CHECKING:
     import socket
 
 FRAME_BYTES_MAX: Final = 64 << 20
-_LENGTH_BYTES: Final = 4
 
 JobKind = Literal["run", "prove", "audit", "check"]
 
@@ -69,7 +69,7 @@ def send(sock: socket.socket, message: Job | JobResult) -> None:
         OSError: The peer disconnected.
     """
     body = _encoder.encode(message)
-    sock.sendall(len(body).to_bytes(_LENGTH_BYTES, "little") + body)
+    sock.sendall(frame(body))
 
 
 def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -> Received:
@@ -79,9 +79,7 @@ def receive(source: socket.socket, decoder: msgspec.msgpack.Decoder[Received]) -
         OSError: The peer disconnected.
         ValueError: The message is malformed or too large.
     """
-    length = int.from_bytes(_recv_exactly(source, _LENGTH_BYTES), "little")
-    if length > FRAME_BYTES_MAX:
-        raise ValueError(f"a frame of {length} bytes")
+    length = body_length(_recv_exactly(source, HEADER_BYTES), FRAME_BYTES_MAX)
     return decoder.decode(_recv_exactly(source, length))
 
 

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
 
+from maxwell.util.framing import FrameSplitter, frame
+
 if TYPE_CHECKING:
     import socket
 
@@ -15,7 +17,6 @@ FRAME_BYTES_MAX: Final = 64 << 20
 BACKLOG_BYTES_MAX: Final = 64 << 20
 """Maximum unsent backlog; beyond it, the peer is considered dead."""
 _READ_BYTES: Final = 1 << 18
-_LENGTH_BYTES: Final = 4
 
 T = TypeVar("T")
 
@@ -43,7 +44,7 @@ class RpcChannel(Generic[T]):
         """Switches to a new socket and discards all buffered data."""
         ours.setblocking(False)
         self._socket = ours
-        self._incoming = bytearray()
+        self._incoming = FrameSplitter(FRAME_BYTES_MAX)
         self._outgoing = bytearray()
         self._held = bytearray()
         self.is_open = True
@@ -60,7 +61,7 @@ class RpcChannel(Generic[T]):
         """Queues a message for `flush`. `at_once` skips the wait for `release`."""
         body = self._encoder.encode(record)
         queue = self._held if self._holds and not at_once else self._outgoing
-        queue += len(body).to_bytes(_LENGTH_BYTES, "little") + body
+        queue += frame(body)
 
     def release(self) -> None:
         """Moves held messages to the send queue."""
@@ -85,6 +86,7 @@ class RpcChannel(Generic[T]):
 
     def read(self) -> list[T]:
         """Returns the complete messages received so far. Clears `is_open` at EOF."""
+        bodies: list[bytearray] = []
         while self.is_open:
             try:
                 data = self._socket.recv(_READ_BYTES)
@@ -96,23 +98,13 @@ class RpcChannel(Generic[T]):
                 data = b""
             if not data:
                 self.is_open = False
-            self._incoming += data
+            try:
+                bodies += self._incoming.feed(data)
+            except ValueError:
+                self.is_open = False
             if len(data) < _READ_BYTES:
                 break
-        records: list[T] = []
-        start = 0
-        while len(self._incoming) - start >= _LENGTH_BYTES:
-            head = start + _LENGTH_BYTES
-            end = head + int.from_bytes(self._incoming[start:head], "little")
-            if end - head > FRAME_BYTES_MAX:
-                self.is_open = False
-                break
-            if len(self._incoming) < end:
-                break
-            records.append(self._decoder.decode(bytes(self._incoming[head:end])))
-            start = end
-        del self._incoming[:start]
-        return records
+        return [self._decoder.decode(body) for body in bodies]
 
     def close(self) -> None:
         self.is_open = False

@@ -10,12 +10,13 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.util.framing import FrameSplitter, frame
+
 FRAME_BYTES_MAX: Final = 64 << 20
 """Cells split their reports at 2 MiB, and the parent its messages at 256 a frame."""
 
 MESSAGES_PER_FRAME_MAX: Final = 256
 
-_LENGTH_BYTES: Final = 4
 
 Message: TypeAlias = dict[str, object]
 """One message to a cell: `op` and its fields."""
@@ -184,14 +185,14 @@ def encode_frame(data: object) -> bytes:
     """Returns a frame that holds `data`."""
     body = _encoder.encode(data)
     assert len(body) <= FRAME_BYTES_MAX
-    return len(body).to_bytes(_LENGTH_BYTES, "little") + body
+    return frame(body)
 
 
 class FrameReader:
     """Incrementally decodes a socket's byte stream into epoch reports."""
 
     def __init__(self) -> None:
-        self._buffer = bytearray()
+        self._frames = FrameSplitter(FRAME_BYTES_MAX)
 
     def feed(self, data: bytes) -> list[EpochReport]:
         """Consumes `data` and returns the reports that are now complete.
@@ -199,18 +200,7 @@ class FrameReader:
         Raises:
             ValueError: a frame is oversized or malformed.
         """
-        self._buffer += data
-        reports: list[EpochReport] = []
-        while len(self._buffer) >= _LENGTH_BYTES:
-            length = int.from_bytes(self._buffer[:_LENGTH_BYTES], "little")
-            if length > FRAME_BYTES_MAX:
-                raise ValueError(f"a frame of {length} bytes")
-            end = _LENGTH_BYTES + length
-            if len(self._buffer) < end:
-                break
-            try:
-                reports.append(_decoder.decode(memoryview(self._buffer)[_LENGTH_BYTES:end]))
-            except msgspec.DecodeError as error:
-                raise ValueError(f"not a report: {error}") from error
-            del self._buffer[:end]
-        return reports
+        try:
+            return [_decoder.decode(body) for body in self._frames.feed(data)]
+        except msgspec.DecodeError as error:
+            raise ValueError(f"not a report: {error}") from error
