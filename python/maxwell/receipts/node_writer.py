@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import msgspec
 
+from maxwell.receipts.chain import ReceiptChain
 from maxwell.receipts.merkle import leaf_hash, merkle_root
-from maxwell.receipts.receipt import decode_receipt, encode_receipt
+from maxwell.receipts.receipt import decode_receipt
 from maxwell.receipts.segment import BatchState, Seal, SegmentHeader, add_credits, zero_totals
 from maxwell.receipts.statements import NONCE_BYTES, Batch, Opening
 
@@ -72,14 +73,10 @@ class LogPosition(msgspec.Struct, kw_only=True):
     is_sealed: bool = True
 
 
-class _Chain(msgspec.Struct):
-    """The head of a process's receipt chain, including unsigned receipts."""
+class _Chain(ReceiptChain, kw_only=True):
+    """A receipt chain with its persisted row."""
 
     row: ChainRow
-    head: bytes = b""
-    """Leaf hash of the latest receipt; empty if there is none yet."""
-    count: int = 0
-    to_ns: int = 0
 
 
 class _PendingReceipt(msgspec.Struct, frozen=True):
@@ -222,19 +219,7 @@ class NodeReceiptWriter:
             ending: the process's outcome, if this is its final receipt.
         """
         chain = self._chains[process]
-        to_ns = max(t_ns, chain.to_ns)
-        raw = encode_receipt(
-            chain.row.identity,
-            number=chain.count,
-            previous=chain.head or self.position.run_id,
-            from_ns=chain.to_ns,
-            to_ns=to_ns,
-            ending=ending,
-            figures=figures,
-        )
-        chain.head = leaf_hash(raw)
-        chain.count += 1
-        chain.to_ns = to_ns
+        raw = chain.append(self.position.run_id, t_ns, figures, ending)
         self._pending.append(_PendingReceipt(process, raw, chain.head, figures if ending else None))
         return raw
 
@@ -271,6 +256,6 @@ class NodeReceiptWriter:
 
 def _chain(row: ChainRow) -> _Chain:
     if not row.receipt:
-        return _Chain(row, to_ns=row.since_ns)
+        return _Chain(row.identity, row.since_ns, row=row)
     last = decode_receipt(row.receipt, what="a receipt of the node's store")
-    return _Chain(row, leaf_hash(row.receipt), last.number + 1, last.to_ns)
+    return _Chain(row.identity, last.to_ns, leaf_hash(row.receipt), last.number + 1, row=row)

@@ -7,19 +7,20 @@ write). Larger fleets use longer settlement epochs, which limits the average rat
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.receipts.chain import ReceiptChain
 from maxwell.receipts.fields import CREDITS
-from maxwell.receipts.merkle import leaf_hash, merkle_root
-from maxwell.receipts.receipt import encode_receipt
+from maxwell.receipts.merkle import merkle_root
 from maxwell.receipts.statements import Batch, ChainHead, Summary
 from maxwell.receipts.store import BATCH_RECEIPTS_MAX
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell.receipts.cose import Signer
     from maxwell.receipts.receipt import Identity
     from maxwell.receipts.statements import Opening
@@ -42,14 +43,6 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True):
     ended_ns: int
 
 
-class _Chain(msgspec.Struct):
-    identity: bytes
-    head: bytes
-    count: int = 0
-    to_ns: int = 0
-    credits: Mapping[int, int | str] = {}
-
-
 class RunReceiptWriter:
     """Writes and signs one run's receipts. Deterministic for a given key and opening statement."""
 
@@ -60,7 +53,9 @@ class RunReceiptWriter:
         statement = signer.sign(opening.encoded())
         self.run_id: Final = sha256(statement).digest()
         self._last = self.run_id
-        self._chains: dict[int, _Chain] = {}
+        self._chains: dict[int, ReceiptChain] = {}
+        self._credits: dict[int, Mapping[int, int | str]] = {}
+        """The credit fields of each process's latest receipt."""
         self._pending: list[bytes] = []
         self._leaves: list[bytes] = []
         self._batches = 0
@@ -86,7 +81,7 @@ class RunReceiptWriter:
 
     def start_chain(self, identity: Identity, born_ns: int) -> None:
         """Starts a process's receipt chain."""
-        chain = _Chain(identity.encoded(), self.run_id, to_ns=born_ns)
+        chain = ReceiptChain(identity.encoded(), born_ns, head=self.run_id)
         self._chains[identity.process] = chain
 
     def add(
@@ -106,21 +101,8 @@ class RunReceiptWriter:
             ending: the process's outcome, if this is its final receipt.
         """
         chain = self._chains[process]
-        to_ns = max(t_ns, chain.to_ns)
-        receipt = encode_receipt(
-            chain.identity,
-            number=chain.count,
-            previous=chain.head,
-            from_ns=chain.to_ns,
-            to_ns=to_ns,
-            ending=ending,
-            figures=figures,
-        )
-        chain.head = leaf_hash(receipt)
-        chain.count += 1
-        chain.to_ns = to_ns
-        chain.credits = figures[CREDITS.key]
-        self._pending.append(receipt)
+        self._pending.append(chain.append(self.run_id, t_ns, figures, ending))
+        self._credits[process] = figures[CREDITS.key]
         self._leaves.append(chain.head)
         if len(self._pending) >= BATCH_RECEIPTS_MAX:
             self.seal(t_ns)
@@ -147,9 +129,9 @@ class RunReceiptWriter:
     def summary(self, totals: Totals, *, report_hash: bytes, events_hash: bytes | None) -> bytes:
         """Returns the signed summary; call after the last `seal`."""
         sums = {field.key: 0 for field in CREDITS.fields}
-        for chain in self._chains.values():
+        for credits in self._credits.values():
             for key in sums:
-                value = chain.credits.get(key, 0)
+                value = credits.get(key, 0)
                 sums[key] += value if isinstance(value, int) else 0
         summary = Summary(
             run_id=self.run_id,
