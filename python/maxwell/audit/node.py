@@ -18,6 +18,7 @@ import msgspec
 
 from maxwell.audit.grants import GrantAuditor
 from maxwell.audit.overruns import add_overrun, overrun_warnings
+from maxwell.audit.result import Audit, Check
 from maxwell.audit.segment import SUMS_CODE, LedgerSnapshot, SegmentResult, read_segment
 from maxwell.audit.supply import MintSnapshot, SupplyAuditor
 from maxwell.errors import BadReceipt, ConfigError
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from pathlib import Path
 
-    from maxwell.audit.run import Audit
 
 SHARED_BYTES: Final = 8 << 20
 """Minimum log size for a parallel audit. Below it, starting workers costs more than it saves."""
@@ -233,8 +233,6 @@ def _check_continuity(
 
 def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
     """Adds the key and receipt checks passed so far to `audit`, in the format of a run audit."""
-    from maxwell.audit.run import Check
-
     if state.first is None or state.before is None or not state.first.key:
         return
     audit.key = format_public_key(state.first.key)
@@ -253,8 +251,6 @@ def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
 
 def _add_final_checks(audit: Audit, state: AuditState) -> None:
     """Adds to `audit` the checks that are valid only once every segment has passed."""
-    from maxwell.audit.run import Check
-
     assert state.first is not None, "something was read"
     assert state.before is not None, "likewise"
     assert state.before.opening is not None, "it holds"

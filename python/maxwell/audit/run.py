@@ -13,11 +13,10 @@ from __future__ import annotations
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from maxwell.audit.node import audit_records
 from maxwell.audit.overruns import overrun_warnings, overruns_in
 from maxwell.audit.report import ReceiptIndex, check_report
+from maxwell.audit.result import Audit, Check, Violation
 from maxwell.audit.run_events import check_events
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
@@ -37,42 +36,6 @@ if TYPE_CHECKING:
 
 REPORT_BYTES_MAX: Final = 1 << 30
 _NS: Final = 1_000_000_000
-
-
-class Check(msgspec.Struct, frozen=True):
-    """An audit check that passed."""
-
-    name: str
-    detail: str
-
-
-class Violation(msgspec.Struct, frozen=True):
-    """The first audit check that failed."""
-
-    code: str
-    message: str
-
-
-class Audit(msgspec.Struct, kw_only=True):
-    """The result of an audit."""
-
-    folder: str
-    key: str | None = None
-    """The key that signed the run; None when it could not be read."""
-    pinned: bool = False
-    """Whether the auditor supplied the key. Otherwise the key in the records is trusted."""
-    run_id: str | None = None
-    checks: list[Check] = []
-    checkpoint: str | None = None
-    """For node records, a checkpoint that lets a later audit detect rewritten history."""
-    violation: Violation | None = None
-    warnings: list[str] = []
-    """Limit overruns found in the verified records."""
-
-    @property
-    def holds(self) -> bool:
-        """Whether the audit passed."""
-        return self.violation is None
 
 
 def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | None = None) -> Audit:

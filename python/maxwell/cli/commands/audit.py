@@ -14,7 +14,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
 
 if TYPE_CHECKING:
-    from maxwell.audit.run import Audit
+    from maxwell.audit.result import Audit
     from maxwell.receipts.checkpoint import Checkpoint
 
 EXIT_VIOLATION: Final = 1
