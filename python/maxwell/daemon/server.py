@@ -24,10 +24,10 @@ from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, SHUTDOWN_REASON
 from maxwell.daemon.sd_notify import SystemdNotifier
 from maxwell.daemon.services.catalog import ResourceCatalog
 from maxwell.daemon.services.compile_queue import CompileQueue
-from maxwell.daemon.services.configured_sponsors import with_node_prefix
 from maxwell.daemon.services.dispatcher import RequestDispatcher
 from maxwell.daemon.services.journal import DaemonJournal
 from maxwell.daemon.services.metrics import MetricsCollector, status_line
+from maxwell.daemon.services.sponsors import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.engine.core.clock import NS, RunClock

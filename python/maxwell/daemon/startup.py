@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.services.configured_sponsors import fund_configured_sponsors
+from maxwell.daemon.services.sponsors import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store

@@ -15,12 +15,11 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.services.accounts import AccountManager
+from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.restarts import RESUMABLE_POLICIES, RestartTracker
 from maxwell.daemon.services.sponsors import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
-from maxwell.daemon.services.supply import credit_supply, log_mint_limits
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
 from maxwell.daemon.storage.processes import (
     exited_process,

@@ -1,26 +1,30 @@
-"""Sponsors created by submissions. Each is closed when its last worker process exits.
+"""Opens, funds and closes a node's sponsors.
 
-Sponsor and reward names are scoped to their submission.
+A submission's sponsors are scoped to it, and closed when their last worker exits. Sponsors from the
+node's configuration file have the prefix `node:`, which submissions cannot use.
 """
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.services.configured_sponsors import NODE_PREFIX
 from maxwell.daemon.storage.state import KEY_SEPARATOR, RewardRow
+from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
 
-    from maxwell.config import ProcessConfig, RewardConfig
+    from maxwell.config import FleetConfig, ProcessConfig, RewardConfig, SponsorConfig
     from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.core.economy import Economy
+    from maxwell.market.ledger import Ledger
+
+NODE_PREFIX: Final = "node:"
 
 
 class _Sponsor:
@@ -130,3 +134,49 @@ def _unique_name(name: str, taken: Collection[str]) -> str:
         count += 1
         free = f"{name}-{count}"
     return free
+
+
+def with_node_prefix(fleet: FleetConfig) -> FleetConfig:
+    """Returns the configuration with `node:` prefixed to sponsor and reward names."""
+    sponsors = [replace(sponsor, name=NODE_PREFIX + sponsor.name) for sponsor in fleet.sponsors]
+    rewards = [
+        replace(r, name=NODE_PREFIX + r.name, sponsor=NODE_PREFIX + r.sponsor)
+        for r in fleet.rewards
+    ]
+    return replace(fleet, sponsors=tuple(sponsors), rewards=tuple(rewards))
+
+
+def fund_configured_sponsors(
+    persistent: PersistentState, ledger: Ledger, sponsors: Sequence[SponsorConfig]
+) -> list[str]:
+    """Funds each configured sponsor's escrow, once across all boots, and returns warnings.
+
+    The escrow comes from the `default` account, which is refunded if the sponsor is removed from
+    the configuration.
+    """
+    warnings: list[str] = []
+    funded = persistent.endowed.load()
+    named = {sponsor.name for sponsor in sponsors}
+    for name in funded.keys() - named:
+        if ledger.has_sponsor(name):
+            left = ledger.sponsor_balance(name)
+            ledger.endow(DEFAULT_ACCOUNT, name, -left)
+            ledger.close_sponsor(name)
+            # Remember the amount paid out, in case the sponsor is configured again.
+            persistent.endowed[name] = funded[name] - left
+    for sponsor in sponsors:
+        name = sponsor.name
+        if not ledger.has_sponsor(name):
+            ledger.open_sponsor(name)
+        missing = sponsor.escrow_uj - funded.get(name, 0)
+        credits = min(max(0, missing), ledger.balance(DEFAULT_ACCOUNT))
+        ledger.endow(DEFAULT_ACCOUNT, name, credits)
+        persistent.endowed[name] = funded.get(name, 0) + credits
+        if credits < missing:
+            warnings.append(
+                f"sponsor {name.removeprefix(NODE_PREFIX)!r} lacks "
+                f"{format_energy(missing - credits)} of "
+                f"its escrow: the account {DEFAULT_ACCOUNT!r} holds no more. The rest comes when "
+                "the node starts again"
+            )
+    return warnings

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
-from maxwell.daemon.storage.lost import lost_receipt_values
+from maxwell.daemon.storage.recovery import lost_receipt_values
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import figures_of, identity_of
 from maxwell.receipts.cbor import encode
