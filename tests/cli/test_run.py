@@ -295,7 +295,7 @@ def test_exit_codes_of_a_module(
         (("pypi:no-such-package/x.wasm",), 127, "no-such-package"),
         (("nope.toml",), 2, "cannot read fleet file"),
         (("samples:hello.wasm", "--budget", "5"), 2, "'5' has no unit"),
-        (("samples:hello.wasm", "--env", "X"), 2, "--env: not NAME=VALUE: 'X'"),
+        (("samples:hello.wasm", "--env", "X"), 2, "--env: no such variable: 'X'"),
         (("samples:hello.wasm", "--dir", "absent:/x"), 2, "absent"),
         (("samples:hello.wasm", "--dir", "/nosuch:/x"), 2, "the path is absolute: check it"),
         (("../x/../nope.wasm",), 127, "/nope.wasm"),

@@ -9,14 +9,11 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.job import (
-    energy_max_option,
-    env_file_option,
+    job_options,
     read_variables,
-    spend_max_option,
 )
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.options.target import TargetCommand, is_fleet, names_command
-from maxwell.cli.options.variables import parse_variables
 from maxwell.cli.run_command import run_script, run_words
 from maxwell.cli.run_fleet import (
     EXIT_OURS,
@@ -46,8 +43,7 @@ INTERRUPTED_S: Final = 1.0
 
 
 @click.command(cls=TargetCommand)
-@click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")
-@click.argument("args", nargs=-1, metavar="[-- ARGS]...")
+@job_options
 @click.option(
     "--budget",
     metavar="ENERGY",
@@ -84,29 +80,11 @@ INTERRUPTED_S: Final = 1.0
     metavar="FILE",
     help="Fleet: keep figures in a text file for Prometheus, once a second.",
 )
-@spend_max_option
-@energy_max_option
-@click.option(
-    "--confine",
-    is_flag=True,
-    help="Command: it sees its working folder and the system, and no network but model calls. A "
-    "SCRIPT.py always is confined.",
-)
 @click.option(
     "--wasm",
     is_flag=True,
     help="SCRIPT.py: on CPython for WebAssembly, in the sandbox of a module.",
 )
-@click.option(
-    "--env",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Module, command: a variable; NAME alone lets one of yours through to a confined command.",
-)
-@env_file_option
-@click.option("--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: a folder.")
-@click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB.")
-@click.option("--name", metavar="NAME", help="Module: the process's name.")
 @common_options
 @click.pass_obj
 def command(
@@ -195,7 +173,7 @@ def command(
         )
     if prometheus is not None:
         raise click.UsageError("--prometheus is for a fleet")
-    variables = read_variables((), env_files) | parse_variables(env)
+    variables = read_variables(env, env_files)
     config = _single_config(target, args, node, variables, dirs, memory_max, energy_max, name)
     return _run_single(_with_heat(config, heat), out, settings, json=json)
 

@@ -11,11 +11,9 @@ import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.job import (
-    energy_max_option,
-    env_file_option,
     files_to_mask,
+    job_options,
     read_variables,
-    spend_max_option,
 )
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.options.target import TargetCommand, is_fleet, names_command
@@ -32,14 +30,12 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 
 
 @click.command(cls=TargetCommand)
-@click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")
-@click.argument("args", nargs=-1, metavar="[-- ARGS]...")
+@job_options
 @click.option(
     "--wait",
     is_flag=True,
     help="Pass input, output and exit code through as `maxwell run` does; Ctrl-C ends the process.",
 )
-@click.option("--name", metavar="NAME", help="The process's name.  [default: one that is free]")
 @click.option(
     "--funds",
     "--budget",
@@ -58,20 +54,6 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 @click.option(
     "--bid", type=float, metavar="PRICE", help="Bid in credits a microjoule, such as 1.5."
 )
-@click.option(
-    "--confine",
-    is_flag=True,
-    help="Command: it sees its working folder and the system, and no network. A SCRIPT.py "
-    "always is confined.",
-)
-@click.option(
-    "--env",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="A variable; NAME alone lets one of yours through to a module or a confined command.",
-)
-@env_file_option
-@click.option("--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: a folder.")
 @click.option(
     "--input",
     "inputs",
@@ -111,9 +93,6 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     metavar="NAME",
     help="A reward of the node's file that it works for.",
 )
-@click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB.")
-@spend_max_option
-@energy_max_option
 @click.option("--deadline", metavar="TIME", help="How long it may live, such as 75s.")
 @click.option("--top-up", is_flag=True, help="Refill its purse from its account.")
 @click.option(

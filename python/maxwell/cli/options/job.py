@@ -1,10 +1,10 @@
-"""Options that `run` and `submit` share: lifetime limits and the environment."""
+"""Options that `run` and `submit` share: the target, its limits and its environment."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
@@ -12,25 +12,57 @@ from maxwell.cli.options.variables import parse_variables
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
-spend_max_option: Final = click.option(
-    "--spend-max",
-    metavar="COST",
-    help="Command: lifetime limit on the cost of model calls, such as 0.50USD.",
+_Function = TypeVar("_Function", bound="Callable[..., object]")
+
+_OPTIONS: Final = (
+    click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"),
+    click.argument("args", nargs=-1, metavar="[-- ARGS]..."),
+    click.option(
+        "--name", metavar="NAME", help="Name of the process.  [default: after its program]"
+    ),
+    click.option(
+        "--spend-max",
+        metavar="COST",
+        help="Command: lifetime limit on the cost of model calls, such as 0.50USD.",
+    ),
+    click.option(
+        "--energy-max",
+        metavar="ENERGY",
+        help="Lifetime limit on everything the job pays for, model calls included, such as 100kJ.",
+    ),
+    click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB."),
+    click.option(
+        "--confine",
+        is_flag=True,
+        help="Command: run in a sandbox with the working directory, the system and no network "
+        "except model calls. A SCRIPT.py is always confined.",
+    ),
+    click.option(
+        "--env",
+        multiple=True,
+        metavar="NAME=VALUE",
+        help="Set a variable; NAME alone passes one of yours to a module or a confined command.",
+    ),
+    click.option(
+        "--env-file",
+        "env_files",
+        multiple=True,
+        metavar="FILE",
+        help="Read variables from a file such as .env; --env overrides them.",
+    ),
+    click.option(
+        "--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: mount a directory."
+    ),
 )
-energy_max_option: Final = click.option(
-    "--energy-max",
-    metavar="ENERGY",
-    help="Lifetime limit on everything the job pays for, model calls included, such as 100kJ.",
-)
-env_file_option: Final = click.option(
-    "--env-file",
-    "env_files",
-    multiple=True,
-    metavar="FILE",
-    help="Read variables from a file such as .env; --env overrides them.",
-)
+
+
+def job_options(function: _Function) -> _Function:
+    """Adds the arguments and options that have the same meaning in `run` and `submit`."""
+    for option in reversed(_OPTIONS):
+        function = option(function)
+    return function
 
 
 def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]:
