@@ -22,7 +22,7 @@ if TYPE_CHECKING:
         RewardConfig,
         SponsorConfig,
     )
-    from maxwell.config.single_module import single_module
+    from maxwell.config.single_process import single_module
     from maxwell.config.validation import check_fleet, fleet_warnings
 
 _HOMES: Final = {
@@ -51,7 +51,7 @@ _HOMES: Final = {
         "RewardConfig",
         "SponsorConfig",
     ),
-    "maxwell.config.single_module": ("single_module",),
+    "maxwell.config.single_process": ("single_module",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _HOMES)
 
