@@ -6,15 +6,16 @@ import os
 import signal
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster, tree
 from maxwell.api.models import Process
+from maxwell.client.requests import process_path
 from maxwell.client.sync import SyncProcess
 from maxwell.cluster.transport.local_server import LocalServer
 from maxwell.errors import MaxwellError
@@ -85,14 +86,18 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
     name = b.client.submit(["sleep", "1000"], cwd=tmp_path).name
     job = b.client.submit("samples:sleeper.wasm", args=["1000"]).name
     assert where(b)[job].node == "b"
-    with ThreadPoolExecutor() as pool:
-        once = pool.submit(lambda: a.client.process(job).wait())
-        logs = pool.submit(lambda: list(a.client.process(name).logs()))
-        ending = pool.submit(a.client.process(name).wait)
-        await_true("a has asked", lambda: a.client.process(name).info().node == "b")
+    await_true("node a lists both", lambda: {name, job} <= where(a).keys())
+    # `opened` returns with the response headers, which node a sends once it has set up the relay.
+    with (
+        a.client.opened("GET", process_path(job, "/wait")) as job_wait,
+        a.client.opened("GET", process_path(name, "/wait")) as command_wait,
+        a.client.opened("GET", process_path(name, "/logs?follow=1")) as logs,
+    ):
         b.kill()
-        assert ending.result().reason == once.result().reason == "its node is gone"
-        assert logs.result() == []
+        for response in (job_wait, command_wait):
+            status = msgspec.json.decode(response.read(), type=Process)
+            assert (status.outcome, status.reason) == ("lost", "its node is gone")
+        assert logs.read() == b""
 
 
 def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
