@@ -75,7 +75,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def provide(told: Connection) -> None:
-    """Serves as a provider that answers at once."""
+    """Runs a mock provider that responds immediately, and sends its port to the parent."""
     server: HTTPServer = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
     told.send(server.server_address[1])
     server.serve_forever()
@@ -113,7 +113,7 @@ def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
 
 
 def main() -> None:
-    """Measures both ways and prints what the gateway adds."""
+    """Measures direct and proxied calls and prints the gateway's overhead."""
     options = parse_options(__doc__ or "")
     spawn = multiprocessing.get_context("spawn")
     hears, tells = spawn.Pipe(duplex=False)

@@ -273,7 +273,7 @@ def test_every_line_arrives(tmp_path: Path, mode: list[str]) -> None:
 
 
 def test_events_keep_characters_whole(tmp_path: Path) -> None:
-    """Also where they come in pieces; one that has no end is told at the guest's."""
+    """Characters split across writes are joined; a truncated one becomes U+FFFD at exit."""
     text = "a" + "é€" * 60_000
     options = ("--budget", "60J", "--out", "run")
     done = piped(text.encode() + b"\xe2\x82", "cat", cwd=tmp_path, options=options)
@@ -284,7 +284,7 @@ def test_events_keep_characters_whole(tmp_path: Path) -> None:
 
 
 def test_a_reader_that_stands_still_loses_nothing(tmp_path: Path) -> None:
-    """The guest sleeps meanwhile: what it burns does not grow with the reader's pause."""
+    """The guest blocks while the reader stalls, and all of its output is delivered."""
     module = str(REPOSITORY / "build/guests/chatty.wasm")
     size = 20_000_000
     with (tmp_path / "err").open("wb") as err:
@@ -299,7 +299,7 @@ def test_a_reader_that_stands_still_loses_nothing(tmp_path: Path) -> None:
         assert child.stdout is not None
         with child.stdout:
             events = tmp_path / "run/events.jsonl"
-            # Ten epochs go by before anybody reads.
+            # Stall for ten epochs before reading.
             while not (events.is_file() and events.read_bytes().count(b'"sample"') >= 10):
                 assert child.poll() is None, "it ended without its reader"
             assert len(child.stdout.read()) == size
@@ -362,7 +362,7 @@ def test_lines_outlive_their_guest(tmp_path: Path, options: tuple[str, ...]) -> 
     assert done.stdout == b"one\ntwo\nthree\n", done.stderr
 
 
-# Fleets and programs.
+# Fleet files and the Python API.
 
 
 def fleet(folder: Path, stdin: str) -> None:

@@ -1,5 +1,7 @@
-"""Goal: modules that a timer interrupts run, pay, sleep and die as counted ones do.
-Method: one fleet of all sorts, in real time; what each paid is compared with its CPU time."""
+"""Tests timed metering, in which a timer preempts modules and CPU time is billed.
+
+Timed modules must be scheduled, charged and terminated like fuel-counted ones.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +67,7 @@ def test_timed_modules_pay_for_their_time_and_end_as_others(tmp_path: Path) -> N
 
 
 def test_the_line_of_the_command_counts_whatever_the_file_says(tmp_path: Path) -> None:
-    """Goal: `--deterministic` takes a file of timed modules."""
+    """`--deterministic` overrides `metering = "timed"` in the fleet file."""
     file = tmp_path / "fleet.toml"
     file.write_text(
         '[node]\nmetering = "timed"\n[[process]]\nname = "a"\nmodule = "samples:hello.wasm"\n'
@@ -100,7 +102,7 @@ def test_the_hostile_set_ends_wherever_it_is(kills: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "kills"), [("agent", 3_000), ("route-a", 1_500)])
 def test_real_programs_end_wherever_they_are(name: str, kills: int, tmp_path: Path) -> None:
-    """CPython and nextpnr, as the example fleet runs them, from their first instruction on."""
+    """Kills the example fleet's CPython and nextpnr at random points during start-up."""
     from maxwell._native import end_at_random
 
     fleet = load_fleet(REPOSITORY / "examples" / "fleet.toml")
@@ -129,7 +131,7 @@ def chi_square(counts: list[int], weights: list[int]) -> float:
 
 @pytest.mark.parametrize("seconds", [1, pytest.param(12, marks=pytest.mark.slow)])
 def test_shares_follow_the_auction(seconds: int) -> None:
-    """At T = 1 a bid is a share of a lottery; one test in a million leads a right law astray."""
+    """At temperature 1, slices are proportional to bids (false failure rate: 1e-6)."""
     bids = {"one": 1, "two": 2, "four": 4, "eight": 8}
     done = run(
         [
@@ -159,7 +161,7 @@ WAKER = """(module
 
 
 def test_slices_are_long_until_somebody_wakes(tmp_path: Path) -> None:
-    """Each change of guests costs what caches held; a busy machine shortens all slices."""
+    """Context switches evict CPU caches, so slices grow unless a guest wakes often."""
     means: list[float] = []
     waker = process("waker", write(tmp_path, "waker", wasm(WAKER)), funds="900 J")
     for others in ([], [waker]):
@@ -172,7 +174,7 @@ def test_slices_are_long_until_somebody_wakes(tmp_path: Path) -> None:
 
 
 def test_who_is_hard_to_interrupt_gains_no_share(tmp_path: Path) -> None:
-    """The engine does `ref.func` in host code that says nothing when it returns."""
+    """Wasmtime runs `ref.func` in host code and has no hook for its return."""
     silent = "(drop (ref.func $go))" * 500
     module = wasm(
         f'(module (memory (export "memory") 1) (func $go (export "_start") (loop {silent} (br 0))))'
@@ -190,7 +192,7 @@ def test_who_is_hard_to_interrupt_gains_no_share(tmp_path: Path) -> None:
 
 
 def test_a_cell_that_was_stopped_goes_on_where_it_was(tmp_path: Path) -> None:
-    """SIGSTOP and SIGCONT from outside, in the middle of slices; nothing is lost or doubled."""
+    """SIGSTOP and SIGCONT in the middle of a slice neither lose nor repeat work."""
     stops = 0
 
     def stop(_: NodeView) -> None:
@@ -215,7 +217,7 @@ def test_a_cell_that_was_stopped_goes_on_where_it_was(tmp_path: Path) -> None:
 
 
 def test_a_system_without_timers_ends_a_guest_and_says_why(tmp_path: Path) -> None:
-    """No user is above the limit of pending signals, which timers count among."""
+    """Timers count toward `RLIMIT_SIGPENDING`, which also applies to root."""
     (tmp_path / "fleet.toml").write_text(
         '[node]\ncells = 1\nmetering = "timed"\n'
         '[[process]]\nname = "a"\nmodule = "samples:hello.wasm"\n'
@@ -238,7 +240,7 @@ def test_a_system_without_timers_ends_a_guest_and_says_why(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("each", [2, pytest.param(150, marks=pytest.mark.slow)])
 def test_honest_modules_compute_beside_hostile_ones(each: int, tmp_path: Path) -> None:
-    """Goal: whoever is ended, wherever it stands, takes nobody along."""
+    """Killing a guest at an arbitrary point does not affect the others in its cell."""
     attackers = [
         process(
             f"{name}-{number}",

@@ -1,7 +1,7 @@
-"""Goal: credits sent by a guest arrive whole, come back whole, or stay: none is made or lost.
+"""Tests that credit transfers between guests are delivered or refunded in full.
 
-Method: guests of a few instructions on one or two cells, in virtual and in real time. Guests name
-each other by their numbers, which are their places in the fleet, from 1 on.
+Also covers the `bid`, `urgency`, `price`, `sleep` and `discard` host calls. Guests address each
+other by their 1-based position in the fleet.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.native
 
 MILLISECONDS = 1_000_000
 AFTER_SEND = "(call $exit (i32.sub (i32.const 0) (local.get $r)))"
-"""Exits with the errno of the first transfer, 0 when it was taken."""
+"""Guest code that exits with the transfer's errno, or 0 if it was accepted."""
 
 
 def sender(to: int, credits: int, *, wait_ms: int = 0, after: str = SLEEP_FOREVER) -> bytes:
@@ -30,7 +30,7 @@ def sender(to: int, credits: int, *, wait_ms: int = 0, after: str = SLEEP_FOREVE
 
 
 def balance_teller(wait_ms: int) -> bytes:
-    """Exits with its balance in thousands of credits after a while."""
+    """Builds a guest that sleeps, then exits with its balance in thousands of credits."""
     return program(
         f"""(drop (call $sleep (i64.const {wait_ms * MILLISECONDS})))
         (call $exit (i32.wrap_i64 (i64.div_u (call $balance) (i64.const 1000))))"""
@@ -38,7 +38,7 @@ def balance_teller(wait_ms: int) -> bytes:
 
 
 def arrived(result: Run, name: str, funds: int) -> int:
-    """Credits that a process had beyond its funds."""
+    """Returns the net credits that a process received in addition to its `funds`."""
     record = result[name]
     return record.paid_credits + record.returned_credits - funds
 
@@ -58,7 +58,7 @@ def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None
     )
     assert arrived(result, "taker", 20_000) == 40_000
     assert arrived(result, "giver", 100_000) == -40_000
-    # 60 less its rent, and more of that the later a busy machine wakes it; 20 was its own.
+    # Its own 20 plus the 40 received, minus rent, which grows if a loaded host wakes it late.
     assert 20 < result["taker"].exit_code < 60
     if cells == 2:
         assert result["giver"].cell != result["taker"].cell
@@ -70,7 +70,7 @@ def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None
 )
 @pytest.mark.parametrize("cells", [1, 2])
 def test_what_nobody_takes_comes_back(tmp_path: Path, to: int, why: str, cells: int) -> None:
-    """`why` says whose number it is."""
+    """`why` only labels the kind of invalid recipient."""
     del why
     result = run(
         [
@@ -103,7 +103,7 @@ def test_to_itself(tmp_path: Path) -> None:
 def test_overdrafts_and_negative_amounts_are_refused(
     tmp_path: Path, credits: int, errno: int
 ) -> None:
-    """The runway stays: a purse of 90,000 less admission cannot send 90,000."""
+    """The admission fee and rent reserve keep a purse of 90,000 from sending 90,000."""
     giver = write(tmp_path, "giver", sender(2, credits, after=AFTER_SEND))
     result = run(
         [
@@ -117,7 +117,7 @@ def test_overdrafts_and_negative_amounts_are_refused(
 
 
 def test_sending_and_dying_in_one_epoch(tmp_path: Path) -> None:
-    """The credits were on their way when the sender exited: they arrive all the same."""
+    """A transfer in flight is delivered even if the sender exits."""
     giver = write(tmp_path, "giver", sender(2, 40_000, after="(call $exit (i32.const 7))"))
     result = run(
         [
@@ -131,7 +131,7 @@ def test_sending_and_dying_in_one_epoch(tmp_path: Path) -> None:
 
 
 def test_sending_to_who_dies_in_the_same_epoch(tmp_path: Path) -> None:
-    """Both exit at once; wherever the credits are, they are somewhere and the books balance."""
+    """Credits are conserved when sender and recipient exit simultaneously."""
     giver = write(
         tmp_path, "giver", sender(2, 40_000, wait_ms=50, after="(call $exit (i32.const 7))")
     )
@@ -148,7 +148,7 @@ def test_sending_to_who_dies_in_the_same_epoch(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_a_storm_of_transfers_conserves(tmp_path: Path, deterministic: bool) -> None:
-    """Three processes on two cells throw a credit at each other as often as they can; one dies."""
+    """Three processes on two cells transfer credits in a tight loop until one exits."""
     storm = """(loop $on
         (drop (call $transfer (i32.const {a}) (i64.const 1)))
         (drop (call $transfer (i32.const {b}) (i64.const 3)))
@@ -176,7 +176,7 @@ def test_a_storm_of_transfers_conserves(tmp_path: Path, deterministic: bool) -> 
 
 
 def test_a_gift_saves_a_life(tmp_path: Path) -> None:
-    """A process that cannot afford a slice any more lives on what another one sends."""
+    """A process that can no longer afford a slice resumes when it receives credits."""
     giver = write(tmp_path, "giver", sender(2, 90_000, wait_ms=800))
     fleet = [
         process("giver", giver, funds="200 mJ"),
@@ -190,7 +190,7 @@ def test_a_gift_saves_a_life(tmp_path: Path) -> None:
 
 
 def test_bid_and_urgency_of_a_guest_count(tmp_path: Path) -> None:
-    """Three equal purses; one guest bids for itself, one lowers its urgency."""
+    """Of three equally funded guests, one sets an explicit bid and one lowers its urgency."""
     result = run(
         [
             process(
@@ -221,7 +221,7 @@ def test_bid_and_urgency_of_a_guest_count(tmp_path: Path) -> None:
 
 
 def test_a_guest_may_take_its_bid_back(tmp_path: Path) -> None:
-    """Below the reserve it waits; a sleeper that bids anew on waking runs again."""
+    """A bid of zero cancels an explicit bid and restores automatic bidding."""
     code = f"""(drop (call $bid (i64.const 9000000))) (drop (call $sleep (i64.const 1000000)))
         (drop (call $bid (i64.const 0))) {SPIN_FOREVER}"""
     result = run(
@@ -232,7 +232,7 @@ def test_a_guest_may_take_its_bid_back(tmp_path: Path) -> None:
 
 
 def test_price_is_the_mean_of_the_last_epoch(tmp_path: Path) -> None:
-    """Alone at the reserve, a guest reads cost price: exit code 100 is 1,000,000 / 10,000."""
+    """Without competition the price is 1,000,000 ppm; the guest exits with it / 10,000."""
     code = """(drop (call $sleep (i64.const 250000000)))
         (call $exit (i32.wrap_i64 (i64.div_u (call $price) (i64.const 10000))))"""
     asker = write(tmp_path, "asker", program(code))
@@ -255,7 +255,7 @@ def test_sleep_sleeps_and_costs_rent_only(tmp_path: Path) -> None:
 
 
 def test_discard_zeroes_whole_pages(tmp_path: Path) -> None:
-    """It exits with the byte in the middle of the page, then with one beside it: 0 and 9."""
+    """A byte inside the discarded page reads 0; the bytes on either side still read 9."""
     for address, expected in ((6_000, 0), (4_095, 9), (8_192, 9)):
         code = f"""(memory.fill (i32.const 0) (i32.const 9) (i32.const 65536))
             (drop (call $discard (i32.const 4000) (i32.const 4300)))
@@ -266,9 +266,11 @@ def test_discard_zeroes_whole_pages(tmp_path: Path) -> None:
 
 @pytest.mark.alone
 def test_a_process_keeps_its_number_when_another_cell_takes_it(tmp_path: Path) -> None:
-    """The taker bids below the floor and so never starts; the cell of the sleeper is given it.
+    """A transfer reaches a process that was migrated to another cell.
 
-    The sleeper's rich purse fills its cell in the eyes of the placement, and then it sleeps.
+    The recipient bids below the reserve price, so it never starts and can be migrated. The sender's
+    large purse makes its cell look busy at placement; once it sleeps, its idle cell takes over the
+    recipient.
     """
     spin = write(tmp_path, "spin", program(SPIN_FOREVER))
     giver = write(tmp_path, "giver", sender(2, 40_000, wait_ms=700))

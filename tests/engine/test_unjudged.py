@@ -1,5 +1,7 @@
-"""Goal: a result that was refused for want of time to judge it is told in the report and by `why`,
-not only in the events. Method: a pattern that backtracks on what a guest prints."""
+"""Tests that a resolver timeout appears in the report's warnings and in `maxwell why`.
+
+The timeout comes from a regex that backtracks on the guest's output.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Goal: what a guest waits for in a host call, such as a disk, is not charged as work.
-Method: a guest that does nothing but read a file, and a cell that the test stops every other epoch:
-its core then does as little for it as while a disk answers, on any machine."""
+"""Tests that time spent blocked in a host call is not billed as CPU time.
+
+A guest reads a file in a loop. The test simulates a slow disk by stopping the cell in every other
+epoch.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ READER = f"""(module
 
 
 def children() -> set[int]:
-    """Returns the processes that this thread has started."""
+    """Returns the PIDs of the main thread's child processes."""
     tasks = Path(f"/proc/self/task/{os.getpid()}/children")
     return {int(word) for word in tasks.read_text().split()}
 

@@ -1,7 +1,6 @@
-"""Goal: bits of results reach the report, whoever has the events recomputes them, repetition costs.
+"""Tests information scoring of results and the penalty for repeated output.
 
-Method: fleets in virtual time. Processes find primes and hand answers in to functions that judge
-them; two that nobody sponsors print, one of them the same again and again.
+The bits in the report must be reproducible from the event log. Fleets run in virtual time.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ NAMES = ("parrot", "reader")
 
 
 def chatter(*, step: int) -> bytes:
-    """A program that prints 96 bytes and computes, in turns; with a step they are always others."""
+    """Builds a guest that alternates computing with printing 96 bytes, constant if step=0."""
     return wasm(f"""(module
       (import "wasi_snapshot_preview1" "fd_write"
         (func $write (param i32 i32 i32 i32) (result i32)))
@@ -81,7 +80,7 @@ def test_bits_of_results_are_those_of_the_events(tmp_path: Path) -> None:
         assert process_.bits_q32 == found[name].bits_q32
         assert process_.results == found[name].results
     assert found["sayer"].bits_q32 == 5 * 5 * ONE // 2
-    # 75 primes in 1,001 numbers: each is worth nearly 3.8 bits once its finder is known.
+    # 75 primes among 1,001 numbers: nearly 3.8 bits each once the reporter has proved reliable.
     assert 250 < found["scientist"].bits_q32 / ONE < 3.8 * 75
     event = next(event for event in events if event.name == "result" and event.fields.get("own"))
     forged = msgspec.structs.replace(event, fields={**event.fields, "bits_q32": "1"})
@@ -90,7 +89,7 @@ def test_bits_of_results_are_those_of_the_events(tmp_path: Path) -> None:
 
 
 def test_repetition_costs_and_why_says_so(tmp_path: Path) -> None:
-    """Two programs that nobody sponsors print as much; one repeats itself and is served less."""
+    """Of two unsponsored programs that print equally much, the repetitive one gets less CPU."""
     write(tmp_path, "parrot", chatter(step=0))
     write(tmp_path, "reader", chatter(step=1))
     agents = [process(name, f"{name}.wasm", funds="9 J", bid_ppm=2_000_000) for name in NAMES]

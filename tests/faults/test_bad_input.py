@@ -38,7 +38,7 @@ def with_import(module: str, name: str) -> bytes:
 
 
 def main_here(capfd: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
-    """Runs a command line in this process: for the many refusals that start nothing."""
+    """Runs the CLI in-process, which is faster for input that is rejected before a run."""
     code = main(arguments)
     out, err = capfd.readouterr()
     return CliResult(code, out.encode(), err)
@@ -85,7 +85,7 @@ def test_a_fleet_with_a_bad_module_runs_nothing(tmp_path: Path, name: str) -> No
 
 @pytest.mark.parametrize("count", [1, 20, 40])
 def test_every_truncation_is_refused(tmp_path: Path, count: int) -> None:
-    """A real program cut at several places: never a crash, never a run."""
+    """A real module truncated at several offsets is rejected without a crash."""
 
     content = (SAMPLES / "hello.wasm").read_bytes()
     (tmp_path / "x.wasm").write_bytes(content[: len(content) * count // 41])
@@ -93,7 +93,7 @@ def test_every_truncation_is_refused(tmp_path: Path, count: int) -> None:
 
 
 def test_names_inside_a_module_do_not_reach_the_terminal_raw(tmp_path: Path) -> None:
-    """An import may be named with control characters; an error quotes it without them."""
+    """Control characters in import names are not printed raw in error messages."""
     (tmp_path / "x.wasm").write_bytes(with_import("wasi_snapshot_preview1", "a\x1b[2Jb\x07\r\n"))
     done = maxwell("run", "x.wasm", cwd=tmp_path)
     assert_refused(done, 126, "MX1205")
@@ -136,7 +136,7 @@ def test_exit_codes_of_a_module(tmp_path: Path, arguments: tuple[str, ...], code
 
 
 def test_out_of_memory_is_137(tmp_path: Path) -> None:
-    """A program whose allocator aborts when the limit refuses it."""
+    """The guest traps when `memory.grow` fails, as an aborting allocator would."""
     code = """(if (i32.eq (memory.grow (i32.const 100)) (i32.const -1)) (then unreachable))"""
     (tmp_path / "x.wasm").write_bytes(
         wasm(f'(module (memory (export "memory") 1) (func (export "_start") {code}))')
@@ -269,7 +269,7 @@ def test_an_out_folder_that_cannot_be_written_to(tmp_path: Path, out: str, targe
 
 
 def test_output_that_is_not_utf8(tmp_path: Path) -> None:
-    """A module's bytes pass as they are; a fleet's go into files and events in good order."""
+    """Stdout and log files get the raw bytes; events get replacement characters."""
 
     module = REPOSITORY / "build/guests/badutf8.wasm"
     done = maxwell("run", str(module), "--deterministic", cwd=tmp_path)
@@ -314,14 +314,14 @@ def test_a_gigabyte_of_output(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_a_reader_that_goes_away(tmp_path: Path, unbuffered: str) -> None:
-    """`maxwell run … | head -1`: 141 as for any program that is cut off, and no complaint."""
+    """`maxwell run … | head -1` exits with 141 (SIGPIPE) and prints no traceback."""
     import subprocess
     import sys
 
     from support.program import CODE, environment
 
     module = REPOSITORY / "build/guests/chatty.wasm"
-    # Both with Python's own buffer, which sees a pipe break, and without.
+    # Cover buffered and unbuffered stdout, which detect the broken pipe at different points.
     child = subprocess.Popen(
         [sys.executable, "-c", CODE, "run", str(module), "--deterministic", "--", "3000000"],
         cwd=tmp_path,
@@ -365,7 +365,7 @@ def test_a_disk_that_fills_up(tmp_path: Path) -> None:
         assert b"conservation: ok" in done.out
         lines = (small / "run/events.jsonl").read_bytes()
         assert lines == b"" or lines.endswith(b"\n")
-        # The report may find room or not; either it is whole, or the exit code says so.
+        # The report may not fit: either it is complete, or the exit code signals the failure.
         assert done.code in (0, 125)
         if done.code == 0:
             assert report_of(small / "run")["conservation_ok"] is True
@@ -396,7 +396,7 @@ def test_a_full_disk_from_the_start(tmp_path: Path) -> None:
 
 
 def test_nothing_is_left_behind_by_refusals(tmp_path: Path) -> None:
-    """A refused run leaves no cell, no thread and no file of its own."""
+    """A rejected run leaves no threads or files behind."""
     (tmp_path / "x.wasm").write_bytes(b"nothing")
     before = set(tmp_path.iterdir())
     threads = threading.active_count()

@@ -73,7 +73,7 @@ def test_a_word_in_another_encoding_is_refused_plainly(
 @pytest.mark.native
 @pytest.mark.parametrize("mode", [(), ("--deterministic",)])
 def test_folders_whose_names_are_no_text_are_used(tmp_path: Path, mode: tuple[str, ...]) -> None:
-    """As archives from elsewhere leave them: for a guest, below it, as the current one."""
+    """Non-UTF-8 names work for a preopen, the files in it and the working directory."""
     folder = tmp_path / WORD
     folder.mkdir()
     (folder / "in").write_bytes(b"b\na\n")
@@ -83,7 +83,7 @@ def test_folders_whose_names_are_no_text_are_used(tmp_path: Path, mode: tuple[st
     code, _, errors = maxwell(*run, cwd=folder, encoding="utf-8")
     assert code == 0, errors
     assert (folder / "out").read_bytes() == b"done"
-    # Copies leave out what is no file, and say so.
+    # The deterministic mode's directory copy skips the FIFO with a warning.
     assert ("caf\\xe9: not seen by guests" in errors) == bool(mode)
     (folder / "fleet.toml").write_text(
         f'[[process]]\nname = "p"\nmodule = "{STREAMER}"\nargs = ["sorted"]\nstdin = "in"\n'

@@ -103,12 +103,12 @@ def test_a_killed_cell_loses_its_processes_and_nobody_elses(
         record = result[name]
         if name in lost:
             assert "SIGKILL" in record.reason
-            # It keeps what it had: the rest of its purse went back to its account.
+            # Its unspent credits are refunded to its account.
             assert record.paid_credits + record.returned_credits == 9_000_000
         else:
             assert record.cell != cell
             assert record.outcome == "deadline"
-    # The cell is back, says so, and is used: the process that starts later has a place.
+    # The cell is restarted, the restart is logged, and a later process still runs.
     assert len(result.events("cell_restarted")) == 1
     assert result.report.record.cells[cell].restarts == 1
     assert outcomes["late"] == "finished"
@@ -147,7 +147,7 @@ def test_deaths_of_cells_do_not_add_up_to_an_end(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_a_killed_cell_makes_no_debt_of_stakes(tmp_path: Path, deterministic: bool) -> None:
-    """Stakes that were locked, and those that nobody has booked yet, are still in the lease."""
+    """Locked and unsettled stakes remain part of the lease when the cell dies."""
     killer = CellKiller(1)
     result = run(
         [
@@ -192,7 +192,7 @@ def test_the_only_cell_is_killed(tmp_path: Path) -> None:
 
 
 def test_a_killed_cell_accounts_for_all_but_its_last_slice(tmp_path: Path) -> None:
-    """The slots outlive the cell: what the process had burned is burned, and the books balance."""
+    """Shared-memory slots outlive the cell, so the energy used so far is still billed."""
     result = run(
         [process("a", "samples:spin.wasm", funds="90 J"), process("b", "samples:leech.wasm")],
         deterministic=False,
@@ -241,7 +241,7 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
         child.kill()
         assert child.wait(HANG_S) == -signal.SIGKILL
         await_true("the cells are gone", lambda: not any(is_running(pid) for pid in cells))
-        # Its folders are still there, until the next run clears them.
+        # The temporary directories remain until the next run removes them.
         assert leftovers(child.pid)
         names = {event.name for event in read_events(tmp_path / "run/events.jsonl")}
         assert {"run_started", "started", "sample"} <= names
@@ -273,7 +273,7 @@ def count_events(folder: Path, name: str) -> int:
 
 
 def test_a_killed_parent_takes_idle_cells_along(tmp_path: Path) -> None:
-    """A cell that sleeps for an hour notices too."""
+    """A cell with only sleeping guests also detects its parent's exit."""
     module = write(tmp_path, "sleepy", program(SLEEP_FOREVER))
     arguments = ("run", module, "--budget", "900J", "--out", "run")
     with started(*arguments, cwd=tmp_path) as child:
@@ -372,7 +372,7 @@ def test_a_terminal_interrupts_the_whole_group(tmp_path: Path) -> None:
 
 
 def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
-    """One Ctrl-C in the middle of admission ends the program; nothing has run, nothing is left."""
+    """One Ctrl-C during compilation exits and leaves no temporary files."""
     (tmp_path / "x.wasm").write_bytes(slow_module())
     cache = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     with started("run", "x.wasm", cwd=tmp_path, env=cache) as child:
@@ -388,12 +388,12 @@ def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
 
 
 def slow_module() -> bytes:
-    """As many functions as admission takes: seconds of compiling."""
+    """Builds a module just under the function limit, which takes seconds to compile."""
     return cast("bytes", hostile_set().functions(99_999))
 
 
 def test_a_cell_that_stops_answering_is_no_end_of_the_others(tmp_path: Path) -> None:
-    """SIGSTOP freezes one cell; the run still ends at its duration's end, and settles."""
+    """Sampling continues while one cell is stopped, and the run settles normally."""
     (tmp_path / "f.toml").write_text(ENDLESS.replace("[node]", '[node]\nduration = "1500 ms"'))
     with started("run", "f.toml", "--out", "run", cwd=tmp_path) as child:
         await_true(
@@ -415,7 +415,7 @@ def test_a_cell_that_stops_answering_is_no_end_of_the_others(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_a_cell_killed_at_once_and_who_comes_after(tmp_path: Path, deterministic: bool) -> None:
-    """Times stay in order on the cell that was started again: it goes on with the run's clock."""
+    """A restarted cell continues the run's clock, so timestamps stay ordered."""
     result = run(
         [
             process("a", "samples:spin.wasm", funds="9 J"),
@@ -438,7 +438,7 @@ def test_a_cell_killed_at_once_and_who_comes_after(tmp_path: Path, deterministic
 
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_a_deadline_counts_from_the_start(tmp_path: Path, deterministic: bool) -> None:
-    """On the real clock too: not from the last report of its cell."""
+    """The deadline is measured from the process's start, not from its cell's last report."""
     result = run(
         [process("a", "samples:spin.wasm", start_after="150 ms", deadline="250 ms")],
         deterministic=deterministic,

@@ -41,7 +41,7 @@ def test_a_fleet_for_a_larger_machine_runs_on_this_one(tmp_path: Path) -> None:
     report = report_of(tmp_path / "run")
     assert len(report["cells"]) == 1
     assert "1 of 64 cells: this machine offers no more processors" in report["warnings"]
-    # Who asks for them by hand learns that there are none.
+    # An explicit `--cells` above the processor count is an error.
     done = subprocess.run(
         [*command, "--cells", "2"],
         cwd=tmp_path, env=environment(), capture_output=True, timeout=HANG_S, check=False,
@@ -52,8 +52,8 @@ def test_a_fleet_for_a_larger_machine_runs_on_this_one(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("home", ["/proc", "/dev/null", ""])
 def test_a_user_without_a_home_runs_modules(tmp_path: Path, home: str) -> None:
-    """As in a container that runs as nobody in particular."""
-    # An installed program, not one in a checkout, which has a cache of its own.
+    """A container that runs under an arbitrary UID has no writable home directory."""
+    # Copy the package to mimic an installation; a checkout uses its own cache directory.
     package = tmp_path / "installed"
     shutil.copytree(
         REPOSITORY / "python", package, ignore=shutil.ignore_patterns("docs", "examples")
@@ -120,7 +120,7 @@ def test_a_run_folder_that_is_removed_is_missed(tmp_path: Path) -> None:
 def test_control_c_at_the_very_start_is_no_failure(
     tmp_path: Path, arguments: tuple[str, ...]
 ) -> None:
-    """While the program is still being loaded."""
+    """SIGINT arrives while the CLI is still importing its modules."""
     (tmp_path / "click.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGINT)\n")
     path = f"{tmp_path}:{environment()['PYTHONPATH']}"
     done = maxwell(*arguments, cwd=tmp_path, env={"PYTHONPATH": path})
@@ -156,7 +156,7 @@ def test_a_limit_that_is_reached_is_named(tmp_path: Path, limit: str, words: str
 
 @pytest.mark.parametrize("what", ["module", "fleet"])
 def test_a_terminal_that_is_closed_costs_no_file(tmp_path: Path, what: str) -> None:
-    """The run is settled, and what a deterministic guest wrote reaches its folder."""
+    """After a hangup the run settles, and a deterministic guest's files are written back."""
     guest = write(tmp_path, "writer", file_guest(("write", "out", "done"), ("spin",)))
     (tmp_path / "d").mkdir()
     (tmp_path / "fleet.toml").write_text(

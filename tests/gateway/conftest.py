@@ -1,7 +1,7 @@
-"""A run with a purse, its gateway and a provider on this machine; no other host is contacted.
+"""Fixtures that run the real gateway against a local mock provider.
 
-The gateway is the real one, served by a thread of the test instead of a process of its own, since
-that loads its packages once. `test_endpoint.py` starts the process.
+The gateway runs in a thread instead of a subprocess, so its dependencies are imported only once.
+`test_endpoint.py` covers the subprocess.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class ThreadGateway(handle.Gateway):
 
 
 class Run:
-    """What a command's run does with its gateway, in a thread."""
+    """Starts a gateway, polls it in a background thread and creates API clients for it."""
 
     def __init__(self, gateway: handle.Gateway, environ: dict[str, str]) -> None:
         self.gateway = gateway
@@ -87,7 +87,7 @@ class Run:
         return client
 
     def close(self) -> list[ModelBill]:
-        """Ends the run and returns its bill; once."""
+        """Stops the gateway and returns the bill. Idempotent."""
         if not self._ended.is_set():
             self._ended.set()
             self._loop.join()
@@ -122,7 +122,7 @@ def start(provider: Provider) -> StartRun:
 
 
 def wait_until(done: Callable[[], object]) -> None:
-    """Waits for a condition; ends with an error, never with a wrong result."""
+    """Polls until the condition holds; raises `AssertionError` on timeout."""
     for _ in range(2_000):
         if done():
             return

@@ -1,9 +1,8 @@
-"""A local server in the published formats of OpenAI and Anthropic.
+"""A local mock of the OpenAI and Anthropic APIs that records requests.
 
-What it does follows from the words of the last message: `status 429`, `silent usage`, `cut 3` (the
-connection breaks after three events), `slow`, `hold`, `tool`, `break` (no answer at all), `flood`
-(more than the sockets on the way hold). It reports the same usage always and remembers what reached
-it.
+Keywords in the last message select its behaviour: `status 429`, `silent` (omit usage), `cut 3`
+(disconnect after three events), `slow`, `hold`, `tool`, `break` (disconnect without a response) and
+`flood` (overfill the socket buffers). Reported usage is constant.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from urllib.parse import urlsplit
 OPENAI_KEY = "sk-the-callers-own"
 ANTHROPIC_KEY = "sk-ant-the-callers-own"
 LONGEST = 16_384
-"""As of gpt-4o: a longer limit is refused."""
+"""The output token maximum of gpt-4o; requests for more are rejected."""
 
 
 def openai_error(status: int) -> dict[str, object]:
@@ -46,7 +45,7 @@ def anthropic_error(status: int) -> dict[str, object]:
 
 
 class Seen:
-    """A request as it arrived."""
+    """A request recorded by the mock provider."""
 
     def __init__(self, path: str, headers: dict[str, str], body: dict[str, object]) -> None:
         self.path = path
@@ -69,7 +68,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
         self.server.seen.append(Seen(self.path, dict(self.headers.items()), body))
-        # A proxy is asked for a whole address.
+        # Requests to a proxy carry an absolute URL.
         path = urlsplit(self.path).path
         anthropic = path.startswith("/v1/messages")
         text = _last_text(body)
@@ -154,7 +153,7 @@ class Provider(ThreadingHTTPServer):
 
     @property
     def environ(self) -> dict[str, str]:
-        """The variables of a caller who uses it."""
+        """Environment variables that point API clients at this server."""
         address = f"http://127.0.0.1:{self.server_address[1]}"
         return {
             "OPENAI_BASE_URL": f"{address}/v1",
@@ -178,7 +177,7 @@ class Provider(ThreadingHTTPServer):
             self._now -= 1
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Clients that go away are part of the tests."""
+        """Ignores errors, because tests disconnect clients deliberately."""
 
 
 def _last_text(body: dict[str, object]) -> str:

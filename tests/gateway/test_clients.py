@@ -15,7 +15,7 @@ SENTENCE = "".join(WORDS)
 MINI = "gpt-4o-mini"
 SONNET = "claude-sonnet-4-5"
 CHAT_MICROUSD = 450
-"""1,000 tokens at 0.15 and 500 at 0.60 USD a million."""
+"""Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
 
 
 def ask(text: str) -> list[dict[str, str]]:
@@ -38,7 +38,7 @@ def test_plain_answers(provider: Provider, start: StartRun) -> None:
         (SONNET, 1, 1_000, 500),
     ]
     assert bill[0].cost_microusd == 2 * CHAT_MICROUSD
-    # 600 at 3, 400 from the cache at 0.30 and 500 at 15 USD a million.
+    # 600 input tokens at 3, 400 cached at 0.30 and 500 output at 15 USD per million.
     assert bill[1].cost_microusd == 9_420
     assert bill[1].cached_tokens == 400
     assert "genai-prices" in bill[0].cost_source
@@ -136,7 +136,7 @@ def test_an_empty_purse_is_said_once_in_the_providers_format(
     provider: Provider, start: StartRun
 ) -> None:
     with start(Purse(100 * KILOJOULE, 10)) as run:
-        # With their usual retries: they must not ask again.
+        # Retries are left enabled: the SDKs must not retry this error.
         with pytest.raises(openai.APIStatusError, match="budget does not allow") as caught:
             run.openai().chat.completions.create(model=MINI, messages=ask("?"))
         assert caught.value.status_code == 402
@@ -183,7 +183,7 @@ def test_a_provider_without_the_callers_key_is_not_offered(
     provider: Provider, start: StartRun
 ) -> None:
     with start(Purse(KILOJOULE), {"OPENAI_BASE_URL": "", "OPENAI_API_KEY": ""}) as run:
-        # Programs choose a provider by the key that is there.
+        # Programs select a provider by which API key is set.
         assert "ANTHROPIC_API_KEY" in run.variables
         assert not [name for name in run.variables if name.startswith("OPENAI_")]
         address = f"{run.variables['MAXWELL_GATEWAY']}/openai/v1"

@@ -32,7 +32,7 @@ def test_its_process_serves_both_sockets(provider: Provider) -> None:
         headers = {"Authorization": f"Bearer {gateway.key}"}
         transport = httpx2.HTTPTransport(uds=str(gateway.socket_path))
         with httpx2.Client(transport=transport, headers=headers, timeout=50) as client:
-            # As a forwarder inside a confined program's network would pass it on.
+            # Send the request as the forwarder in a sandbox's network namespace would.
             url = f"{run.variables['OPENAI_BASE_URL']}/chat/completions"
             assert client.post(url, json=BODY).status_code == 200
         assert run.http().post("/openai/v1/chat/completions", json=BODY).status_code == 200
@@ -114,7 +114,7 @@ def test_a_command_that_is_over_at_once_does_not_wait_for_it() -> None:
     assert select.select([gateway], [], [], 0)[0] == []
     process = gateway._process
     assert gateway.close() == []
-    # It had not come to serve yet.
+    # The gateway was killed before it finished starting.
     assert process.returncode == -signal.SIGKILL
 
 

@@ -16,7 +16,7 @@ from .provider import Provider
 from .test_clients import CHAT_MICROUSD, MINI, SONNET, ask
 
 CEILING = 10 * CHAT_MICROUSD
-"""Money for ten calls."""
+"""A spend limit that covers ten calls."""
 
 
 def test_fifty_parallel_calls_with_money_for_ten(provider: Provider, start: StartRun) -> None:
@@ -38,7 +38,7 @@ def test_fifty_parallel_calls_with_money_for_ten(provider: Provider, start: Star
         (bill,) = run.close()
     assert set(codes) == {200, 402}
     answered = codes.count(200)
-    # The last call cannot be reserved when only what it will cost is left.
+    # The last call may be rejected, because its reservation exceeds its actual cost.
     assert 9 <= answered <= 10
     assert bill.calls == answered == len(provider.seen)
     assert bill.refused == 50 - answered
@@ -62,7 +62,7 @@ def test_parallel_calls_without_a_maximum_share_the_purse(start: StartRun) -> No
         with ThreadPoolExecutor(30) as pool:
             codes = list(pool.map(call, range(30)))
         (bill,) = run.close()
-    # Each sets a tenth aside, and waits for its turn when ten others have.
+    # Calls whose reservation does not fit yet wait for earlier calls to settle.
     assert codes == [200] * 30
     assert bill.cost_microusd == 30 * CHAT_MICROUSD
 
@@ -156,7 +156,7 @@ def test_a_client_that_goes_away_is_settled(provider: Provider, start: StartRun)
         provider.released.set()
         wait_until(lambda: purse.reserved == NOTHING)
         (bill,) = run.close()
-    # Their answers are read to the end: what they did cost is known.
+    # The gateway drains both responses, so it bills their actual cost.
     assert (bill.calls, bill.cost_microusd) == (2, 2 * CHAT_MICROUSD)
 
 
@@ -171,7 +171,7 @@ def test_a_client_that_stands_still_is_settled(
         wait_until(lambda: purse.spent.cost_microusd == CHAT_MICROUSD)
         assert purse.reserved == NOTHING
         with pytest.raises((openai.APIError, httpx2.HTTPError)):
-            # What comes is not the whole answer, and does not look so.
+            # The truncated response must raise an error instead of looking complete.
             list(stream)
 
 
@@ -180,7 +180,7 @@ def test_tokens_are_not_held_back(provider: Provider, start: StartRun) -> None:
         stream = iter(
             run.openai().chat.completions.create(model=MINI, messages=ask("step"), stream=True)
         )
-        # The provider sends an event only after the client has had the last one.
+        # The provider sends each event only after the client has received the previous one.
         for _ in range(8):
             next(stream)
             provider.steps.release()

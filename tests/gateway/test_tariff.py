@@ -60,7 +60,7 @@ def test_the_reserve_covers_every_usage(
     reserved = bound.amount(tokens)
     assert bound.affordable(reserved) == tokens
     read, cached, kept, written = percents
-    # What does not fit in the context window is refused by the provider.
+    # The provider rejects input that exceeds the context window.
     inputs = min(asked.input_tokens, terms.context_window or 10**9) * read // 100
     counts = {
         "input_tokens": inputs,

@@ -1,7 +1,6 @@
-"""Goal: the Python interface does what its documentation says, from the first call to the report.
+"""Tests the `Hypervisor` Python API with the real kernel, cells and ledger.
 
-Method: small runs in this process, in virtual time where the clock does not matter; the kernel, the
-cells and the ledger are the real ones.
+Runs use virtual time unless the test depends on the real clock.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def quick(**keys: object) -> Hypervisor:
 
 
 def leftovers() -> set[Path]:
-    """Folders that runs of this process have not cleared away."""
+    """Returns the temporary directories that this process's runs have left behind."""
     import os
 
     pattern = f"maxwell-{os.getpid()}-*"
@@ -55,7 +54,7 @@ def test_a_printed_report_is_its_tables() -> None:
 def test_what_is_compiled_is_told_before_the_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With no patience at all, each module that is not done at once is told of."""
+    """With a minimal progress delay, every compilation triggers `on_compile`."""
     from maxwell.config import single_module
     from maxwell.engine.drivers.wasm import admission
     from maxwell.runner.hypervisor import run_fleet
@@ -70,7 +69,7 @@ def test_what_is_compiled_is_told_before_the_start(
 
 
 def test_energy_before_the_start_is_told_apart() -> None:
-    """In wall time set-up costs something, and is a part of the whole; virtual time has none."""
+    """Set-up energy is part of the total in real time; virtual time has no set-up phase."""
     views: list[NodeView] = []
     hypervisor = quick(deterministic=False, duration="300 ms", on_epoch=views.append)
     hypervisor.spawn("samples:spin.wasm", funds="5 J")
@@ -101,7 +100,7 @@ def test_a_power_cap_that_nobody_shares_warns_and_one_module_lives_on_it() -> No
             node={"power": "3 W", "duration": "3 s", "deterministic": True},
         )
     )
-    # Idle draws 1 W of the 3 W; what is minted besides the opening 2 J is burned as it comes.
+    # Idle power takes 1 W of the 3 W cap. The rest is minted, on top of the initial 2 J.
     assert alone.credits.minted == pytest.approx(2_000_000 + 3 * 2_000_000, rel=0.1)
     assert 5_000_000 < alone.energy.processes < alone.credits.minted
     assert alone.processes["spin"].outcome == "deadline"
@@ -224,7 +223,7 @@ def test_kill_from_on_epoch() -> None:
 
 
 def test_kill_before_its_start() -> None:
-    """A process that waits for its `start_after` is killed like any other: it never runs."""
+    """A process killed before its `start_after` time never runs and pays nothing."""
 
     def on_epoch(view: NodeView) -> None:
         if view.elapsed_ns == 200_000_000:
@@ -268,7 +267,7 @@ def test_an_observer_that_raises_ends_the_run_cleanly(deterministic: bool, tmp_p
         hypervisor.run()
     assert leftovers() == set()
     gc.collect()
-    # It may be run again: nothing of the failed run is left.
+    # The failed run leaves no state, so the hypervisor can run again.
     hypervisor._on_epoch = None  # pyright: ignore[reportPrivateUsage]
     check_sums(hypervisor.run())
 
@@ -317,7 +316,7 @@ def test_spawn_while_running_is_refused() -> None:
     ],
 )
 def test_arguments_without_sense_have_codes(keys: dict[str, object], code: str) -> None:
-    """Where they are written, as far as they do not depend on what is spawned."""
+    """Arguments that do not depend on spawned processes are validated by the constructor."""
     with pytest.raises(ConfigError) as caught:
         quick(**keys)
     assert caught.value.code == code
@@ -411,7 +410,7 @@ def test_the_public_names_are_there() -> None:
 
 
 def test_control_c_in_a_program_settles_first(tmp_path: Path) -> None:
-    """SIGINT reaches the program's own process; `run` returns a report that says so."""
+    """On SIGINT, `run` settles and returns a report marked as interrupted."""
     code = """
 import os, signal, maxwell
 def on_epoch(view):
@@ -434,7 +433,7 @@ print("settled")
         timeout=50,
         check=False,
     )
-    # Several epochs may each have sent one; only the second of them may end it at once.
+    # Several epochs may each send SIGINT; only a second signal may abort immediately.
     assert (done.returncode, done.stdout) == (0, "settled\n"), done.stderr
 
 
@@ -450,7 +449,7 @@ def test_signals_are_left_alone_in_other_threads() -> None:
 
 
 def test_two_hypervisors_at_once() -> None:
-    """Each has cells, slots and folders of its own; equal runs stay equal beside each other."""
+    """Concurrent hypervisors share no state, so identical runs give identical reports."""
     from concurrent.futures import ThreadPoolExecutor
 
     def go(_: int) -> str:

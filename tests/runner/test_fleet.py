@@ -1,7 +1,7 @@
-"""Goal: a run on the real clock keeps its promises: who cannot pay dies, and every sum holds.
+"""Tests bankruptcy and accounting invariants in a real-time run.
 
-Method: one small fleet of the shipped samples on two cells, run once and looked at from many
-sides. Nothing is timed; ratios are of figures of the same run.
+The tests share a two-cell run of the bundled samples. They assert ratios within that run, never
+absolute timings.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FUNDS = "1 J"
 
 @pytest.fixture(scope="module", params=["2 W", "5 W", "8 W"])
 def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Run:
-    """The same fleet where a second of work costs 2 J and where it costs 8 J."""
+    """Runs the sample fleet once for each modelled core power."""
     out = tmp_path_factory.mktemp("fleet") / "run"
     return run(
         [
@@ -74,7 +74,7 @@ def test_the_bankrupt_spent_what_they_had(fleet: Run) -> None:
         record = fleet[name]
         assert "rent" in record.reason
         assert record.paid_credits + record.returned_credits == 1_000_000
-        # What comes back is the bond of memory that it never wrote to: 4 credits per KiB.
+        # Only the bond for memory that it never wrote is refunded: 4 credits per KiB.
         assert record.returned_credits <= 4 * record.memory_bytes_max // 1024
     assert fleet["hog"].tax_credits > fleet["hog"].returned_credits
 
@@ -97,7 +97,7 @@ def test_the_scientist_earns_more_than_it_burns(fleet: Run) -> None:
 
 
 def test_little_energy_is_unexplained(fleet: Run) -> None:
-    """At most 5 % of active energy, or the report says so and why."""
+    """Unattributed energy is at most 5 % of active energy, or the report has a warning."""
     split = fleet.report.energy
     unexplained = abs(split.unattributed) / split.active_uj
     warned = any("active energy" in text for text in fleet.report.warnings)
@@ -106,8 +106,10 @@ def test_little_energy_is_unexplained(fleet: Run) -> None:
 
 
 def test_slices_are_the_time_that_the_system_saw(fleet: Run) -> None:
-    """Σ of slice time is within 5 % of CPU time, besides what the cells' epochs take: a busy
-    machine draws out the run, and each epoch of 100 ms has its reports to write."""
+    """Total slice time is within 5 % of the cells' CPU time, plus per-epoch overhead.
+
+    A loaded host lengthens the run, and each 100 ms epoch costs the cells a report.
+    """
     cells = fleet.report.record.cells
     slices_ns = sum(cell.slice_ns for cell in cells)
     cpu_ns = sum(cell.cpu_ns for cell in cells)
@@ -119,7 +121,7 @@ def test_slices_are_the_time_that_the_system_saw(fleet: Run) -> None:
 def test_no_slice_sold_below_cost(fleet: Run) -> None:
     assert fleet.report.record.price_mean_ppm >= 1_000_000
     for record in fleet.report.record.processes:
-        # Whoever could pay in full paid at least the joules, and no price was above the bid.
+        # A process with no unpaid charges paid at least the cost of its energy.
         if record.uncollected_uj == 0:
             assert record.paid_credits >= record.energy_uj
         assert 1_000_000 <= record.last_price_ppm <= 256_000_000
@@ -157,7 +159,7 @@ def test_samples_never_go_back(fleet: Run) -> None:
 
 @pytest.mark.slow
 def test_the_example_fleet(tmp_path: Path) -> None:
-    """The whole run of `make run`, as a user starts it; its inputs are made by `make fleet`."""
+    """Runs the fleet of `make run` through the CLI; `make fleet` prepares its inputs."""
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")
     done = maxwell(

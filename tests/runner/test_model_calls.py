@@ -32,9 +32,9 @@ from maxwell.observe.report import Report
 
 SCHEMA = Path(__file__).parents[2] / "docs/reference/report.schema.json"
 CHAT_MICROUSD = 450
-"""1,000 tokens at 0.15 and 500 at 0.60 USD a million."""
+"""Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
 MESSAGE_MICROUSD = 9_420
-"""600 tokens at 3, 400 cached ones at 0.30 and 500 at 15 USD a million."""
+"""Cost of one call: 600 input tokens at 3, 400 cached at 0.30, 500 output at 15 USD/million."""
 SENTENCE = "Two plus two is four."
 OPENAI = """
 import openai

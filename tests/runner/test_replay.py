@@ -1,7 +1,7 @@
-"""Goal: a deterministic run is a function of its fleet and its seed, and of nothing else.
+"""Tests that a deterministic run depends only on its fleet and its seed.
 
-Method: runs of the whole product are compared file by file and byte by byte; single guests are
-stopped at an exact fuel under several quanta, and their memories compared.
+Run directories are compared byte for byte. Single guests are also stopped at an exact fuel count
+with different quantum sizes, and their memories are compared.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ DICE = """
   (import "maxwell" "sleep" (func $sleep (param i64) (result i32)))
   (memory (export "memory") 1)
 """
-"""Prints random bytes, both clocks, and sleeps, for ever."""
+"""Imports for a guest that repeatedly prints random bytes and both clocks, then sleeps."""
 
 
 def files_of(folder: Path) -> dict[str, bytes]:
@@ -125,8 +125,10 @@ def fleet_file(folder: Path, *, cells: int) -> Path:
 
 @pytest.mark.parametrize("cells", [1, 2])
 def test_equal_runs_leave_equal_folders(tmp_path: Path, cells: int) -> None:
-    """Winners, bills, events, output, report and picture, with the clock, sleeps, random bytes,
-    files, rewards and deaths in play; the hash seed, the folder and the time differ."""
+    """All output files are identical despite different hash seeds, paths and time zones.
+
+    The fleet exercises clocks, sleeps, random bytes, files, rewards and bankruptcies.
+    """
     fleet_file(tmp_path, cells=cells)
     for number, name in enumerate(("a", "b")):
         done = maxwell(
@@ -172,7 +174,7 @@ def test_another_seed_draws_other_winners() -> None:
 def test_another_slice_size_changes_the_schedule_and_not_the_result(
     node: dict[str, Any],
 ) -> None:
-    """The sieve reads neither clock nor price: what it prints and the fuel it takes are its own."""
+    """The sieve reads no clock or price, so its output and fuel ignore the schedule."""
     whole, cut = small(3), small(3, **node)
     assert digests(whole) != digests(cut)
     assert whole["sieve"].outcome == cut["sieve"].outcome == "finished"
@@ -189,7 +191,7 @@ def state_at(
     dirs: Sequence[tuple[str, str, bool]] = (),
     env: Sequence[tuple[str, str]] = (),
 ) -> tuple[object, ...]:
-    """Returns what a guest is when exactly `fuel` is used up."""
+    """Returns a guest's state after it has consumed exactly `fuel`."""
     measured = _native.measure(
         wasm,
         args=list(args),
@@ -235,7 +237,7 @@ def test_fuel_is_used_up_exactly() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("quantum_fuel", [50_000, 3_000_000])
 def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_path: Path) -> None:
-    """CPython 3.11, in the middle of its start: files, tables, a heap of 10 MB."""
+    """Stops CPython 3.11 during start-up, with open files, tables and a 10 MB heap."""
     if not CPYTHON.is_file():
         pytest.skip("`make fleet` has not prepared CPython")
     lib = CPYTHON.parent / "lib"
@@ -251,7 +253,7 @@ def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_pa
 
 
 def test_the_clock_of_a_guest_is_its_own_fuel(tmp_path: Path) -> None:
-    """A neighbour does not move it: what is printed alone and in company is the same."""
+    """A guest reads the same clock values whether it runs alone or beside other guests."""
     module = str(REPOSITORY / "build/guests/clockreader.wasm")
     alone = run([process("clock", module, args=["3000"])], duration="1 s")
     company = run(

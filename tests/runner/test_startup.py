@@ -1,5 +1,7 @@
-"""Goal: the second run of a module starts one process and loads what it needs, whatever that takes.
-Method: the command line in an interpreter that notes its child processes and its modules."""
+"""Tests that a warm start spawns only one process and avoids heavy imports.
+
+The CLI runs in an interpreter that records its subprocesses and imported modules.
+"""
 
 import json
 import os
@@ -35,7 +37,7 @@ HEAVY = {
 
 @pytest.fixture
 def noted(tmp_path):
-    """Runs a command line; returns what it started and loaded."""
+    """Returns a function that runs the CLI and reports its subprocesses and imports."""
 
     def run(*words, **variables):
         done = subprocess.run(
@@ -65,7 +67,7 @@ def test_the_second_run_starts_a_cell_and_nothing_else(noted):
     assert len(second["started"]) == 1, "one process"
     assert mains(second) == ["maxwell.engine.cells.main"]
     assert HEAVY & set(second["modules"]) == set()
-    # The receipt is whole, and true without what was left out.
+    # The fast path still prints the complete receipt.
     lines = done.stderr.splitlines()
     assert len(lines) == 3
     assert "hello finished (exit code 0)" in lines[0]
@@ -106,7 +108,7 @@ def admitted(cache, folder, path):
 
 @pytest.mark.parametrize("is_kept", [False, True])
 def test_code_that_a_cell_may_run_is_never_written_over(tmp_path, is_kept):
-    """A node admits a module again while it runs: a shorter file in its place ended the cell."""
+    """Readmission replaces the artifact; truncating it in place would crash a running cell."""
     path = resolve_module("samples:hello.wasm", tmp_path)
     admissions = Admissions(tmp_path, tmp_path / "cache" if is_kept else None, child_environment())
     artifact = admissions.admit_all([("a", path)])[path].artifact

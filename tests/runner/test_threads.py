@@ -1,8 +1,7 @@
-"""Goal: what threads decode was made ready before them.
+"""Tests that msgspec decoders are initialised before worker threads use them.
 
-msgspec 0.22 reads the fields of a structure when it first decodes one, and ends the program when
-two threads do that at once. Method: a fresh program, in which
-the first reply of an admission must not have to read any fields.
+msgspec 0.22 inspects a struct's fields on first decode and crashes if two threads do so at once. In
+a fresh interpreter, decoding the first admission reply must not trigger that step.
 """
 
 from __future__ import annotations

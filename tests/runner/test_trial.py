@@ -1,6 +1,7 @@
-"""Goal: what a reward pays follows from what a result costs on this machine, and from nothing else.
-Method: fleets of the shipped samples whose core power stands in for another processor, trials in a
-cache folder of the test, and programs and judges that cannot be tried."""
+"""Tests trial runs, which price rewards by the measured cost of a result on this host.
+
+Different core power settings stand in for different processors.
+"""
 
 import os
 
@@ -31,7 +32,7 @@ SCIENTIST = process(
 
 @pytest.fixture(autouse=True)
 def _cache(monkeypatch, tmp_path_factory):
-    """Nothing that an earlier run found is known; compiled modules are."""
+    """Uses an empty measurement cache but keeps the compiled module cache."""
     monkeypatch.setattr(
         "maxwell.measurement_cache.FOLDER", str(tmp_path_factory.mktemp("measured"))
     )
@@ -121,7 +122,7 @@ def test_what_cannot_be_tried_is_refused_by_name(tmp_path, rewards, processes, w
 
 
 def test_a_function_judges_trial_and_run_apart():
-    """What the trial was paid for is still new to the run."""
+    """Results reported in the trial do not count as duplicates in the real run."""
     hypervisor = maxwell.Hypervisor(deterministic=True, budget="60 J", progress=False)
     hypervisor.sponsor("academy", escrow="5 J")
     hypervisor.reward("numbers", sponsor="academy", resolver=lambda line: line.isdigit(), pays="2x")
@@ -166,11 +167,11 @@ def test_what_cannot_be_copied_is_left_out_of_a_trial(tmp_path):
     assert priced_fleet(fleet(tmp_path, [primes()], [worker])).rewards[0].cost_credits
 
 
-# What a trial depends on.
+# Cache invalidation.
 
 
 def trials(config, **options):
-    """Prices a fleet; returns how many trials that took."""
+    """Prices a fleet and returns the number of trials that ran."""
     tried = []
     priced_fleet(config, on_trial=tried.append, **options)
     return len(tried)
@@ -181,7 +182,7 @@ def change(path):
 
 
 def script(tmp_path, *arguments):
-    """A fleet of one interpreter, whose folder is open to writing as folders are by default."""
+    """Returns a fleet of one mock interpreter with its script in a writable directory."""
     if not (tmp_path / "app").exists():
         (tmp_path / "app").mkdir()
         for name in ("agent.py", "library.py", "log.txt", "state"):
@@ -249,7 +250,7 @@ def test_a_function_of_the_program_is_never_taken_for_another():
     assert costs[1] > 2 * costs[0]
 
 
-# Workers that are slow to begin.
+# Workers with slow start-up.
 
 LATE = """
   (local.set $n (i32.const {start}))
@@ -270,7 +271,7 @@ LATE = """
 
 
 def late(tmp_path, start, each, **keys):
-    """A worker that works before its first line, and then for each."""
+    """Returns a worker that loops `start` times at start-up and `each` times per result."""
     code = LATE.format(start=start, each=each)
     module = write(tmp_path, f"late{start}", program(code, "", "(local $n i32) (local $i i32)"))
     return process("late", module, rewards=["lines"], **keys)

@@ -30,7 +30,7 @@ class _Texts:
         self._next = 1024
 
     def put(self, text: str) -> str:
-        """Returns address and length."""
+        """Stores `text` and returns WAT instructions that push its address and length."""
         content = text.encode()
         at, self._next = self._next, self._next + len(content)
         escaped = "".join(f"\\{byte:02x}" for byte in content)
@@ -39,10 +39,11 @@ class _Texts:
 
 
 def file_guest(*steps: tuple[str, ...]) -> bytes:
-    """Assembles a guest of steps such as `("write", "a/b", "text")`; it exits with the first errno.
+    """Builds a guest that runs steps such as `("write", "a/b", "text")`.
 
-    write PATH TEXT, append PATH TEXT, unlink PATH, rmdir PATH, mkdir PATH, rename FROM TO,
-    symlink TARGET PATH, sleep MILLISECONDS, spin (for ever), trap.
+    The guest exits with the errno of the first step that fails. Steps are: write PATH TEXT, append
+    PATH TEXT, unlink PATH, rmdir PATH, mkdir PATH, rename FROM TO, symlink TARGET PATH, sleep
+    MILLISECONDS, spin (loop forever) and trap.
     """
     texts = _Texts()
     code = "".join(_step(texts, *step) for step in steps)

@@ -21,7 +21,7 @@ Table = Mapping[str, object]
 
 @dataclass
 class Run:
-    """A finished run: its report, its views, what its processes printed."""
+    """The report, per-epoch views and process output of a finished run."""
 
     report: Report
     views: list[NodeView]
@@ -41,7 +41,7 @@ class Run:
 
 
 def process(name: str, module: str, **keys: object) -> dict[str, object]:
-    """Writes a process table."""
+    """Returns a fleet file's `[[process]]` table as a dict."""
     return {"name": name, "module": module, **keys}
 
 
@@ -113,7 +113,7 @@ def run(
 
 
 def check_view(view: NodeView) -> None:
-    """Checks the sums of one epoch."""
+    """Checks credit and energy conservation for one epoch."""
     assert view.credits.conserved
     split = view.energy
     assert split.metered == split.processes + split.idle + split.system + split.unattributed
@@ -142,7 +142,7 @@ def check_sums(report: Report) -> None:
     assert record.uncollected_uj == sum(p.uncollected_uj for p in record.processes)
     burned = 0
     for p in record.processes:
-        # Bits are the one figure with a sign.
+        # Only the information score may be negative.
         signed = {"bits_q32"}
         figures = {n: getattr(p, n) for n in p.__struct_fields__ if n not in signed}
         negative = {k: v for k, v in figures.items() if isinstance(v, int) and v < 0}
@@ -161,10 +161,10 @@ def check_sums(report: Report) -> None:
 
 
 def energy_per_credit(record: ProcessRecord) -> float:
-    """Returns the joules that a process got for what it paid."""
+    """Returns the microjoules that a process used per credit paid."""
     return record.energy_uj / record.paid_credits
 
 
 def options(**keys: object) -> dict[str, Any]:
-    """Names keyword arguments once for several runs."""
+    """Returns the keyword arguments as a dict, for reuse across runs."""
     return dict(keys)

@@ -1,4 +1,4 @@
-"""Small guests, written as WebAssembly text where they are used, and the hostile set."""
+"""Builds test guests from WebAssembly text and loads the hostile test modules."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ SPIN_FOREVER: Final = "(loop $on (br $on))"
 
 @cache
 def wasm(text: str) -> bytes:
-    """Assembles a whole module."""
+    """Compiles WebAssembly text to a binary module."""
     return bytes(wasmtime.wat2wasm(text))
 
 
 def program(code: str, data: str = "", locals_: str = "") -> bytes:
-    """Assembles a `_start` of `code` with the imports of the `maxwell` module at hand."""
+    """Builds a module that imports the `maxwell` host calls and runs `code` in `_start`."""
     return wasm(f'(module {IMPORTS} {data} (func (export "_start") {locals_} {code}))')
 
 
 def write(folder: Path, name: str, content: bytes) -> str:
-    """Puts a module into a folder and returns its path."""
+    """Writes a module to `NAME.wasm` in the directory and returns its path."""
     path = folder / f"{name}.wasm"
     path.write_bytes(content)
     return str(path)
@@ -63,16 +63,16 @@ def hostile_set() -> ModuleType:
 
 
 def hostile_names() -> list[str]:
-    """Lists the attacks."""
+    """Returns the names of the hostile test modules."""
     return cast("list[str]", hostile_set().names())
 
 
 def hostile_expected(name: str) -> frozenset[str]:
-    """Returns the outcomes of an attack that count as a good defence."""
+    """Returns the acceptable outcomes of running a hostile module."""
     return cast("dict[str, frozenset[str]]", hostile_set().EXPECTED)[name]
 
 
 @cache
 def hostile(name: str) -> bytes:
-    """Builds an attack."""
+    """Builds the named hostile module."""
     return cast("bytes", hostile_set().build(name))

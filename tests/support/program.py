@@ -31,14 +31,14 @@ class CliResult:
 
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The environment of a child."""
+    """Returns the environment for a subprocess that imports Maxwell from this checkout."""
     return {**os.environ, "PYTHONPATH": str(REPOSITORY / "python"), **(extra or {})}
 
 
 def maxwell(
     *arguments: str, cwd: Path, env: Mapping[str, str] | None = None, timeout_s: float = HANG_S
 ) -> CliResult:
-    """Runs a command line to its end."""
+    """Runs the CLI in a subprocess and waits for it to exit."""
     done = subprocess.run(
         [sys.executable, "-c", CODE, *arguments],
         cwd=cwd,
@@ -54,7 +54,7 @@ def maxwell(
 def assert_refused(done: CliResult, code: int, *words: str) -> None:
     """Asserts the exit code, one error message, a hint and no traceback."""
     assert done.code == code, done.err
-    # A fleet's header may stand before it.
+    # A fleet's start message may precede the error.
     assert f"\n{done.err}".count("\nerror: ") == 1, done.err
     assert "\nhint: " in done.err, done.err
     assert_no_traceback(done.err)
@@ -97,7 +97,7 @@ def await_true(
     while_runs: subprocess.Popen[bytes] | None = None,
     within_s: float = HANG_S,
 ) -> None:
-    """Waits until `check()` holds; a hang guard, not a measurement."""
+    """Polls until `check()` is true; fails on timeout or if `while_runs` exits."""
     end = time.monotonic() + within_s
     while not check():
         assert time.monotonic() < end, f"still not: {what}"
@@ -106,7 +106,7 @@ def await_true(
 
 
 def children_of(pid: int, word: bytes = b"") -> list[int]:
-    """Returns the children of a process with a word on their command line; none when it is gone."""
+    """Returns the child PIDs whose command line contains `word`; empty if `pid` has exited."""
     found: list[int] = []
     for task in Path(f"/proc/{pid}/task").glob("*"):
         with suppress(OSError):
@@ -115,19 +115,19 @@ def children_of(pid: int, word: bytes = b"") -> list[int]:
 
 
 def read_cmdline(pid: int) -> bytes:
-    """Returns the command line of a process; nothing when it is gone."""
+    """Returns a process's command line, or empty bytes if it has exited."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/cmdline").read_bytes()
     return b""
 
 
 def cells_of(pid: int) -> list[int]:
-    """Returns the process ids of the cells of a running parent."""
+    """Returns the PIDs of the cells started by process `pid`."""
     return children_of(pid, b"maxwell.engine.cells.main")
 
 
 def is_running(pid: int) -> bool:
-    """Whether a process lives; a zombie does not."""
+    """Returns whether a process exists and is not a zombie."""
     try:
         status = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -136,7 +136,7 @@ def is_running(pid: int) -> bool:
 
 
 def events_so_far(folder: Path) -> list[dict[str, Any]]:
-    """Reads the whole lines of an event file that is still being written."""
+    """Parses the complete lines of an event log that may still be growing."""
     try:
         lines = (folder / "events.jsonl").read_bytes().split(b"\n")[:-1]
     except OSError:
@@ -145,10 +145,10 @@ def events_so_far(folder: Path) -> list[dict[str, Any]]:
 
 
 def report_of(folder: Path) -> dict[str, Any]:
-    """Reads the report of a run folder."""
+    """Parses `report.json` in a run directory."""
     return cast("dict[str, Any]", json.loads((folder / "report.json").read_text()))
 
 
 def kill(pid: int) -> None:
-    """SIGKILL to one process."""
+    """Sends SIGKILL to a process."""
     os.kill(pid, signal.SIGKILL)
