@@ -18,8 +18,8 @@ import wasmtime
 
 from harness import REPOSITORY, emit, note, parse_options
 from maxwell.config import parse_fleet
-from maxwell.market.log_score import ONE
 from maxwell.runner.hypervisor import run_fleet
+from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord

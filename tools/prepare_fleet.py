@@ -14,8 +14,8 @@ import sys
 from pathlib import Path
 
 from maxwell.errors import MaxwellError
-from maxwell.modules import cache_dir
 from maxwell.prepare.example_fleet import prepare
+from maxwell.util.cache_dir import cache_dir
 
 RUNNER = Path(__file__).resolve().with_name("reference_runner.py")
 

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from maxwell.errors import MaxwellError
-from maxwell.modules import cache_dir
+from maxwell.util.cache_dir import cache_dir
 from maxwell.version import __version__
 
 FOLDER: Final = "measured"

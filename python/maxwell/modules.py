@@ -12,13 +12,12 @@ import re
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Final
 
-from maxwell.errors import ConfigError, ModuleError, choices_hint
+from maxwell.errors import ModuleError, choices_hint
+from maxwell.util.cache_dir import CACHE_VARIABLE, cache_dir
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from importlib.metadata import Distribution
-
-CACHE_VARIABLE: Final = "MAXWELL_CACHE_DIR"
 _PACKAGE: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?")
 _SAMPLES: Final = "samples"
 
@@ -96,50 +95,6 @@ def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None 
     if not path.is_file():
         raise ModuleError(f"no such file: {path}", code="MX1101", hint=hint)
     return path
-
-
-def cache_dir(environ: Mapping[str, str]) -> Path:
-    """Returns Maxwell's cache directory.
-
-    In order of precedence: `$MAXWELL_CACHE_DIR`, which may be relative; `.cache/maxwell` in a
-    source checkout, where `make` prepares the example inputs; the user's cache directory.
-    """
-    given = environ.get(CACHE_VARIABLE, "")
-    if given:
-        return Path(given).absolute()
-    checkout = _checkout()
-    if checkout is not None:
-        return checkout / ".cache" / "maxwell"
-    import platformdirs
-
-    return Path(platformdirs.user_cache_dir("maxwell"))
-
-
-def make_cache(folder: Path) -> None:
-    """Creates a cache directory and checks that it is writable.
-
-    Raises:
-        ConfigError: MX1017 if it is not writable.
-    """
-    import tempfile
-
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(dir=folder):
-            pass
-    except OSError as error:
-        raise ConfigError(
-            f"cannot write the cache folder: {folder}: {error.strerror}",
-            code="MX1017",
-            hint=f"set {CACHE_VARIABLE} to a folder that you can write to",
-        ) from error
-
-
-def _checkout() -> Path | None:
-    """Returns the repository that this package is imported from; None for an installed one."""
-    folder = Path(__file__).resolve().parents[2]
-    ours = (folder / "Makefile", folder / "tools" / "prepare_fleet.py", folder / "Cargo.toml")
-    return folder if all(file.is_file() for file in ours) else None
 
 
 def _from_path(ref: str, base_dir: Path) -> Path:

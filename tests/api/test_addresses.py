@@ -7,8 +7,9 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from maxwell.api.address import Address, find_node
-from maxwell.daemon.http.listen import BindAddress, is_loopback, parse_bind_address
+from maxwell.daemon.http.listen import BindAddress, parse_bind_address
 from maxwell.errors import ConfigError
+from maxwell.util.ip_address import is_loopback
 
 hosts = st.one_of(
     st.ip_addresses().map(str),

@@ -82,7 +82,7 @@ def without_figures(line: str) -> str:
 
 
 def test_a_checkout_keeps_its_cache_where_make_puts_it(tmp_path: Path) -> None:
-    from maxwell.modules import cache_dir
+    from maxwell.util.cache_dir import cache_dir
 
     assert cache_dir({}) == REPOSITORY / ".cache/maxwell"
     assert cache_dir({"MAXWELL_CACHE_DIR": str(tmp_path)}) == tmp_path

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.whole]
 
 FAULTY_API_PROCESS = """
 import sys
-if "maxwell.daemon.http.app" in sys.orig_argv:
+if "maxwell.cli.api_main" in sys.orig_argv:
     from maxwell.cluster.jobs.directories import JobDirectories
     def inject(method):
         original = getattr(JobDirectories, method)

@@ -147,7 +147,7 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
     before = where(a)
-    (speaker,) = [pid for pid in tree(b.process.pid) if "maxwell.daemon.http.app" in command(pid)]
+    (speaker,) = [pid for pid in tree(b.process.pid) if "maxwell.cli.api_main" in command(pid)]
     os.kill(speaker, signal.SIGKILL)
     b.await_joined()
 

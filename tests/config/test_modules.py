@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.errors import ModuleError
-from maxwell.modules import cache_dir, resolve_folder, resolve_module
+from maxwell.modules import resolve_folder, resolve_module
+from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -104,7 +104,7 @@ def api_process_pid(folder: StateDirectory) -> int:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
             line = path.read_bytes()
-            if b"maxwell.daemon.http.app" in line and str(folder.logs).encode() in line:
+            if b"maxwell.cli.api_main" in line and str(folder.logs).encode() in line:
                 return int(path.parent.name)
     raise AssertionError("no child")
 

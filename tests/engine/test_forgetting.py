@@ -16,7 +16,8 @@ from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.engine.engine import Engine
 from maxwell.errors import LedgerError
-from maxwell.modules import cache_dir, resolve_module
+from maxwell.modules import resolve_module
+from maxwell.util.cache_dir import cache_dir
 from support.program import await_true
 
 pytestmark = pytest.mark.native

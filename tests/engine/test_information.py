@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import ONE
 from maxwell.market.recompute_scores import check_public, recompute_bits
 from maxwell.records.events import Event
+from maxwell.util.fixed_point import ONE
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
 from support.program import maxwell

@@ -23,7 +23,7 @@ from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.engine.engine import Engine
-from maxwell.modules import cache_dir
+from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
 from support.guests import write
 from support.program import await_true

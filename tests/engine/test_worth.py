@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import ONE
 from maxwell.market.recompute_scores import recompute_bits
 from maxwell.records.events import read_events
+from maxwell.util.fixed_point import ONE
 from support.fleets import process, run
 from support.guests import program, wasm, write
 from support.program import maxwell

@@ -21,9 +21,9 @@ import openai
 import pytest
 
 from maxwell.gateway import handle
-from maxwell.gateway.bill import ModelBill
 from maxwell.gateway.purse import Purse
 from maxwell.gateway.server import run
+from maxwell.records.model_bill import ModelBill
 
 from .provider import Provider, serving
 

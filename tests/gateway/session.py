@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 
-from maxwell.gateway.purse import NOTHING, Purse
+from maxwell.gateway.purse import Purse
+from maxwell.records.amount import NOTHING
 from support.provider import Behavior, serving
 
 from .conftest import Run, ThreadGateway

@@ -6,7 +6,8 @@ import anthropic
 import openai
 import pytest
 
-from maxwell.gateway.purse import NOTHING, Purse
+from maxwell.gateway.purse import Purse
+from maxwell.records.amount import NOTHING
 
 from .conftest import KILOJOULE, StartRun
 from .provider import ANTHROPIC_KEY, OPENAI_KEY, WORDS, Provider

@@ -9,7 +9,8 @@ import openai
 import pytest
 
 from maxwell.gateway import calls
-from maxwell.gateway.purse import NOTHING, Amount, Purse
+from maxwell.gateway.purse import Purse
+from maxwell.records.amount import NOTHING, Amount
 
 from .conftest import KILOJOULE, StartRun, wait_until
 from .provider import Provider

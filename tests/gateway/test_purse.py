@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.errors import InternalError
-from maxwell.gateway.purse import NOTHING, Amount, Purse
+from maxwell.gateway.purse import Purse
+from maxwell.records.amount import NOTHING, Amount
 
 
 def test_what_does_not_fit_is_refused_and_changes_nothing() -> None:

@@ -9,7 +9,8 @@ import pytest
 from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 from maxwell.market.double_entry import BURNED, COMMONS, TREASURY, BalanceBook, Entry
-from maxwell.market.ledger import Credits, Ledger
+from maxwell.market.ledger import Ledger
+from maxwell.records.credits import Credits
 
 
 @pytest.fixture

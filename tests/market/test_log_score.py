@@ -14,7 +14,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from maxwell.market.log_score import (
-    ONE,
     PROBABILITY_MIN,
     BaselineModel,
     bits_q32,
@@ -25,6 +24,7 @@ from maxwell.market.log_score import (
     prime_prior,
     stake_credits,
 )
+from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 
 probabilities = st.integers(PROBABILITY_MIN, ONE - PROBABILITY_MIN)

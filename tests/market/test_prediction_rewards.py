@@ -12,8 +12,9 @@ from market.slots import FakeSlot
 from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InsufficientEnergy, LedgerError
 from maxwell.market.ledger import Ledger
-from maxwell.market.log_score import ONE, gain_credits, prime_prior, stake_credits
+from maxwell.market.log_score import gain_credits, prime_prior, stake_credits
 from maxwell.market.prediction_rewards import Claim, QuestionBook, RefusedClaim
+from maxwell.util.fixed_point import ONE
 
 KAPPA = 100
 STAKE = stake_credits(KAPPA)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from maxwell.market.log_score import ONE
 from maxwell.market.quality_score import (
     QUALITY_NEW_PPM,
     QUALITY_ONE_PPM,
@@ -14,6 +13,7 @@ from maxwell.market.quality_score import (
     WINDOW_UJ,
     Quality,
 )
+from maxwell.util.fixed_point import ONE
 
 REFERENCE = 10_000
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import ONE, PROBABILITY_MIN, log2_q32
+from maxwell.market.log_score import PROBABILITY_MIN, log2_q32
 from maxwell.market.resolvers import CallableResolver, Resolver, build_resolver
 from maxwell.market.result_scoring import (
     MISSES_MAX,
@@ -22,6 +22,7 @@ from maxwell.market.result_scoring import (
     SuccessRates,
     reported_bits_q32,
 )
+from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from maxwell.energy import EnergyModel, EnergySplit
-from maxwell.market.ledger import Credits
+from maxwell.records.credits import Credits
 from maxwell.records.events import EventLog
 from maxwell.records.run import REPORT_SCHEMA, CellRecord, ProcessRecord, RunRecord
 from maxwell.records.view import NodeView, Outcome, ProcessState, ProcessView

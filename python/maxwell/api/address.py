@@ -132,7 +132,7 @@ def unreachable_error(address: Address, reason: str | None) -> NodeError:
 def _from_url(text: str, token: str) -> Address:
     from urllib.parse import parse_qs, urlsplit
 
-    from maxwell.daemon.http.listen import is_loopback
+    from maxwell.util.ip_address import is_loopback
 
     try:
         url = urlsplit(text)

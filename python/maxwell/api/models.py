@@ -10,7 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.gateway.bill import ModelBill
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
 API: Final = "/v1"

@@ -22,10 +22,10 @@ from maxwell.audit.result import Audit, Check
 from maxwell.audit.segment import SUMS_CODE, LedgerSnapshot, SegmentResult, read_segment
 from maxwell.audit.supply import MintSnapshot, SupplyAuditor
 from maxwell.errors import BadReceipt, ConfigError
-from maxwell.gateway.purse import Amount
 from maxwell.receipts.checkpoint import Checkpoint
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.key import format_public_key
+from maxwell.records.amount import Amount
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import UNIX_TIME_MIN_NS, list_segments, segment_name
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.bill import OTHERS, total
-from maxwell.gateway.purse import NOTHING, Amount
-from maxwell.observe.model_calls import overrun_text
+from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.model_bill import OTHERS, total
+from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

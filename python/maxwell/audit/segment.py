@@ -12,9 +12,7 @@ from maxwell.audit.node_events import SegmentEvents
 from maxwell.audit.overruns import add_overrun
 from maxwell.audit.supply import MintLimits
 from maxwell.errors import BadReceipt
-from maxwell.gateway.purse import Amount
 from maxwell.grants.token import grant_of
-from maxwell.observe.model_calls import overrun_of
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
 from maxwell.receipts.segment import (
@@ -27,6 +25,8 @@ from maxwell.receipts.segment import (
 )
 from maxwell.receipts.store import read_file
 from maxwell.receipts.verify import VerifiedState, Verifier
+from maxwell.records.amount import Amount
+from maxwell.records.overruns import overrun_of
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import SEAL_FILE, segment_name
 from maxwell.util import files

@@ -308,7 +308,7 @@ def check_samples() -> Check:
 def check_cache() -> Check:
     """Checks that the module cache is writable and has enough free space."""
     from maxwell.errors import ConfigError
-    from maxwell.modules import CACHE_VARIABLE, cache_dir, make_cache
+    from maxwell.util.cache_dir import CACHE_VARIABLE, cache_dir, make_cache
 
     folder = cache_dir(os.environ)
     existing = next((path for path in (folder, *folder.parents) if path.exists()), Path("/"))

@@ -72,7 +72,7 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
         ModuleError: MX1105 if the script is missing; MX1109 if the download fails.
     """
     from maxwell.executor.confine.mounts import check_folder
-    from maxwell.modules import cache_dir, make_cache
+    from maxwell.util.cache_dir import cache_dir, make_cache
 
     script = _existing(name)
     folder = Path(os.path.realpath(script.parent))

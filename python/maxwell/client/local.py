@@ -25,6 +25,7 @@ from maxwell.errors import NodeError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+MAIN_MODULE: Final = "maxwell.cli.local_node_main"
 START_TIMEOUT_S: Final = 600
 """Startup timeout, long enough to calibrate a new machine."""
 STOP_TIMEOUT_S: Final = 30
@@ -77,7 +78,7 @@ class LocalNode:
         options = ["--state", str(self._folder), "--no-page", *self._options]
         with (self._folder / _LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
-                [sys.executable, "-P", "-m", __name__, str(os.getpid()), *options],
+                [sys.executable, "-P", "-m", MAIN_MODULE, str(os.getpid()), *options],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
@@ -127,16 +128,3 @@ def local_node(
     given = {"--power": power, "--budget": budget, "--cells": cells}
     options = [[name, str(value)] for name, value in given.items() if value is not None]
     return LocalNode([word for pair in options for word in pair])
-
-
-def main() -> int:
-    """Entry point of the child process, whose arguments are `PARENT_PID OPTIONS…`."""
-    from maxwell.cli import main as run
-    from maxwell.engine.drivers.wasm.compile_main import die_with_parent
-
-    parent, *options = sys.argv[1:]
-    return run(["up", *options]) if die_with_parent(int(parent)) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

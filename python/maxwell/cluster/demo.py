@@ -120,7 +120,7 @@ def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> S
     words = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
     with log.open("wb") as errors:
         child = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-            [sys.executable, "-P", "-m", "maxwell.client.local", str(os.getpid()), *words],
+            [sys.executable, "-P", "-m", "maxwell.cli.local_node_main", str(os.getpid()), *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=errors,

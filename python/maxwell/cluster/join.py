@@ -2,35 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.peer import PeerHandlers
-from maxwell.cluster.member import ClusterConfig, Member
+from maxwell.cluster.member import Member
+from maxwell.daemon.http.app import App, ClusterService
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
     from pathlib import Path
 
-    from starlette.routing import Route
-    from starlette.types import ASGIApp
-
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.http.handlers import Handlers
     from maxwell.daemon.http.history import History
     from maxwell.daemon.storage.uploads import UploadStore
-
-
-class ClusterService(NamedTuple):
-    """The application and background task of a cluster-enabled API process."""
-
-    app: ASGIApp
-    """Serves client requests."""
-    run: Coroutine[None, None, None]
-    """The membership task, which must run until shutdown."""
 
 
 def join(
@@ -39,7 +27,6 @@ def join(
     history: History,
     logs: Path,
     uploads: UploadStore,
-    serve: Callable[[Handlers, list[Route]], ASGIApp],
 ) -> ClusterService:
     """Builds the cluster member and its HTTP applications.
 
@@ -49,14 +36,13 @@ def join(
         history: the node's history.
         logs: the process log directory.
         uploads: the upload store.
-        serve: builds an ASGI application from handlers and extra routes.
     """
     local = LocalHandlers(engine, history, logs, uploads)
     member = Member(msgspec.json.decode(joined, type=ClusterConfig), engine, uploads)
     local.name = member.name
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     nodes = NodeHandlers(member)
-    inner = serve(
+    inner = App(
         local, PeerHandlers(member, handlers.ending, handlers.funding, nodes, uploads).routes
     )
-    return ClusterService(serve(handlers, nodes.routes), member.run(inner))
+    return ClusterService(App(handlers, nodes.routes), member.run(inner))

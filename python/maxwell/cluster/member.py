@@ -16,7 +16,6 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core import actions
@@ -30,7 +29,6 @@ from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.pinned import PinnedProcesses
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
 from maxwell.cluster.transport.relay import Relay
-from maxwell.config.schema import HeatConfig
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
@@ -43,6 +41,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from maxwell.api import models as api
+    from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.rows import JobRow, NodeRow
     from maxwell.cluster.transport.jetstream import Client, Subscription
     from maxwell.daemon.http.engine_client import EngineClient
@@ -60,22 +59,6 @@ ECHO_S: Final = 1.0
 """Maximum wait for an acknowledged write to arrive through the watch."""
 JOBS_MAX: Final = 1_000
 """Maximum concurrent jobs per node."""
-
-
-class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's cluster configuration."""
-
-    url: str
-    name: str = ""
-    """The node name; derived from the hostname if empty."""
-    state: str = ""
-    """The node's state directory."""
-    idle_mw: int = 0
-    """The node's idle power draw."""
-    full_mw: int = 0
-    """The node's power draw with all cores busy."""
-    heat: HeatConfig | None = None
-    """Thermal configuration, if the node has a sensor."""
 
 
 class Member:

@@ -6,8 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RequestConfig
-from maxwell.outbound.errors import OutboundError
-from maxwell.outbound.message import parse_target
+from maxwell.util.url import InvalidUrl, parse_target
 
 if TYPE_CHECKING:
     from maxwell.config.table import Table
@@ -69,10 +68,10 @@ def read_request(table: Table) -> RequestConfig:
 def _check_url(table: Table, url: str) -> None:
     try:
         target = parse_target(url)
-    except OutboundError as refused:
+    except InvalidUrl as error:
         table.report_error(
             "url",
-            f"url: {url[:200]!r}: {refused.reason}",
+            f"url: {url[:200]!r}: {error}",
             code="MX1006",
             hint='such as "https://api.example.com/v1/"',
         )

@@ -39,7 +39,7 @@ class ApiProcess:
     Args:
         state: the state directory.
         listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
-        cluster: cluster settings, in the format of `maxwell.cluster.member.ClusterConfig`.
+        cluster: cluster settings, in the format of `maxwell.cluster.core.config.ClusterConfig`.
 
     Raises:
         ConfigError: MX1000 if a port is in use.
@@ -93,7 +93,7 @@ class ApiProcess:
                 sys.executable,
                 "-P",
                 "-m",
-                "maxwell.daemon.http.app",
+                "maxwell.cli.api_main",
                 msgspec.json.encode(config).decode(),
             ],
             pass_fds=[child_end.fileno(), *(listener.fileno() for listener in listening)],

@@ -30,9 +30,10 @@ from maxwell.engine.subsystems.outbound import Requests
 from maxwell.engine.subsystems.results import Results
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import GuestError, InternalError
-from maxwell.modules import cache_dir, resolve_module
+from maxwell.modules import resolve_module
 from maxwell.records.run import exit_event_fields
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

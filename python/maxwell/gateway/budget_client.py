@@ -24,8 +24,8 @@ from maxwell.gateway.control_protocol import (
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.bill import CallRecord
-    from maxwell.gateway.purse import Amount
+    from maxwell.records.amount import Amount
+    from maxwell.records.model_bill import CallRecord
 
 
 class BudgetClient:

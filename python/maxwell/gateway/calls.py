@@ -10,7 +10,6 @@ import aiohttp
 from aiohttp import web
 from msgspec.structs import replace
 
-from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.protocols.base import StreamState
@@ -19,6 +18,7 @@ from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.retries import OutgoingBody
 from maxwell.gateway.settlement import price_usage, remember
 from maxwell.gateway.streams import Events, TooLong, UsageWatch
+from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable

@@ -10,8 +10,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.gateway.bill import CallRecord
-from maxwell.gateway.purse import Amount
+from maxwell.records.amount import Amount
+from maxwell.records.model_bill import CallRecord
 
 LINE_BYTES_MAX: Final = 4 << 20
 """Message size limit. Only `Setup`, which includes the tariff file, can be large."""

@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
-from maxwell.gateway.bill import Bill, CallRecord, CallStep
 from maxwell.gateway.control_protocol import (
     LINE_BYTES_MAX,
     Granted,
@@ -41,14 +40,16 @@ from maxwell.gateway.control_protocol import (
     write,
 )
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
-from maxwell.gateway.purse import NOTHING, Amount, Purse, Reservation
 from maxwell.gateway.purse_owner import PurseOwner
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
+from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.model_bill import Bill, CallRecord, CallStep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from maxwell.gateway.bill import ModelBill
+    from maxwell.gateway.purse import Purse, Reservation
+    from maxwell.records.model_bill import ModelBill
 
 PARTS_MAX: Final = 1_000
 """Maximum number of open sub-budgets; each uses a few hundred bytes."""

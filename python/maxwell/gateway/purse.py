@@ -14,27 +14,10 @@ funds, such as a command's budget.
 
 from __future__ import annotations
 
-from typing import Final, Protocol
-
-import msgspec
+from typing import Protocol
 
 from maxwell.errors import InternalError
-
-
-class Amount(msgspec.Struct, frozen=True):
-    """Energy and money, both counted in whole millionths."""
-
-    energy_uj: int = 0
-    cost_microusd: int = 0
-
-    def __add__(self, other: Amount) -> Amount:
-        return Amount(self.energy_uj + other.energy_uj, self.cost_microusd + other.cost_microusd)
-
-    def __sub__(self, other: Amount) -> Amount:
-        return Amount(self.energy_uj - other.energy_uj, self.cost_microusd - other.cost_microusd)
-
-
-NOTHING: Final = Amount()
+from maxwell.records.amount import NOTHING, Amount
 
 
 class Funds(Protocol):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.purse import NOTHING
 from maxwell.gateway.shortfall import lacking
+from maxwell.records.amount import NOTHING
 
 if TYPE_CHECKING:
-    from maxwell.gateway.bill import CallStep
-    from maxwell.gateway.purse import Amount
+    from maxwell.records.amount import Amount
+    from maxwell.records.model_bill import CallStep
 
 
 class PurseOwner:

@@ -11,21 +11,21 @@ import msgspec
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
-from maxwell.gateway.purse import Amount
 from maxwell.gateway.token_history import prefix_digests
+from maxwell.records.amount import Amount
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from aiohttp import web
 
-    from maxwell.gateway.bill import CallRecord
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.control_protocol import ReserveMode
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
     from maxwell.gateway.tariff import Terms
     from maxwell.gateway.upstream import Upstream
+    from maxwell.records.model_bill import CallRecord
 
 _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
 """Account defaults that raise the price of a request that does not name the setting."""

@@ -10,7 +10,6 @@ import aiohttp
 from aiohttp import web
 
 from maxwell.gateway.azure_deployments import identify_deployment
-from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.budget_client import BudgetClient
 from maxwell.gateway.calls import Call
 from maxwell.gateway.environment import KEY_PREFIX
@@ -25,6 +24,7 @@ from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
 from maxwell.gateway.tariff import Tariff
 from maxwell.gateway.upstream import Upstream
+from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     import socket

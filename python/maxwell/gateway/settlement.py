@@ -6,9 +6,9 @@ from decimal import Decimal
 from math import ceil
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.bill import CallRecord
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
-from maxwell.gateway.purse import Amount
+from maxwell.records.amount import Amount
+from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     from datetime import datetime

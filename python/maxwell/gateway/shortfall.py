@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
-    from maxwell.gateway.purse import Amount
+    from maxwell.records.amount import Amount
 
 
 def lacking(least: Amount, left: tuple[int | None, int | None]) -> str:

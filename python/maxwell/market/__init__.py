@@ -11,7 +11,7 @@ from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.market.double_entry import Entry
-    from maxwell.market.ledger import Credits, Ledger, ProcessId, SlotLike
+    from maxwell.market.ledger import Ledger, ProcessId, SlotLike
     from maxwell.market.mint import BudgetMint, Mint, PowerMint, open_books
     from maxwell.market.prediction_rewards import QuestionBook
     from maxwell.market.recompute_scores import Recomputed, recompute_bits
@@ -25,11 +25,12 @@ if TYPE_CHECKING:
         check_resolver,
     )
     from maxwell.market.rewards import Payout, Refusal, RewardBook
+    from maxwell.records.credits import Credits
 
 _HOMES: Final = {
     "maxwell.market.double_entry": ("Entry",),
+    "maxwell.records.credits": ("Credits",),
     "maxwell.market.ledger": (
-        "Credits",
         "Ledger",
         "ProcessId",
         "SlotLike",

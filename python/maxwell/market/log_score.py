@@ -11,9 +11,8 @@ from decimal import ROUND_FLOOR, Context, Decimal
 from functools import lru_cache
 from typing import Final
 
-FRACTION_BITS: Final = 32
-ONE: Final = 1 << FRACTION_BITS
-"""The fixed-point value 1: a probability of one, or one bit."""
+from maxwell.util.fixed_point import FRACTION_BITS, ONE
+
 PROBABILITY_MIN: Final = 1 << 16
 """The minimum probability, 2^-16."""
 SYMBOL_BITS_MAX: Final = 16

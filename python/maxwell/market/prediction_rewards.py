@@ -30,7 +30,6 @@ from maxwell.config.question_options import (
 from maxwell.errors import ConfigError, ModuleError
 from maxwell.market.line_splitter import decode_line
 from maxwell.market.log_score import (
-    ONE,
     bits_q32,
     clip,
     gain_credits,
@@ -40,6 +39,7 @@ from maxwell.market.log_score import (
 )
 from maxwell.market.resolvers import ResolverState
 from maxwell.modules import resolve_file
+from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 
 if TYPE_CHECKING:

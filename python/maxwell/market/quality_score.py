@@ -19,7 +19,7 @@ from collections import deque
 from math import isqrt
 from typing import Final
 
-from maxwell.market.log_score import ONE
+from maxwell.util.fixed_point import ONE
 
 QUALITY_ONE_PPM: Final = 1_000_000
 QUALITY_PPM_MIN: Final = QUALITY_ONE_PPM // 8

@@ -16,7 +16,6 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.market.log_score import (
-    ONE,
     PROBABILITY_MIN,
     BaselineModel,
     bits_q32,
@@ -24,6 +23,7 @@ from maxwell.market.log_score import (
     loss_credits,
 )
 from maxwell.records.events import as_integer
+from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

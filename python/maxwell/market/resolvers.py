@@ -25,7 +25,7 @@ import msgspec
 from maxwell.config.proof_options import PROOF_RESOLVER
 from maxwell.config.question_options import QUESTION_RESOLVERS
 from maxwell.errors import ConfigError, LedgerError, choices_hint
-from maxwell.market.log_score import ONE, prime_prior
+from maxwell.market.log_score import prime_prior
 from maxwell.market.resolver_import import import_function, split_reference
 from maxwell.market.result_scoring import (
     REPORTED_BITS_MAX,
@@ -33,6 +33,7 @@ from maxwell.market.result_scoring import (
     SuccessRates,
     reported_bits_q32,
 )
+from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import PRIME_BOUND, is_prime
 
 if TYPE_CHECKING:

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.market.log_score import ONE, bits_q32, clip
+from maxwell.market.log_score import bits_q32, clip
+from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
     from maxwell.market.slot_counters import ProcessId

@@ -10,24 +10,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.gateway.bill import Bill, CallRecord, ModelBill, total
-from maxwell.gateway.purse import NOTHING, Amount
+from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.model_bill import Bill, CallRecord, ModelBill, total
+from maxwell.records.overruns import overrun_of, overrun_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.run import ProcessRecord
-
-
-def overrun_text(overrun: Amount) -> str:
-    """Describes an overrun; empty if there is none.
-
-    >>> overrun_text(Amount(0, 4_320_000))
-    'overrun: model calls exceeded the limit by 4.32 USD'
-    """
-    parts = ((overrun.cost_microusd, format_cost), (overrun.energy_uj, format_energy))
-    excess = " and ".join(write(units) for units, write in parts if units)
-    return f"overrun: model calls exceeded the limit by {excess}" if excess else ""
 
 
 def call_lines(process: ProcessRecord) -> list[str]:
@@ -101,13 +91,6 @@ def _line(bill: ModelBill) -> str:
     if bill.refused:
         parts.append(f"{bill.refused:,} refused{f' ({bill.refusal})' if bill.refusal else ''}")
     return f"{bill.model}: {'; '.join(parts)}"
-
-
-def overrun_of(event: Event) -> Amount:
-    """Returns the overrun of a `model_call` event."""
-    if "overrun_uj" not in event.fields:
-        return NOTHING
-    return Amount(event.integer("overrun_uj"), event.integer("overrun_microusd"))
 
 
 class CallEvents:

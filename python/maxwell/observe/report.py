@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.energy import EnergySplit
-    from maxwell.market.ledger import Credits
     from maxwell.observe.history import History
+    from maxwell.records.credits import Credits
     from maxwell.records.json_integers import JsonValue
     from maxwell.records.run import ProcessRecord, RunRecord
 

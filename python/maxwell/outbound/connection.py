@@ -19,7 +19,7 @@ from urllib3.exceptions import ConnectTimeoutError, NewConnectionError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.outbound.message import Target
+    from maxwell.util.url import Target
 
 ATTEMPT_DELAY_S: Final = 0.25
 """Delay between the starts of consecutive connection attempts (RFC 8305 §5)."""
@@ -43,7 +43,7 @@ def connect_any(addresses: Sequence[str], port: int, timeout_s: float) -> socket
 
     async def connect() -> socket.socket:
         async with asyncio.timeout(timeout_s):
-            connected: socket.socket = await cast(Any, aiohappyeyeballs).start_connection(
+            connected: socket.socket = await cast("Any", aiohappyeyeballs).start_connection(
                 addr_infos, happy_eyeballs_delay=ATTEMPT_DELAY_S, interleave=1
             )
             return connected
@@ -62,7 +62,7 @@ class _Response(HTTPResponse):
     """An HTTP response that skips informational (1xx) responses (RFC 9110 §15.2)."""
 
     def _read_status(self) -> tuple[str, int, str]:
-        version, status, reason = cast(Any, super())._read_status()
+        version, status, reason = cast("Any", super())._read_status()
         if status == HTTPStatus.SWITCHING_PROTOCOLS:
             raise BadStatusLine("101, and nothing asked for another protocol")
         # Report every 1xx as 100, the only informational status that http.client skips.
@@ -90,7 +90,7 @@ def _connect(
 ) -> socket.socket:
     """Connects and translates socket errors into urllib3 exceptions."""
     try:
-        return connect_any(addresses, connection.port, cast(float, connection.timeout))
+        return connect_any(addresses, connection.port, cast("float", connection.timeout))
     except TimeoutError as error:
         raise ConnectTimeoutError(connection, "no connection in time") from error
     except OSError as error:

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Final
-from urllib.parse import SplitResult, urlsplit
 
 import msgspec
 
 from maxwell.outbound.errors import EINVAL, OutboundError
+from maxwell.util.url import InvalidUrl, Target, parse_target
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,9 +27,7 @@ _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 """A method or a header's name (RFC 9110 §5.6.2)."""
 VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 """A header value. Control characters are excluded to prevent injection (RFC 9110 §5.5)."""
-_URL: Final = re.compile(r"[\x21-\x7e]+")
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
-_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _RESERVED_HEADERS: Final = frozenset(
     {
         "connection",
@@ -61,27 +59,6 @@ _HOP_HEADERS: Final = frozenset(
 RESPONSE_HEAD_BYTES_MAX: Final = 16 << 10
 
 
-class Target(msgspec.Struct, frozen=True):
-    """A parsed request URL."""
-
-    scheme: str
-    host: str
-    port: int
-    path: str
-    """Path and query string as sent on the wire."""
-
-    @property
-    def authority(self) -> str:
-        """The host, plus the port if it is not the scheme's default (RFC 9110 §7.2)."""
-        port = "" if self.port == _DEFAULT_PORTS[self.scheme] else f":{self.port}"
-        return (f"[{self.host}]" if ":" in self.host else self.host) + port
-
-    @property
-    def display_url(self) -> str:
-        """The URL without its query, which may hold secrets."""
-        return f"{self.scheme}://{self.authority}{self.path.partition('?')[0]}"
-
-
 class Request(msgspec.Struct, frozen=True):
     """A parsed guest request."""
 
@@ -91,43 +68,11 @@ class Request(msgspec.Struct, frozen=True):
     body: bytes
 
 
-def parse_target(url: str) -> Target:
-    """Parses a URL strictly, rejecting forms that parsers could interpret differently.
-
-    Raises:
-        Refused: EINVAL, with the reason.
-    """
-    if not _URL.fullmatch(url) or "\\" in url or "#" in url:
-        raise OutboundError(EINVAL, "not a URL of printable ASCII without backslash and fragment")
-    try:
-        parts: SplitResult = urlsplit(url)
-        port = parts.port
-        host = parts.hostname
-    except ValueError as error:
-        raise OutboundError(EINVAL, f"not a URL: {error}") from error
-    if parts.scheme not in _DEFAULT_PORTS:
-        raise OutboundError(EINVAL, "not an http or https URL")
-    if not host or "@" in parts.netloc or "%" in parts.netloc:
-        raise OutboundError(EINVAL, "a URL names one host, without user and password")
-    path = parts.path or "/"
-    # Reject dot segments and encoded slashes, which a server may normalize before routing.
-    segments = re.sub(r"%2e", ".", path, flags=re.IGNORECASE).split("/")
-    if ".." in segments or "." in segments or re.search(r"%(2f|5c)", path, flags=re.IGNORECASE):
-        raise OutboundError(EINVAL, "a path without . and .. and without encoded slashes")
-    query = f"?{parts.query}" if parts.query else ""
-    return Target(
-        scheme=parts.scheme,
-        host=host.rstrip(".").lower(),
-        port=_DEFAULT_PORTS[parts.scheme] if port is None else port,
-        path=path + query,
-    )
-
-
 def parse_request(data: bytes) -> Request:
     """Reads a request.
 
     Raises:
-        Refused: EINVAL, with the reason.
+        OutboundError: EINVAL, with the reason.
     """
     end = _HEAD_END.search(data)
     head, body = (data[: end.start()], data[end.end() :]) if end else (data.rstrip(b"\r\n"), b"")
@@ -144,7 +89,15 @@ def parse_request(data: bytes) -> Request:
         if name.lower() in _RESERVED_HEADERS:
             raise OutboundError(EINVAL, f"the header {name.lower()} is the broker's")
         headers.append((name.lower(), value))
-    return Request(method.upper(), parse_target(url), tuple(headers), body)
+    return Request(method.upper(), request_target(url), tuple(headers), body)
+
+
+def request_target(url: str) -> Target:
+    """Parses a URL, raising `OutboundError` with EINVAL if it is invalid."""
+    try:
+        return parse_target(url)
+    except InvalidUrl as error:
+        raise OutboundError(EINVAL, str(error)) from error
 
 
 def encode_response(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> bytes:

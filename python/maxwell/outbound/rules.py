@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.outbound.errors import EACCES, OutboundError
-from maxwell.outbound.message import RESPONSE_HEAD_BYTES_MAX, Request, parse_target
+from maxwell.outbound.message import RESPONSE_HEAD_BYTES_MAX, Request, request_target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 def matches(rule: RequestConfig, request: Request) -> bool:
     """Returns whether a request matches a rule's origin, path prefix and methods."""
-    allowed, target = parse_target(rule.url), request.target
+    allowed, target = request_target(rule.url), request.target
     same_origin = (target.scheme, target.host, target.port) == (
         allowed.scheme,
         allowed.host,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
-from maxwell.modules import make_cache
 from maxwell.prepare.cpython import LIBRARY_BYTES_MIN, PYTHON_WASM_BYTES_MIN, prepare_cpython
 from maxwell.prepare.netlist import NETLIST_BYTES_MIN, example_sources, prepare_design
 from maxwell.prepare.packages import package_dir
 from maxwell.prepare.step_cache import PrepareError, StepCache, log_progress
+from maxwell.util.cache_dir import make_cache
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.bill import Bill, ModelBill
+from maxwell.records.model_bill import Bill, ModelBill
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -13,9 +13,9 @@ from typing import Final, cast
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import ONE
 from maxwell.records.json_integers import JsonValue, to_json
 from maxwell.records.run import OPTIONAL_FIELDS, REPORT_SCHEMA, ProcessRecord, RunRecord
+from maxwell.util.fixed_point import ONE
 
 NS: Final = 1_000_000_000
 

@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from maxwell.energy import NO_ENERGY, EnergyModel, EnergySplit
-from maxwell.gateway.bill import ModelBill
-from maxwell.market.ledger import Credits
+from maxwell.records.credits import Credits
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome
 
 REPORT_SCHEMA: Final = "maxwell.report/1"

@@ -40,8 +40,8 @@ def command(settings: Settings, *, folder: Path | None, inputs: bool) -> int:
         for fleet in fleets:
             click.echo(f"{fleet.name:18} {headline(fleet)}")
     if inputs:
-        from maxwell.modules import cache_dir
         from maxwell.prepare.example_fleet import prepare
+        from maxwell.util.cache_dir import cache_dir
 
         prepare(cache_dir(os.environ).absolute())
     return 0

@@ -20,7 +20,7 @@ from maxwell.errors import MaxwellError, NodeError, choices_hint
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.rows import JobRow, RemoteAttempt
-    from maxwell.cluster.member import Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
 POLL_INTERVAL_S: Final = 1.0
@@ -39,7 +39,7 @@ class Bill(msgspec.Struct, frozen=True):
 class RemoteBilling:
     """Reserves energy for remote attempts, and sends and pays their bills."""
 
-    def __init__(self, member: Member, engine: EngineClient) -> None:
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
         self._made: dict[str, str] = {}

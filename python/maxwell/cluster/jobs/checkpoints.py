@@ -12,7 +12,7 @@ from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.member import Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
 TIMEOUT_S: Final = 10.0
@@ -20,7 +20,7 @@ TIMEOUT_S: Final = 10.0
 
 
 async def store_checkpoint(
-    member: Member, engine: EngineClient, checkpoint: messages.Checkpoint
+    member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
     """Stores a checkpoint and confirms it, unless the job has passed to another attempt."""
     core, name = member.core, checkpoint.name

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
 
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.member import Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.storage.uploads import UploadStore
 
 POLL_INTERVAL_S: Final = 0.5
@@ -50,7 +50,7 @@ def digests_of(row: JobRow) -> list[str]:
 class JobFiles:
     """Downloads, replicates and retains job files."""
 
-    def __init__(self, member: Member, uploads: UploadStore) -> None:
+    def __init__(self, member: MemberContext, uploads: UploadStore) -> None:
         self._member = member
         self._uploads = uploads
         self._download_locks: dict[str, asyncio.Lock] = {}

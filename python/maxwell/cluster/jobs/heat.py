@@ -20,8 +20,9 @@ from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
+    from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.member import ClusterConfig, Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.heat.controller import Decision, ThermalController
     from maxwell.heat.peer_directory import Address
@@ -36,7 +37,7 @@ class ThermalMigration:
     """Migrates jobs off an overheating node, and pauses those that cannot move."""
 
     def __init__(
-        self, member: Member, joined: ClusterConfig, engine: EngineClient, *, key: bytes
+        self, member: MemberContext, joined: ClusterConfig, engine: EngineClient, *, key: bytes
     ) -> None:
         self._member = member
         self._joined = joined

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.member import Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
     from maxwell.daemon.storage.uploads import UploadStore
 
@@ -57,7 +57,7 @@ class LocalJobs:
 
     def __init__(
         self,
-        member: Member,
+        member: MemberContext,
         engine: EngineClient,
         *,
         uploads: UploadStore,

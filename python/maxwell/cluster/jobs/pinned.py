@@ -15,7 +15,7 @@ from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.api.models import Change
-    from maxwell.cluster.member import Member
+    from maxwell.cluster.jobs.context import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
 PINNED_NAMES_MAX: Final = 64
@@ -26,7 +26,7 @@ PUBLISH_TIMEOUT_S: Final = 3.0
 class PinnedProcesses:
     """Tracks pinned processes and publishes their names to the cluster."""
 
-    def __init__(self, member: Member, engine: EngineClient) -> None:
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
         self._living: set[str] = set()

@@ -1,4 +1,4 @@
-"""The daemon's API process: `python -m maxwell.daemon.http.app '{"link": …}'`.
+"""The ASGI application and HTTP servers of the daemon's API process.
 
 Forwards HTTP requests to the engine over an RPC channel and exits when the channel closes. The Unix
 socket admits only the node's owner; the loopback and remote listeners require a token.
@@ -7,14 +7,10 @@ socket admits only the node's owner; the loopback and remote listeners require a
 from __future__ import annotations
 
 import asyncio
-import os
-import resource
-import signal
 import socket
-import sys
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
 import uvicorn
@@ -22,8 +18,6 @@ from starlette.exceptions import HTTPException
 from starlette.routing import Route, Router
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from maxwell.api.auth_token import ReloadingToken
-from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
 from maxwell.daemon.http.auth import TokenAuthMiddleware
 from maxwell.daemon.http.certificate import Certificate
 from maxwell.daemon.http.engine_client import EngineClient
@@ -42,9 +36,11 @@ from maxwell.errors import ConfigError
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Callable, Coroutine, Generator, Sequence
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+    from maxwell.api.auth_token import ReloadingToken
 
 KEEP_ALIVE_S: Final = 600
 """Keep-alive timeout for local connections."""
@@ -109,6 +105,18 @@ class App:
             if has_begun:
                 raise  # Abort the connection so that the client detects the truncation.
             await _exception_response(error, scope)(scope, receive, send)
+
+
+class ClusterService(NamedTuple):
+    """The application and background task of a cluster-enabled API process."""
+
+    app: ASGIApp
+    """Serves client requests."""
+    run: Coroutine[None, None, None]
+    """The membership task, which must run until shutdown."""
+
+
+JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
 
 
 def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
@@ -184,11 +192,12 @@ class _RemoteServer(_Server):
         accept_task.cancel()
 
 
-async def serve(setup: ApiProcessConfig, token: ReloadingToken, cluster: str | None = None) -> None:
+async def serve(
+    setup: ApiProcessConfig, token: ReloadingToken, join_cluster: JoinCluster | None = None
+) -> None:
     """Serves HTTP until the engine closes the channel. TCP clients must authenticate.
 
-    `cluster` is a JSON-encoded `maxwell.cluster.member.ClusterConfig`, or None for a standalone
-    node.
+    `join_cluster` is None for a standalone node.
     """
     link = socket.socket(fileno=setup.link)
     engine = EngineClient(RpcChannel(link, cast("type[EngineMessage]", EngineMessage)))
@@ -197,12 +206,10 @@ async def serve(setup: ApiProcessConfig, token: ReloadingToken, cluster: str | N
     uploads = UploadStore(logs.with_name(UPLOADS_DIR))
     uploads.remove_partial()
     membership = None
-    if cluster is None:
+    if join_cluster is None:
         app: ASGIApp = App(Handlers(engine, history, logs, uploads))
     else:
-        from maxwell.cluster.join import join
-
-        membership = join(cluster, engine, history, logs, uploads, App)
+        membership = join_cluster(engine, history, logs, uploads)
         app = membership.app
     owners = socket.socket(fileno=setup.socket)
     for_owners, for_others = (
@@ -225,19 +232,3 @@ async def serve(setup: ApiProcessConfig, token: ReloadingToken, cluster: str | N
             tasks.create_task(membership.run)
         await engine.ended.wait()
         history_task.cancel()
-
-
-def main() -> None:
-    """Runs the API process. The only argument is a JSON-encoded `ApiProcessConfig`."""
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_IGN)
-    setup = msgspec.json.decode(sys.argv[1], type=ApiProcessConfig)
-    # Each streaming client holds a connection, so raise the file descriptor limit.
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
-    asyncio.run(serve(setup, token, os.environ.pop(CLUSTER_VARIABLE, None)))
-
-
-if __name__ == "__main__":
-    main()

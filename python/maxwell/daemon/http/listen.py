@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import errno
-import ipaddress
 import re
 import socket
 from typing import Final, NamedTuple
 
 from maxwell.errors import ConfigError
+from maxwell.util.ip_address import parse_ip
 
 PORT: Final = 7654
 """The daemon's default TCP port."""
@@ -54,7 +54,7 @@ def parse_bind_address(text: str) -> BindAddress:
         host, port = text, str(PORT)
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
-        if _address(host) is None or ":" not in host:
+        if parse_ip(host) is None or ":" not in host:
             raise _invalid_address(text, _EXAMPLE)
     elif ":" in host:
         raise _invalid_address(
@@ -107,16 +107,6 @@ def hostname() -> str:
     return name if _HOST.fullmatch(name) is not None else "localhost"
 
 
-def is_loopback(host: str) -> bool:
-    """Returns whether `host` is `localhost` or a loopback address."""
-    if host.lower() == "localhost":
-        return True
-    address = _address(host)
-    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    return address is not None and address.is_loopback
-
-
 def _bind_error_hint(error: OSError) -> str:
     if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
         return "name an address of this machine (`ip address` lists them), or a port alone for all"
@@ -134,15 +124,8 @@ def _port(text: str, port: str) -> int:
     return number
 
 
-def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(host)
-    except ValueError:
-        return None
-
-
 def _is_wildcard(host: str) -> bool:
-    address = _address(host)
+    address = parse_ip(host)
     return address is not None and address.is_unspecified
 
 

@@ -12,7 +12,8 @@ from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.engine.engine import admitted_command
 from maxwell.errors import InternalError, MaxwellError
-from maxwell.modules import cache_dir, resolve_module
+from maxwell.modules import resolve_module
+from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

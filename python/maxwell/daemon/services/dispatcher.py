@@ -17,7 +17,7 @@ from maxwell.api import models as api
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.grants import GrantManager
-from maxwell.daemon.services.restarts import RESUMABLE_POLICIES, RestartTracker
+from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.sponsors import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
@@ -29,6 +29,7 @@ from maxwell.daemon.storage.processes import (
 )
 from maxwell.engine.core.job_limits import headroom
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
+from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
 from maxwell.version import __version__
 

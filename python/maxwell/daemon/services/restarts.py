@@ -16,8 +16,6 @@ BACKOFF_NS_MIN: Final = 100_000_000
 BACKOFF_NS_MAX: Final = 60_000_000_000
 BACKOFF_RESET_NS: Final = 10_000_000_000
 """Run time after which the backoff resets."""
-RESUMABLE_POLICIES: Final = frozenset({"lost", "always"})
-"""Restart policies under which a process resumes after a daemon restart."""
 _RESTART_OUTCOMES: Final[dict[str, frozenset[Outcome] | None]] = {
     "never": frozenset(),
     "lost": frozenset({"lost"}),

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from maxwell.daemon.services.restarts import RESUMABLE_POLICIES
 from maxwell.daemon.storage.meters import system_boot_id
 from maxwell.daemon.storage.processes import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
@@ -24,6 +23,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES
 from maxwell.records.credits import LedgerCounters
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -16,10 +16,10 @@ import msgspec
 
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.processes import ExitedProcess
-from maxwell.gateway.bill import ModelBill
 from maxwell.market.allowances import Allowance
 from maxwell.records.credits import Lease, LedgerCounters
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.model_bill import ModelBill
 
 if TYPE_CHECKING:
     from maxwell.daemon.storage.backups import RollbackFence

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.daemon.storage.database import Store
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.gateway.bill import ModelBill
+    from maxwell.records.model_bill import ModelBill
     from maxwell.records.run import ProcessRecord
 
 RETENTION_DAYS: Final = 400

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from maxwell.executor.confine.policy import GatewayAddress
-    from maxwell.gateway.bill import ModelBill
     from maxwell.gateway.handle import Gateway
+    from maxwell.records.model_bill import ModelBill
     from maxwell.records.run import ProcessRecord
 
 

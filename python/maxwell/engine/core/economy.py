@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.config.proof_options import is_proof
 from maxwell.errors import InsufficientEnergy
-from maxwell.market.ledger import Credits, Ledger
+from maxwell.market.ledger import Ledger
 from maxwell.market.mint import make_mint, open_books
 from maxwell.market.prediction_rewards import QuestionBook
 from maxwell.market.rewards import RewardBook
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.protocol import Message
     from maxwell.market.resolvers import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
+    from maxwell.records.credits import Credits
 
 _OWN_BIDDER: Final = 1 << 61
 UNJUDGED_NAMED: Final = 3

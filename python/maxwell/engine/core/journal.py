@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit, NodeReading
     from maxwell.engine.core.receipt_hooks import Accounting
     from maxwell.engine.core.workload import Compiling
-    from maxwell.market.ledger import Credits
+    from maxwell.records.credits import Credits
     from maxwell.records.view import NodeView
 
 

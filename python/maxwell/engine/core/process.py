@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.call_account import CallAccount
     from maxwell.engine.core.workload import Admitted
-    from maxwell.gateway.bill import ModelBill
+    from maxwell.records.model_bill import ModelBill
 
 STATES: Final[dict[int, ProcessState]] = {
     0: "pending",

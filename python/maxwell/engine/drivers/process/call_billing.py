@@ -11,12 +11,13 @@ from maxwell.engine.drivers.process.call_funds import CallDollars, CallEnergy, P
 from maxwell.engine.drivers.process.call_refusals import refused_call
 from maxwell.engine.drivers.process.call_warnings import exit_warnings
 from maxwell.errors import ConfigError
-from maxwell.gateway.bill import Bill, total
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
-from maxwell.gateway.purse import NOTHING, Amount, Purse
+from maxwell.gateway.purse import Purse
 from maxwell.gateway.purse_owner import PurseOwner
-from maxwell.observe.model_calls import overrun_text
+from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.model_bill import Bill, total
+from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -27,8 +28,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.policy import GatewayAddress
-    from maxwell.gateway.bill import CallStep, ModelBill
     from maxwell.market.ledger import Ledger
+    from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.run import ProcessRecord
 
 PREPARED_NS: Final = 200_000_000

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, headroom, received_credits
-from maxwell.gateway.bill import total
+from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry

@@ -11,7 +11,7 @@ from maxwell.units import format_cost, format_energy
 if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.call_funds import Room
-    from maxwell.gateway.bill import CallStep
+    from maxwell.records.model_bill import CallStep
 
 Mode: TypeAlias = Literal["command", "fleet", "node"]
 """How the process was started, which decides how its limits are spelled."""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
-    from maxwell.gateway.bill import ModelBill
+    from maxwell.records.model_bill import ModelBill
 
 
 def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:

@@ -13,7 +13,6 @@ import subprocess
 import sys
 import time
 from itertools import count
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -21,12 +20,13 @@ import msgspec
 from maxwell.engine.core.workload import Admitted, Compiling, ModuleInfo
 from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
-from maxwell.modules import CACHE_VARIABLE, make_cache
+from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache
 from maxwell.util.files import size_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from concurrent.futures import Future
+    from pathlib import Path
 
     from maxwell.config.schema import Metering
 

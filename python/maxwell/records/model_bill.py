@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from maxwell.gateway.purse import NOTHING, Amount
+from maxwell.records.amount import NOTHING, Amount
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

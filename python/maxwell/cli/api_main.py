@@ -1,0 +1,38 @@
+"""Entry point of the daemon's API process: `python -m maxwell.cli.api_main CONFIG_JSON`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import signal
+import sys
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from maxwell.api.auth_token import ReloadingToken
+from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
+from maxwell.daemon.http.app import ApiProcessConfig, serve
+
+
+def main() -> None:
+    """Runs the API process. The only argument is a JSON-encoded `ApiProcessConfig`."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    setup = msgspec.json.decode(sys.argv[1], type=ApiProcessConfig)
+    # Each streaming client holds a connection, so raise the file descriptor limit.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
+    join_cluster = None
+    if (cluster_config := os.environ.pop(CLUSTER_VARIABLE, None)) is not None:
+        from maxwell.cluster.join import join
+
+        join_cluster = partial(join, cluster_config)
+    asyncio.run(serve(setup, token, join_cluster))
+
+
+if __name__ == "__main__":
+    main()

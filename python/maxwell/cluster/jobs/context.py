@@ -1,0 +1,53 @@
+"""The interface through which job services use their cluster member."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.cluster.core.reconciler import Reconciler
+    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.jobs.billing import RemoteBilling
+    from maxwell.cluster.jobs.directories import JobDirectories
+    from maxwell.cluster.jobs.files import JobFiles
+    from maxwell.cluster.jobs.local import LocalJobs
+    from maxwell.cluster.transport.relay import Relay
+
+
+class MemberContext(Protocol):
+    """Cluster state and sibling services. `maxwell.cluster.member.Member` implements it."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def core(self) -> Reconciler: ...
+
+    @property
+    def relay(self) -> Relay: ...
+
+    @property
+    def is_connected(self) -> bool: ...
+
+    @property
+    def jobs(self) -> dict[str, JobRow]: ...
+
+    @property
+    def files(self) -> JobFiles: ...
+
+    @property
+    def folders(self) -> JobDirectories: ...
+
+    @property
+    def money(self) -> RemoteBilling: ...
+
+    @property
+    def guests(self) -> LocalJobs: ...
+
+    def now_ms(self) -> int: ...
+
+    def wake(self) -> None: ...
+
+    async def until(self, is_so: Callable[[], bool], *, within_s: float | None = None) -> bool: ...

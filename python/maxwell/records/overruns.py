@@ -1,0 +1,29 @@
+"""Reads and formats overruns: model-call costs that exceeded a limit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.records.amount import NOTHING, Amount
+from maxwell.units import format_cost, format_energy
+
+if TYPE_CHECKING:
+    from maxwell.records.events import Event
+
+
+def overrun_text(overrun: Amount) -> str:
+    """Describes an overrun; empty if there is none.
+
+    >>> overrun_text(Amount(0, 4_320_000))
+    'overrun: model calls exceeded the limit by 4.32 USD'
+    """
+    parts = ((overrun.cost_microusd, format_cost), (overrun.energy_uj, format_energy))
+    excess = " and ".join(write(units) for units, write in parts if units)
+    return f"overrun: model calls exceeded the limit by {excess}" if excess else ""
+
+
+def overrun_of(event: Event) -> Amount:
+    """Returns the overrun of a `model_call` event."""
+    if "overrun_uj" not in event.fields:
+        return NOTHING
+    return Amount(event.integer("overrun_uj"), event.integer("overrun_microusd"))
