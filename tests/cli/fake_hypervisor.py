@@ -108,6 +108,6 @@ def _guest(name: str, funds: int) -> Guest:
         results_per_j=300.0,
         pay_uj=4_000,
         finish_j=finish_j,
-        ending=outcome,
+        planned_outcome=outcome,
         funds=funds,
     )

@@ -29,14 +29,14 @@ FILE = '# 5 °C\n[[process]]\nname = "p"\nmodule = "x.wasm"\nfunds = "5 J"\nargs
     ],
     ids=["mark", "crlf", "cr", "utf-16", "utf-16-be", "utf-32", "no last line end"],
 )
-def test_marked_encodings_and_line_ends_are_read(tmp_path: Path, data: bytes) -> None:
+def test_bom_encodings_and_line_endings_are_accepted(tmp_path: Path, data: bytes) -> None:
     (tmp_path / "f.toml").write_bytes(data)
     (process,) = load_fleet(tmp_path / "f.toml").processes
     assert (process.name, process.funds_uj, process.args) == ("p", 5_000_000, ("é",))
 
 
 # name: (original text, replacement, line number, expected message, expected hint)
-TYPED = {
+TYPO_CASES = {
     "fence": ("# 5 °C", "```toml", 1, "a Markdown fence: ```toml", "delete this line"),
     "last fence": ('["é"]\n', '["é"]\n```\n', 7, "a Markdown fence", "delete this line"),
     "no-break space": ("name =", "name\u00a0=", 3, "no-break space (U+00A0) in column 5", "blank"),
@@ -61,27 +61,27 @@ TYPED = {
 }
 
 
-@pytest.mark.parametrize("name", TYPED)
-def test_a_slip_is_named_with_its_line(tmp_path: Path, name: str) -> None:
-    old, new, line, says, hint = TYPED[name]
+@pytest.mark.parametrize("name", TYPO_CASES)
+def test_typo_error_reports_line_and_cause(tmp_path: Path, name: str) -> None:
+    old, new, line, expected_message, hint = TYPO_CASES[name]
     assert old in FILE
     file = tmp_path / "f.toml"
     file.write_text(FILE.replace(old, new, 1), encoding="utf-8")
     with pytest.raises(ConfigError) as caught:
         load_fleet(file)
     assert caught.value.message.startswith(f"{file}:{line}: ")
-    assert says in caught.value.message
+    assert expected_message in caught.value.message
     assert hint in (caught.value.hint or "")
 
 
-def test_a_code_page_is_named_with_its_line(tmp_path: Path) -> None:
+def test_legacy_encoding_error_reports_line(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_bytes(FILE.encode("latin-1"))
     with pytest.raises(ConfigError, match=r"f\.toml:1: not UTF-8 at byte 4: b'\\xb0'") as caught:
         load_fleet(tmp_path / "f.toml")
     assert "save it as UTF-8" in (caught.value.hint or "")
 
 
-def test_lines_are_those_of_tables_and_not_of_texts() -> None:
+def test_key_line_lookup_ignores_string_contents() -> None:
     text = '''
 a = """
 [[process]]
@@ -98,11 +98,11 @@ env.LANG = "C"
 [[process]]
 name = "q"
 '''
-    places = find_key_lines(text)
-    assert places["process", 0, ""] == 9
-    assert places["process", 0, "name"] == 10
-    assert places["process", 0, "env"] == 11
-    assert places["process", 0, "dirs"] == 12
-    assert places["process", 1, "name"] == 15
-    assert places["llama3.2", 0, ""] == 8
-    assert ("node", 0, "") not in places
+    key_lines = find_key_lines(text)
+    assert key_lines["process", 0, ""] == 9
+    assert key_lines["process", 0, "name"] == 10
+    assert key_lines["process", 0, "env"] == 11
+    assert key_lines["process", 0, "dirs"] == 12
+    assert key_lines["process", 1, "name"] == 15
+    assert key_lines["llama3.2", 0, ""] == 8
+    assert ("node", 0, "") not in key_lines

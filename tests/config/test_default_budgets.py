@@ -15,7 +15,7 @@ from maxwell.config import parse_fleet
         ({"budget": "10 J"}, [{"spend_max": "1 USD"}, {}], [5, 5]),
     ],
 )
-def test_accounts_hold_the_default_budgets(tmp_path, node, limits, joules):
+def test_default_budgets_follow_from_limits(tmp_path, node, limits, joules):
     processes = [{"name": f"p{i}", "command": ["true"], **keys} for i, keys in enumerate(limits)]
     fleet = parse_fleet({"node": node, "process": processes}, tmp_path)
     assert [account.funds_uj for account in fleet.accounts] == [n * 10**6 for n in joules]

@@ -40,7 +40,7 @@ def test_examples(name: str) -> None:
         "maxwell.modules",
     ],
 )
-def test_each_module_imports_first(name: str) -> None:
+def test_module_imports_in_fresh_interpreter(name: str) -> None:
     """The interdependent config and reward modules can be imported in any order."""
     result = subprocess.run(
         [sys.executable, "-c", f"import {name}"],

@@ -16,7 +16,7 @@ from support.work import calls_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-MANY = """[node]
+INVALID_FLEET = """[node]
 budgte = "5 J"
 [[account]]
 name = "lab"
@@ -43,33 +43,33 @@ deadline = "5x"
 dirs = ["gone:/w"]
 stdin = "gone"
 """
-LINES = {
+ERRORS_BY_LINE = {
     2: "budgte", 5: "fund", 6: "escrow", 10: "no sponsor 't'", 11: "prim", 12: "no unit",
     14: "not a name", 16: "no unit", 17: "no reward 'q'", 20: "no account 'labs'", 21: "empty",
     22: "out of range", 23: "a list of texts", 24: "'5x'", 25: "gone", 26: "gone",
 }  # fmt: skip
 
 
-def all_of(error: MaxwellError) -> list[str]:
+def error_messages(error: MaxwellError) -> list[str]:
     return [error.message, *(other.message for other in error.more)]
 
 
-def test_every_mistake_is_told_with_its_line(tmp_path: Path) -> None:
+def test_all_errors_are_reported_with_line_numbers(tmp_path: Path) -> None:
     file = tmp_path / "f.toml"
-    file.write_text(MANY)
+    file.write_text(INVALID_FLEET)
     with pytest.raises(ConfigError) as caught:
         load_fleet(file)
-    messages = all_of(caught.value)
-    places = [int(message.removeprefix(f"{file}:").partition(":")[0]) for message in messages]
-    assert places == list(LINES)
-    for message, says in zip(messages, LINES.values(), strict=True):
-        assert says in message
-    again = pickle.loads(pickle.dumps(caught.value))
-    assert all_of(again) == messages
+    messages = error_messages(caught.value)
+    line_numbers = [int(message.removeprefix(f"{file}:").partition(":")[0]) for message in messages]
+    assert line_numbers == list(ERRORS_BY_LINE)
+    for message, expected_message in zip(messages, ERRORS_BY_LINE.values(), strict=True):
+        assert expected_message in message
+    unpickled = pickle.loads(pickle.dumps(caught.value))
+    assert error_messages(unpickled) == messages
     assert len(caught.value.__notes__) == len(messages) - 1
 
 
-def test_sums_come_after_the_figures_are_right(tmp_path: Path) -> None:
+def test_invalid_funds_do_not_cause_budget_error(tmp_path: Path) -> None:
     """A placeholder for invalid funds does not cause a spurious budget error."""
     text = '[node]\nbudget = "5 J"\n[[process]]\nname = "p"\nmodule = "x"\nfunds = "5j"\n'
     (tmp_path / "f.toml").write_text(text)
@@ -78,30 +78,30 @@ def test_sums_come_after_the_figures_are_right(tmp_path: Path) -> None:
     assert caught.value.more == ()
 
 
-def test_a_misspelt_key_is_one_mistake(tmp_path: Path) -> None:
+def test_misspelled_key_causes_single_error(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text('[[Process]]\nname = "p"\n')
     with pytest.raises(ConfigError, match="'Process'") as caught:
         load_fleet(tmp_path / "f.toml")
     assert caught.value.more == ()
 
 
-def test_there_is_an_end_to_mistakes(tmp_path: Path) -> None:
+def test_error_count_is_capped(tmp_path: Path) -> None:
     processes = [{"name": f"p{i}", "module": "x", "funds": i} for i in range(4_000)]
     with pytest.raises(ConfigError) as caught:
         parse_fleet({"process": processes}, tmp_path, cpus=1)
-    assert len(all_of(caught.value)) == ERRORS_MAX
+    assert len(error_messages(caught.value)) == ERRORS_MAX
     assert len(caught.value.__notes__) == ERRORS_MAX - 1
 
 
-def test_an_unknown_key_is_not_echoed_whole(tmp_path: Path) -> None:
+def test_long_unknown_key_is_truncated(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text("a" * (3 << 20) + ' = "b"\n')
     with pytest.raises(ConfigError, match="unknown key 'aaaa") as caught:
         load_fleet(tmp_path / "f.toml")
-    assert sum(map(len, all_of(caught.value))) < 1_000
+    assert sum(map(len, error_messages(caught.value))) < 1_000
 
 
 @pytest.mark.parametrize("value", ["nan", "inf", "1e999999999", "-1e999999999"])
-def test_a_number_without_end_is_refused(tmp_path: Path, value: str) -> None:
+def test_non_finite_number_is_rejected(tmp_path: Path, value: str) -> None:
     (tmp_path / "f.toml").write_text(
         '[[sponsor]]\nname = "s"\nescrow = "1 J"\n[[reward]]\nname = "r"\nsponsor = "s"\n'
         'resolver = "regex"\npays = "1 J"\npattern = "([0-9])"\ndirection = "up"\n'
@@ -111,7 +111,7 @@ def test_a_number_without_end_is_refused(tmp_path: Path, value: str) -> None:
         load_fleet(tmp_path / "f.toml")
 
 
-def text_of(count: int) -> str:
+def fleet_toml(count: int) -> str:
     """Returns a fleet file with `count` accounts, rewards, sponsors and processes."""
     return "[node]\ncells = 1\n" + "".join(
         f'[[account]]\nname = "a{i}"\nfunds = "5 J"\n'
@@ -124,7 +124,7 @@ def text_of(count: int) -> str:
     )
 
 
-def test_too_many_tables_cost_no_more_than_the_parser(tmp_path: Path) -> None:
+def test_rejecting_too_many_tables_adds_little_to_parse_cost(tmp_path: Path) -> None:
     text = "".join(f'[[account]]\nname = "a{i}"\n' for i in range(5_000))
     (tmp_path / "f.toml").write_text(text)
 
@@ -135,17 +135,17 @@ def test_too_many_tables_cost_no_more_than_the_parser(tmp_path: Path) -> None:
     assert calls_of(refuse) < 1.2 * calls_of(lambda: tomllib.loads(text))
 
 
-def test_work_grows_with_the_file(tmp_path: Path) -> None:
+def test_parsing_scales_linearly_with_file_size(tmp_path: Path) -> None:
     calls: list[int] = []
     for count in (30, 300):
         file = tmp_path / f"{count}.toml"
-        file.write_text(text_of(count))
+        file.write_text(fleet_toml(count))
         load_fleet(file)
         calls.append(calls_of(lambda file=file: load_fleet(file)))
     assert calls[1] <= 12 * calls[0]
 
 
-def test_work_grows_with_copies(tmp_path: Path) -> None:
+def test_parsing_scales_linearly_with_replica_count(tmp_path: Path) -> None:
     """The replicas share one account and its funds."""
     calls: list[int] = []
     for count in (100, 1_000):
@@ -156,21 +156,21 @@ def test_work_grows_with_copies(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["account", "sponsor", "reward", "request", "model"])
-def test_too_many_tables_are_refused_before_they_are_read(tmp_path: Path, kind: str) -> None:
+def test_table_limit_is_checked_before_validation(tmp_path: Path, kind: str) -> None:
     data = {kind: [{"name": f"x{i}"} for i in range(4_097)], "process": [{"name": "p"}]}
-    refused: list[ConfigError] = []
+    errors: list[ConfigError] = []
 
     def parse() -> None:
         with pytest.raises(ConfigError) as caught:
             parse_fleet(data, tmp_path, cpus=1)
-        refused.append(caught.value)
+        errors.append(caught.value)
 
     assert calls_of(parse) < 1_000
-    assert f"4,097 tables [[{kind}]]" in refused[0].message
-    assert "4,096" in (refused[0].hint or "")
+    assert f"4,097 tables [[{kind}]]" in errors[0].message
+    assert "4,096" in (errors[0].hint or "")
 
 
-def test_keys_of_many_parts_are_refused_before_they_are_parsed(tmp_path: Path) -> None:
+def test_deeply_dotted_key_is_rejected_before_parsing(tmp_path: Path) -> None:
     """TOML parser memory is quadratic in key depth: a 120 KB dotted key used 7 GB."""
     (tmp_path / "f.toml").write_text("[node]\n" + "a." * 60_000 + "a = 1\n")
     with pytest.raises(ConfigError, match=r"f\.toml:2: a key of more than 8 parts"):

@@ -27,10 +27,10 @@ def all_classes() -> list[type[MaxwellError]]:
 def test_every_code_in_the_sources_is_explained() -> None:
     """`maxwell explain` covers every error code in the source."""
     used: set[str] = set()
-    folders = [SOURCES, *(p for p in (ROOT / "crates").glob("*/src") if p.is_dir())]
-    for folder in folders:
+    directories = [SOURCES, *(p for p in (ROOT / "crates").glob("*/src") if p.is_dir())]
+    for directory in directories:
         for suffix in ("*.py", "*.rs", "*.pyi"):
-            for file in folder.rglob(suffix):
+            for file in directory.rglob(suffix):
                 used.update(re.findall(r"\bMX\d{4}\b", file.read_text(encoding="utf-8")))
     assert used - set(EXPLANATIONS) == set()
 
@@ -46,7 +46,7 @@ def test_explanations_are_paragraphs(code: str) -> None:
 
 
 @pytest.mark.parametrize("cls", all_classes(), ids=lambda cls: cls.__name__)
-def test_classes(cls: type[MaxwellError]) -> None:
+def test_error_classes_survive_pickle_and_copy(cls: type[MaxwellError]) -> None:
     assert cls.default_code in EXPLANATIONS
     assert cls.exit_code in {1, 2, 120, 124, 125, 126, 127, 130, 134, 137}
     error = cls("it failed: 7", code="MX1301", hint="do this")
@@ -57,7 +57,7 @@ def test_classes(cls: type[MaxwellError]) -> None:
     assert cls("x").code == cls.default_code
 
 
-def test_internal_errors_ask_for_a_report_once() -> None:
+def test_internal_error_has_single_bug_prefix_and_report_hint() -> None:
     error = InternalError("slot 3")
     assert error.message == "BUG: slot 3"
     assert error.hint is not None

@@ -193,8 +193,8 @@ CASES: dict[str, tuple[str, str, str, str]] = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_refusal(name: str, tmp_path: Path) -> None:
-    text, code, says, hint = CASES[name]
+def test_invalid_fleet_is_rejected(name: str, tmp_path: Path) -> None:
+    text, code, expected_message, hint = CASES[name]
     file = tmp_path / "fleet.toml"
     file.write_text(text, encoding="utf-8")
     with pytest.raises(ConfigError) as caught:
@@ -202,11 +202,11 @@ def test_refusal(name: str, tmp_path: Path) -> None:
     error = caught.value
     assert (error.code, error.message) == (code, error.message)
     assert "fleet.toml" in error.message
-    assert says in error.message
+    assert expected_message in error.message
     assert hint in (error.hint or "")
 
 
-def test_missing_file(tmp_path: Path) -> None:
+def test_unreadable_fleet_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot read fleet file") as caught:
         load_fleet(tmp_path / "no.toml")
     assert caught.value.code == "MX1002"
@@ -220,7 +220,7 @@ def test_missing_file(tmp_path: Path) -> None:
         load_fleet(tmp_path / "big.toml")
 
 
-def test_errors_of_overrides_name_the_command_line(tmp_path: Path) -> None:
+def test_override_errors_point_to_command_line(tmp_path: Path) -> None:
     file = tmp_path / "fleet.toml"
     file.write_text('[node]\nbudget = "50 J"\n' + PROCESS, encoding="utf-8")
     with pytest.raises(ConfigError, match=r"^command line: budget: '5' has no unit"):

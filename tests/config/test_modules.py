@@ -18,20 +18,20 @@ if TYPE_CHECKING:
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A site-packages directory on `sys.path` with one installed distribution."""
-    folder = tmp_path / "site"
-    info = folder / "yowasp_demo-1.0.dist-info"
+    directory = tmp_path / "site"
+    info = directory / "yowasp_demo-1.0.dist-info"
     info.mkdir(parents=True)
     (info / "METADATA").write_text("Metadata-Version: 2.1\nName: yowasp-demo\nVersion: 1.0\n")
     files = ["demo/place.wasm", "demo/a/tool.wasm", "demo/b/tool.wasm", "demo/gone.wasm"]
     (info / "RECORD").write_text("".join(f"{name},,\n" for name in files))
     for name in files[:-1]:
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes(b"\0asm")
-    monkeypatch.setattr(sys, "path", [str(folder), *sys.path])
-    return folder
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(b"\0asm")
+    monkeypatch.setattr(sys, "path", [str(directory), *sys.path])
+    return directory
 
 
-def refused(ref: str, base: Path, environ: dict[str, str] | None = None) -> ModuleError:
+def resolve_error(ref: str, base: Path, environ: dict[str, str] | None = None) -> ModuleError:
     with pytest.raises(ModuleError) as caught:
         resolve_module(ref, base, environ=environ or {"MAXWELL_CACHE_DIR": str(base / "cache")})
     assert caught.value.exit_code == 127
@@ -42,34 +42,34 @@ def test_paths(tmp_path: Path) -> None:
     (tmp_path / "leech.wasm").write_bytes(b"\0asm")
     assert resolve_module("leech.wasm", tmp_path) == tmp_path / "leech.wasm"
     assert resolve_module(str(tmp_path / "leech.wasm"), tmp_path / "x") == tmp_path / "leech.wasm"
-    error = refused("leach.wasm", tmp_path)
+    error = resolve_error("leach.wasm", tmp_path)
     assert (error.code, error.hint) == ("MX1101", "did you mean 'leech.wasm'?")
-    assert "is a folder" in refused(".", tmp_path).message
-    assert "there is no folder" in str(refused("no/x.wasm", tmp_path).hint)
+    assert "is a folder" in resolve_error(".", tmp_path).message
+    assert "there is no folder" in str(resolve_error("no/x.wasm", tmp_path).hint)
 
 
-def test_a_package_is_found_under_any_spelling(site: Path) -> None:
+def test_package_name_is_normalized(site: Path) -> None:
     for package in ("yowasp-demo", "yowasp_demo", "YoWASP.Demo"):
         found = resolve_module(f"pypi:{package}/place.wasm", site)
         assert found == site / "demo/place.wasm"
 
 
-def test_the_end_of_a_path_must_be_unique(site: Path) -> None:
+def test_ambiguous_path_suffix_is_rejected(site: Path) -> None:
     assert resolve_module("pypi:yowasp-demo/a/tool.wasm", site) == site / "demo/a/tool.wasm"
-    error = refused("pypi:yowasp-demo/tool.wasm", site)
+    error = resolve_error("pypi:yowasp-demo/tool.wasm", site)
     assert error.code == "MX1103"
     assert error.hint == "give more of the path: demo/a/tool.wasm, demo/b/tool.wasm"
     assert "2 files" in error.message
 
 
-def test_a_package_without_the_file(site: Path) -> None:
-    error = refused("pypi:yowasp-demo/plaice.wasm", site)
+def test_file_missing_from_package(site: Path) -> None:
+    error = resolve_error("pypi:yowasp-demo/plaice.wasm", site)
     assert (error.code, error.hint) == ("MX1103", "did you mean 'place.wasm'?")
-    assert "reinstall" in str(refused("pypi:yowasp-demo/gone.wasm", site).hint)
+    assert "reinstall" in str(resolve_error("pypi:yowasp-demo/gone.wasm", site).hint)
 
 
-def test_a_missing_package(tmp_path: Path) -> None:
-    error = refused("pypi:no-such-thing/x.wasm", tmp_path)
+def test_missing_package_falls_back_to_cache(tmp_path: Path) -> None:
+    error = resolve_error("pypi:no-such-thing/x.wasm", tmp_path)
     assert error.code == "MX1102"
     assert error.hint is not None
     assert f"`{sys.executable} -m pip install no-such-thing`, or put it at " in error.hint
@@ -88,18 +88,18 @@ def test_a_missing_package(tmp_path: Path) -> None:
         "pypi:-x/y.wasm", "http:x", "a\0b", "cache:", "cache:/etc", "cache:a/../../b",
     ],
 )  # fmt: skip
-def test_malformed(ref: str, tmp_path: Path) -> None:
-    error = refused(ref, tmp_path)
+def test_malformed_reference_is_rejected(ref: str, tmp_path: Path) -> None:
+    error = resolve_error(ref, tmp_path)
     assert error.code == "MX1100"
     assert error.hint
 
 
 def test_samples(tmp_path: Path) -> None:
-    error = refused("samples:no-such-sample.wasm", tmp_path)
+    error = resolve_error("samples:no-such-sample.wasm", tmp_path)
     assert error.code == "MX1104"
     assert error.hint
-    assert refused("samples:../units.py", tmp_path).code == "MX1104"
-    assert refused("samples:", tmp_path).code == "MX1104"
+    assert resolve_error("samples:../units.py", tmp_path).code == "MX1104"
+    assert resolve_error("samples:", tmp_path).code == "MX1104"
     try:
         found = resolve_module("samples:hello.wasm", tmp_path)
     except ModuleError:
@@ -107,25 +107,27 @@ def test_samples(tmp_path: Path) -> None:
     assert found.read_bytes()[:4] == b"\0asm"
 
 
-def test_the_cache_folder(tmp_path: Path) -> None:
+def test_cache_references(tmp_path: Path) -> None:
     environ = {"MAXWELL_CACHE_DIR": str(tmp_path)}
     (tmp_path / "fleet").mkdir()
     (tmp_path / "fleet/python.wasm").write_bytes(b"\0asm")
     found = resolve_module("cache:fleet/python.wasm", tmp_path / "x", environ=environ)
     assert found == tmp_path / "fleet/python.wasm"
-    assert refused("cache:fleet/pyhton.wasm", tmp_path, environ).hint is not None
+    assert resolve_error("cache:fleet/pyhton.wasm", tmp_path, environ).hint is not None
     assert resolve_folder("cache:fleet", tmp_path / "x", environ=environ) == tmp_path / "fleet"
     with pytest.raises(ModuleError, match="no such folder") as caught:
         resolve_folder("cache:gone", tmp_path, environ=environ)
     assert "MAXWELL_CACHE_DIR" in str(caught.value.hint)
 
 
-def test_a_relative_cache_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_cache_directory_is_made_absolute(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     assert cache_dir({"MAXWELL_CACHE_DIR": "cache"}) == tmp_path / "cache"
 
 
-def test_a_folder_of_a_package(site: Path) -> None:
+def test_package_directory_references(site: Path) -> None:
     assert resolve_folder("pypi:yowasp-demo/a", site) == site / "demo/a"
     assert resolve_folder("pypi:yowasp-demo/demo", site) == site / "demo"
     with pytest.raises(ModuleError, match="no folder 'share'") as caught:

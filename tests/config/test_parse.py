@@ -105,7 +105,7 @@ def parse(base: Path, **tables: Any) -> FleetConfig:
     return parse_fleet(data, base, cpus=2)
 
 
-def test_a_full_file(base: Path) -> None:
+def test_full_fleet_file(base: Path) -> None:
     file = base / "fleet.toml"
     file.write_text(FULL, encoding="utf-8")
     fleet = load_fleet(file)
@@ -149,7 +149,7 @@ def test_a_full_file(base: Path) -> None:
     assert msgspec.json.encode(fleet.node)  # must be serializable for the report
 
 
-def test_defaults_of_the_contracts(base: Path) -> None:
+def test_default_values(base: Path) -> None:
     fleet = parse(base)
     (p,) = fleet.processes
     assert (p.account, p.funds_uj, p.urgency_millis, p.horizon_uj) == ("p", 20_000_000, 500, None)
@@ -163,14 +163,14 @@ def test_defaults_of_the_contracts(base: Path) -> None:
     assert fleet.horizon_default_uj == 5_000_000
 
 
-def test_deterministic_mode_does_not_look_at_the_machine(base: Path) -> None:
+def test_deterministic_mode_ignores_cpu_count(base: Path) -> None:
     fleet = parse(base, node={"deterministic": True})
     assert fleet.node.cells == 1
     fleet = parse(base, node={"deterministic": True, "cells": 64})
     assert fleet.node.cells == 64
 
 
-def test_copies_without_an_account_have_one_each(base: Path) -> None:
+def test_replicas_get_separate_implicit_accounts(base: Path) -> None:
     fleet = parse(base, process=[process(count=2, funds="3 J")])
     assert [(a.name, a.funds_uj) for a in fleet.accounts] == [
         ("p-1", 3_000_000),
@@ -180,7 +180,7 @@ def test_copies_without_an_account_have_one_each(base: Path) -> None:
     assert fleet.node.budget_uj == 6_000_000
 
 
-def test_open_funds_share_what_the_account_has_left(base: Path) -> None:
+def test_processes_without_funds_split_account_remainder(base: Path) -> None:
     fleet = parse(
         base,
         account=[{"name": "a", "funds": "10 uJ"}],
@@ -192,7 +192,7 @@ def test_open_funds_share_what_the_account_has_left(base: Path) -> None:
     assert [p.funds_uj for p in fleet.processes] == [3, 3, 3]  # the account retains 1 uJ
 
 
-def test_an_account_with_income_may_open_below_its_processes(base: Path) -> None:
+def test_account_with_income_may_start_underfunded(base: Path) -> None:
     fleet = parse(
         base,
         node={"power": "12 W"},
@@ -204,7 +204,7 @@ def test_an_account_with_income_may_open_below_its_processes(base: Path) -> None
     assert fleet.node.budget_uj is None
 
 
-def test_overrides_take_the_place_of_the_file(base: Path) -> None:
+def test_overrides_take_precedence_over_file(base: Path) -> None:
     file = base / "fleet.toml"
     file.write_text(FULL, encoding="utf-8")
     fleet = load_fleet(file, node_overrides={"power": "12 W", "seed": 9})
@@ -247,7 +247,7 @@ def test_single_module_under_a_power_cap(base: Path) -> None:
     assert fleet_warnings(fleet) == ()
 
 
-def test_a_power_cap_without_shares_is_warned_of(base: Path) -> None:
+def test_power_cap_without_income_shares_warns(base: Path) -> None:
     fleet = parse_fleet(
         {"node": {"power": "12 W"}, "process": [{"name": "x", "module": "x.wasm"}]}, base
     )
@@ -268,7 +268,7 @@ def test_every_reference_gives_a_valid_process_name(ref: str, base: Path) -> Non
     funds=st.lists(st.integers(0, 10**9), min_size=1, max_size=6),
     escrow=st.integers(0, 10**9),
 )
-def test_the_default_budget_covers_exactly(funds: list[int], escrow: int) -> None:
+def test_default_budget_equals_funds_plus_escrow(funds: list[int], escrow: int) -> None:
     fleet = parse_fleet(
         {
             "sponsor": [{"name": "s", "escrow": f"{escrow} uJ"}],
@@ -324,7 +324,7 @@ def test_any_data_parses_or_is_a_config_error(data: dict[str, object]) -> None:
     assert caught is None or (caught.code in EXPLANATIONS and caught.message)
 
 
-def test_funds_that_nobody_asked_for_fit_into_the_budget(base: Path) -> None:
+def test_default_funds_shrink_to_fit_budget(base: Path) -> None:
     fleet = parse(
         base,
         node={"budget": "10 J"},
@@ -341,7 +341,7 @@ def test_funds_that_nobody_asked_for_fit_into_the_budget(base: Path) -> None:
         parse(base, node={"budget": "3 J"}, process=[process(), process(name="r", funds="3 J")])
 
 
-def test_a_program_need_not_say_funds(base: Path) -> None:
+def test_spawn_without_funds_fits_budget(base: Path) -> None:
     """`Hypervisor(budget="2 J").spawn(x)` runs although the default purse is 5 J."""
     for budget, count, funds_uj in (("2 J", 1, 2_000_000), ("60 J", 2, 5_000_000)):
         hypervisor = Hypervisor(budget=budget, cells=1)

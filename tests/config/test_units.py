@@ -82,7 +82,7 @@ def test_other_kinds(parse: Callable[..., int], text: str, expected: int) -> Non
 
 
 @pytest.mark.parametrize(
-    ("parse", "value", "code", "says", "hint"),
+    ("parse", "value", "code", "message", "hint"),
     [
         (units.parse_energy_uj, 5, "MX1005", "5 has no unit", '"5 J"'),
         (units.parse_energy_uj, 2.5, "MX1005", "2.5 has no unit", '"2.5 J"'),
@@ -121,13 +121,13 @@ def test_other_kinds(parse: Callable[..., int], text: str, expected: int) -> Non
         (units.parse_cost_microusd, "5 EUR", "MX1005", "'EUR'", "units: uUSD"),
     ],
 )
-def test_refusals(
-    parse: Callable[..., int], value: object, code: str, says: str, hint: str
+def test_invalid_quantity_is_rejected(
+    parse: Callable[..., int], value: object, code: str, message: str, hint: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
         parse(value, what="process 'leech': funds")
     assert caught.value.code == code
-    assert says in caught.value.message
+    assert message in caught.value.message
     assert caught.value.message.startswith("process 'leech': funds: ")
     assert caught.value.hint is not None
     assert hint in caught.value.hint
@@ -136,9 +136,9 @@ def test_refusals(
 @pytest.mark.parametrize("kind", PARSERS)
 @given(data=st.data())
 def test_exact_format_round_trips(kind: str, data: st.DataObject) -> None:
-    parse, write, most = PARSERS[kind]
-    value = data.draw(st.integers(0, most))
-    text = write(value, exact=True)
+    parse, formatter, maximum = PARSERS[kind]
+    value = data.draw(st.integers(0, maximum))
+    text = formatter(value, exact=True)
     if len(text) <= 64:
         assert parse(text, what="x") == value
 
@@ -146,27 +146,27 @@ def test_exact_format_round_trips(kind: str, data: st.DataObject) -> None:
 @pytest.mark.parametrize("kind", PARSERS)
 @given(data=st.data())
 def test_short_format_is_within_half_a_percent(kind: str, data: st.DataObject) -> None:
-    parse, write, most = PARSERS[kind]
-    value = data.draw(st.integers(0, most // 2))
-    text = write(value)
+    parse, formatter, maximum = PARSERS[kind]
+    value = data.draw(st.integers(0, maximum // 2))
+    text = formatter(value)
     if "min" in text or text.endswith(" h"):
         number, unit = text.split()
-        back = Decimal(number) * {"min": 60 * 10**9, "h": 3600 * 10**9}[unit]
+        parsed = Decimal(number) * {"min": 60 * 10**9, "h": 3600 * 10**9}[unit]
     elif kind == "bytes":
         number, unit = text.split()
-        back = Decimal(number) * parse(f"1 {unit}", what="x")
+        parsed = Decimal(number) * parse(f"1 {unit}", what="x")
     else:
-        back = Decimal(parse(text, what="x"))
-    assert abs(back - value) * 200 <= value
+        parsed = Decimal(parse(text, what="x"))
+    assert abs(parsed - value) * 200 <= value
     assert kind == "cost" or "." not in text or len(text.split()[0]) <= 4
 
 
 @given(st.text(max_size=80))
 def test_any_text_parses_or_is_a_config_error(text: str) -> None:
-    for parse, _, most in PARSERS.values():
+    for parse, _, maximum in PARSERS.values():
         code = "MX1005"
         try:
-            assert 0 <= parse(text, what="x") <= most
+            assert 0 <= parse(text, what="x") <= maximum
         except ConfigError as error:
             code = error.code
         assert code in {"MX1005", "MX1006"}

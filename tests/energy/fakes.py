@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 RANGE_UJ = 262_143_328_850
 
 
-class Clock:
+class FakeClock:
     """A manually advanced monotonic clock, in nanoseconds."""
 
     def __init__(self, now_ns: int = 0) -> None:
@@ -25,7 +25,7 @@ class Clock:
         self.now_ns += ns
 
 
-class Machine:
+class FakeMachine:
     """Fake sysfs and procfs trees with writable RAPL zones."""
 
     def __init__(self, root: Path) -> None:

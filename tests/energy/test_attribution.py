@@ -28,13 +28,13 @@ def test_the_split_is_exact(metered: int, idle: int, processes: int, system: int
     assert split.unattributed_ppm >= 0
 
 
-def test_negative_energy_is_refused() -> None:
+def test_negative_energy_is_rejected() -> None:
     with pytest.raises(EnergyError):
         attribute(reading(1, 0), -1, 0)
 
 
 @pytest.mark.parametrize(
-    ("unattributed", "provenance", "says"),
+    ("unattributed", "provenance", "message"),
     [
         (0, "modelled", None),
         (5, "modelled", None),
@@ -44,18 +44,18 @@ def test_negative_energy_is_refused() -> None:
         (-6, "modelled", "beyond what the meter saw"),
     ],
 )
-def test_more_than_five_per_cent_is_explained(
-    unattributed: int, provenance: str, says: str | None
+def test_unattributed_energy_above_five_percent_warns(
+    unattributed: int, provenance: str, message: str | None
 ) -> None:
     split = EnergySplit(
         metered=150, processes=90 - unattributed, idle=50, system=10, unattributed=unattributed
     )
     warning = unattributed_warning(split, provenance=provenance)
-    if says is None:
+    if message is None:
         assert warning is None
     else:
         assert warning is not None
-        assert says in warning
+        assert message in warning
         assert "6.0 %" in warning
 
 
@@ -72,7 +72,7 @@ def test_apportionment(total: int, weights: list[int]) -> None:
     assert [parts[i] for i in order] == sorted(parts)
 
 
-def test_apportionment_of_nothing() -> None:
+def test_apportionment_edge_cases() -> None:
     assert apportion(0, []) == []
     assert apportion(5, [1, 1]) == [3, 2]  # ties to the lower index
     for total, weights in ((1, []), (-1, [1]), (1, [-1])):

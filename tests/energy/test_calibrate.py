@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from energy.fakes import Clock, Machine
+from energy.fakes import FakeClock, FakeMachine
 from maxwell.energy import HostPaths, Measurement, calibrate
 from maxwell.energy.calibrate import KERNELS
 from maxwell.energy.nnls import nnls
@@ -23,10 +23,10 @@ from maxwell.errors import EnergyError
 if TYPE_CHECKING:
     from pathlib import Path
 
-NOWHERE = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
+NO_SENSORS = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
 
 # kernel: picoseconds per fuel; bytes and calls per million fuel
-PLANT = {
+KERNEL_PROFILES = {
     "spin": (80, 0, 0),
     "sieve": (140, 0, 0),
     "leech": (95, 0, 0),
@@ -35,11 +35,11 @@ PLANT = {
 }
 
 
-class Plant:
+class SimulatedCpu:
     """A simulated CPU with known costs in pJ. Its energy counter has 1 uJ resolution."""
 
     def __init__(
-        self, clock: Clock, machine: Machine | None, *, alpha: int, beta: int, idle_mw: int
+        self, clock: FakeClock, machine: FakeMachine | None, *, alpha: int, beta: int, idle_mw: int
     ) -> None:
         self.clock, self.machine = clock, machine
         self.alpha, self.beta, self.idle_mw = alpha, beta, idle_mw
@@ -56,7 +56,7 @@ class Plant:
 
     def measure(self, kernel: str, fuel_limit: int, /) -> Measurement:
         self.runs.append((kernel, fuel_limit))
-        ps, bytes_per, calls_per = PLANT[kernel]
+        ps, bytes_per, calls_per = KERNEL_PROFILES[kernel]
         ns = fuel_limit * ps // 1_000 + self.start_ns
         data, calls = fuel_limit * bytes_per // 10**6, fuel_limit * calls_per // 10**6
         self.clock.advance(ns)
@@ -65,22 +65,22 @@ class Plant:
 
 
 def test_without_a_sensor_only_speeds_are_measured() -> None:
-    plant = Plant(Clock(), None, alpha=0, beta=0, idle_mw=0)
-    model = calibrate(plant.measure, host=NOWHERE, cells=2, clock_ns=plant.clock)
+    cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
+    model = calibrate(cpu.measure, host=NO_SENSORS, cells=2, clock_ns=cpu.clock)
     assert (model.alpha_pj_per_fuel, model.beta_pj_per_ns) == (0, 5_000)
     assert (model.core_power_mw, model.idle_power_mw) == (5_000, 2_000)
     assert model.picoseconds_per_fuel == 95  # the median of spin, sieve and leech
     assert model.switch_pj == 5_000 * (90 * 1_000 // 500)
     assert (model.provenance, model.relative_interval_ppm) == ("modelled", 400_000)
-    assert plant.clock.now_ns < 100_000_000
-    assert {kernel for kernel, _ in plant.runs} == {*KERNELS, "switch"}
+    assert cpu.clock.now_ns < 100_000_000
+    assert {kernel for kernel, _ in cpu.runs} == {*KERNELS, "switch"}
 
 
-def test_with_counters_fuel_and_time_are_told_apart(tmp_path: Path) -> None:
-    machine, clock = Machine(tmp_path), Clock()
+def test_counters_separate_fuel_and_time_coefficients(tmp_path: Path) -> None:
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
-    plant = Plant(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
-    model = calibrate(plant.measure, host=machine.host, clock_ns=clock, pause_ns=plant.pause)
+    cpu = SimulatedCpu(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
+    model = calibrate(cpu.measure, host=machine.host, clock_ns=clock, pause_ns=cpu.pause)
     assert model.provenance == "silicon"
     assert "RAPL (package-0)" in model.source
     assert abs(model.alpha_pj_per_fuel - 150) <= 2
@@ -89,53 +89,53 @@ def test_with_counters_fuel_and_time_are_told_apart(tmp_path: Path) -> None:
     assert 3_500 < model.core_power_mw < 5_500
     assert model.relative_interval_ppm >= 200_000
     assert model.alpha_deterministic_pj_per_fuel == model.core_power_mw * 20 // 1_000
-    assert plant.clock.now_ns < 500_000_000
+    assert cpu.clock.now_ns < 500_000_000
 
 
-def test_starting_a_guest_is_not_the_speed_of_fuel() -> None:
-    plant = Plant(Clock(), None, alpha=0, beta=0, idle_mw=0)
-    plant.start_ns = 300_000
-    model = calibrate(plant.measure, host=NOWHERE, clock_ns=plant.clock)
+def test_guest_startup_is_excluded_from_fuel_speed() -> None:
+    cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
+    cpu.start_ns = 300_000
+    model = calibrate(cpu.measure, host=NO_SENSORS, clock_ns=cpu.clock)
     assert model.picoseconds_per_fuel == 95
 
 
-def test_kernels_that_end_by_themselves_have_a_speed() -> None:
-    plant = Plant(Clock(), None, alpha=0, beta=0, idle_mw=0)
+def test_speed_is_measured_for_kernels_that_exit_early() -> None:
+    cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
     model = calibrate(
-        lambda kernel, fuel: plant.measure(kernel, min(fuel, 1_000_000)),
-        host=NOWHERE,
-        clock_ns=plant.clock,
+        lambda kernel, fuel: cpu.measure(kernel, min(fuel, 1_000_000)),
+        host=NO_SENSORS,
+        clock_ns=cpu.clock,
     )
     assert model.picoseconds_per_fuel == 95
 
 
-def test_what_is_given_is_not_fitted(tmp_path: Path) -> None:
-    machine, clock = Machine(tmp_path), Clock()
+def test_explicit_power_values_skip_fitting(tmp_path: Path) -> None:
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
-    plant = Plant(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
+    cpu = SimulatedCpu(clock, machine, alpha=150, beta=3_000, idle_mw=8_000)
     model = calibrate(
-        plant.measure, core_power_mw=4_000, idle_power_mw=900, host=machine.host, clock_ns=clock
+        cpu.measure, core_power_mw=4_000, idle_power_mw=900, host=machine.host, clock_ns=clock
     )
     assert (model.beta_pj_per_ns, model.idle_power_mw) == (4_000, 900)
     assert model.provenance == "modelled"
 
 
-def test_a_counter_that_shows_nothing_falls_back_to_the_model(tmp_path: Path) -> None:
-    machine, clock = Machine(tmp_path), Clock()
+def test_stuck_counter_falls_back_to_model(tmp_path: Path) -> None:
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
-    plant = Plant(clock, None, alpha=0, beta=0, idle_mw=0)
-    model = calibrate(plant.measure, host=machine.host, clock_ns=clock, pause_ns=clock.advance)
+    cpu = SimulatedCpu(clock, None, alpha=0, beta=0, idle_mw=0)
+    model = calibrate(cpu.measure, host=machine.host, clock_ns=clock, pause_ns=clock.advance)
     assert model.provenance == "modelled"
 
 
 @pytest.mark.parametrize("bad", [{"fuel": 0}, {"cpu_ns": 0}, {"wall_ns": 0}, {"calls": -1}])
-def test_a_kernel_that_did_nothing_is_an_error(bad: dict[str, int]) -> None:
+def test_invalid_kernel_measurement_is_rejected(bad: dict[str, int]) -> None:
     def measure(_kernel: str, fuel_limit: int, /) -> Measurement:
         figures = {"fuel": fuel_limit, "wall_ns": 1_000, "cpu_ns": 1_000, **bad}
         return Measurement(**figures)
 
     with pytest.raises(EnergyError) as caught:
-        calibrate(measure, host=NOWHERE)
+        calibrate(measure, host=NO_SENSORS)
     assert caught.value.code == "MX1401"
 
 
@@ -143,7 +143,7 @@ def test_least_squares_on_modelled_energy_finds_core_power_alone() -> None:
     """Fitting E = 5 W x CPU time yields only the time coefficient."""
     rows = [
         (fuel, fuel * ps // 1_000, fuel * bytes_per // 10**6, calls_per * fuel)
-        for ps, bytes_per, calls_per in PLANT.values()
+        for ps, bytes_per, calls_per in KERNEL_PROFILES.values()
         for fuel in (10**6, 3 * 10**6)
     ]
     assert nnls(rows, [5_000 * row[1] for row in rows]) == (0, 5_000, 0, 0)
@@ -183,6 +183,10 @@ def test_least_squares_against_numpy(rows: list[list[int]]) -> None:
     """NNLS matches NumPy when the unconstrained optimum is positive."""
     truth = [3, 5, 7]
     targets = [sum(a * b for a, b in zip(row, truth, strict=True)) for row in rows]
-    free, _, rank, _ = np.linalg.lstsq(np.array(rows, float), np.array(targets, float), rcond=None)
+    unconstrained, _, rank, _ = np.linalg.lstsq(
+        np.array(rows, float), np.array(targets, float), rcond=None
+    )
     if rank == 3:
-        assert [float(v) for v in nnls(rows, targets)] == pytest.approx(list(free), rel=1e-6)
+        assert [float(v) for v in nnls(rows, targets)] == pytest.approx(
+            list(unconstrained), rel=1e-6
+        )

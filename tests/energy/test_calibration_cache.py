@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from energy.fakes import Clock, Machine
-from energy.test_calibrate import Plant
+from energy.fakes import FakeClock, FakeMachine
+from energy.test_calibrate import SimulatedCpu
 from maxwell.config import NodeConfig
 from maxwell.energy import CpuTimes, HostPaths, NodeMeter
 from maxwell.energy.calibrate import Calibration, measure_idle_mw
 from maxwell.energy.model import EnergyModel
-from maxwell.engine.drivers.wasm import calibration as kept
+from maxwell.engine.drivers.wasm import calibration
 
 S = 10**9
 HOUR, DAY = 3_600, 86_400
@@ -23,132 +23,136 @@ LOAD = [0.0]
 
 
 @pytest.fixture(autouse=True)
-def plant(monkeypatch, tmp_path):
+def fake_cpu(monkeypatch, tmp_path):
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path / "cache"))
     LOAD[0] = 0.0
-    plant = Plant(Clock(), None, alpha=0, beta=0, idle_mw=0)
+    fake_cpu = SimulatedCpu(FakeClock(), None, alpha=0, beta=0, idle_mw=0)
 
     class Host(HostPaths, frozen=True):
         def busy_ns(self):
-            return round(plant.clock() * (1 + LOAD[0]))
+            return round(fake_cpu.clock() * (1 + LOAD[0]))
 
     # A simulated calibration takes microseconds of real time, in which any jitter looks like load.
-    monkeypatch.setattr(kept, "time", SimpleNamespace(time=time.time, monotonic_ns=plant.clock))
-    monkeypatch.setattr(kept, "_own_ns", plant.clock)
-    monkeypatch.setattr(kept, "HostPaths", lambda: Host(sysfs=tmp_path, procfs=tmp_path))
-    monkeypatch.setattr(kept, "measure_kernel", plant.measure)
-    return plant
+    monkeypatch.setattr(
+        calibration, "time", SimpleNamespace(time=time.time, monotonic_ns=fake_cpu.clock)
+    )
+    monkeypatch.setattr(calibration, "_own_ns", fake_cpu.clock)
+    monkeypatch.setattr(calibration, "HostPaths", lambda: Host(sysfs=tmp_path, procfs=tmp_path))
+    monkeypatch.setattr(calibration, "measure_kernel", fake_cpu.measure)
+    return fake_cpu
 
 
-def age(seconds):
+def backdate_calibration(seconds):
     """Backdates the cached calibration."""
-    old = kept.load_measurement(kept.KIND, kept._key(counters=True), Calibration)
+    old = calibration.load_measurement(
+        calibration.KIND, calibration._key(counters=True), Calibration
+    )
     changed = msgspec.structs.replace(old, measured_s=old.measured_s - seconds)
-    kept.store_measurement(kept.KIND, kept._key(counters=True), changed)
+    calibration.store_measurement(calibration.KIND, calibration._key(counters=True), changed)
 
 
-def test_a_machine_is_measured_once(plant):
-    first = kept.energy_model()
-    runs = len(plant.runs)
+def test_calibration_is_cached_for_thirty_days(fake_cpu):
+    first = calibration.energy_model()
+    runs = len(fake_cpu.runs)
     assert runs > 0
-    assert kept.energy_model() == first
-    age(29 * DAY)
-    assert kept.energy_model(cells=3).tariff == first.tariff
-    assert len(plant.runs) == runs
-    age(2 * DAY)
-    kept.energy_model()
-    assert len(plant.runs) == 2 * runs
-    kept.recalibrate()
-    assert len(plant.runs) == 3 * runs
+    assert calibration.energy_model() == first
+    backdate_calibration(29 * DAY)
+    assert calibration.energy_model(cells=3).tariff == first.tariff
+    assert len(fake_cpu.runs) == runs
+    backdate_calibration(2 * DAY)
+    calibration.energy_model()
+    assert len(fake_cpu.runs) == 2 * runs
+    calibration.recalibrate()
+    assert len(fake_cpu.runs) == 3 * runs
 
 
-def test_slow_reading_of_host_load_is_not_a_disturbance(plant, monkeypatch, tmp_path):
+def test_slow_reading_of_host_load_is_not_a_disturbance(fake_cpu, monkeypatch, tmp_path):
     delays_ns = iter([S, 0])
 
     class SlowHost(HostPaths, frozen=True):
         def busy_ns(self):
-            busy_ns = plant.clock()
-            plant.clock.advance(next(delays_ns))
+            busy_ns = fake_cpu.clock()
+            fake_cpu.clock.advance(next(delays_ns))
             return busy_ns
 
-    monkeypatch.setattr(kept, "HostPaths", lambda: SlowHost(sysfs=tmp_path, procfs=tmp_path))
-    assert not kept.calibration().disturbed
+    monkeypatch.setattr(calibration, "HostPaths", lambda: SlowHost(sysfs=tmp_path, procfs=tmp_path))
+    assert not calibration.calibration().disturbed
 
 
-def test_a_cache_that_nobody_may_change_keeps_nobody_from_measuring(plant, monkeypatch):
-    kept.calibration()
-    age(HOUR)
-    runs = len(plant.runs)
-    monkeypatch.setattr(kept, "clear_measurements", lambda kind: None)
-    monkeypatch.setattr(kept, "store_measurement", lambda kind, key, record: None)
-    found = kept.recalibrate()
-    assert len(plant.runs) == 2 * runs
-    assert not kept.is_cached(found)
+def test_recalibration_works_with_read_only_cache(fake_cpu, monkeypatch):
+    calibration.calibration()
+    backdate_calibration(HOUR)
+    runs = len(fake_cpu.runs)
+    monkeypatch.setattr(calibration, "clear_measurements", lambda kind: None)
+    monkeypatch.setattr(calibration, "store_measurement", lambda kind, key, record: None)
+    found = calibration.recalibrate()
+    assert len(fake_cpu.runs) == 2 * runs
+    assert not calibration.is_cached(found)
 
 
-def test_what_is_given_is_not_kept(plant):
-    given = kept.energy_model(NodeConfig(core_power_mw=8_000, idle_power_mw=77))
-    assert (given.core_power_mw, given.idle_power_mw) == (8_000, 77)
-    own = kept.energy_model()
-    assert (own.core_power_mw, own.idle_power_mw) == (5_000, 1_000)
+def test_power_overrides_are_not_cached(fake_cpu):
+    overridden = calibration.energy_model(NodeConfig(core_power_mw=8_000, idle_power_mw=77))
+    assert (overridden.core_power_mw, overridden.idle_power_mw) == (8_000, 77)
+    default = calibration.energy_model()
+    assert (default.core_power_mw, default.idle_power_mw) == (5_000, 1_000)
 
 
-def test_deterministic_runs_neither_measure_nor_read(plant):
+def test_deterministic_mode_skips_calibration_and_cache(fake_cpu):
     config = NodeConfig(deterministic=True)
-    before = kept.energy_model(config)
-    assert plant.runs == []
-    kept.energy_model()
-    assert kept.energy_model(config) == before == EnergyModel.deterministic()
+    before = calibration.energy_model(config)
+    assert fake_cpu.runs == []
+    calibration.energy_model()
+    assert calibration.energy_model(config) == before == EnergyModel.deterministic()
 
 
-def test_what_was_measured_beside_others_is_looked_at_again(plant):
+def test_calibration_under_load_is_repeated(fake_cpu):
     LOAD[0] = 0.5
-    first = kept.calibration()
+    first = calibration.calibration()
     assert first.disturbed
-    runs = len(plant.runs)
-    assert kept.calibration() == first
-    age(2 * HOUR)
+    runs = len(fake_cpu.runs)
+    assert calibration.calibration() == first
+    backdate_calibration(2 * HOUR)
     # Still under load: consistent results are retained, so caches keyed by tariff stay valid.
-    assert kept.calibration().switch_ns == first.switch_ns
-    assert len(plant.runs) == 2 * runs
+    assert calibration.calibration().switch_ns == first.switch_ns
+    assert len(fake_cpu.runs) == 2 * runs
     LOAD[0] = 0.0
-    age(2 * HOUR)
-    assert not kept.calibration().disturbed
-    age(2 * HOUR)
-    kept.calibration()
-    assert len(plant.runs) == 3 * runs
+    backdate_calibration(2 * HOUR)
+    assert not calibration.calibration().disturbed
+    backdate_calibration(2 * HOUR)
+    calibration.calibration()
+    assert len(fake_cpu.runs) == 3 * runs
 
 
-def test_a_damaged_calibration_is_measured_again(plant):
-    kept.energy_model()
-    absurd = EnergyModel.modelled()
-    kept.store_measurement(
-        kept.KIND,
-        kept._key(counters=True),
-        {"switch_ns": 1, "picoseconds_per_fuel": 1, "fitted": {**msgspec.to_builtins(absurd),
+def test_corrupt_cached_calibration_is_replaced(fake_cpu):
+    calibration.energy_model()
+    model = EnergyModel.modelled()
+    calibration.store_measurement(
+        calibration.KIND,
+        calibration._key(counters=True),
+        {"switch_ns": 1, "picoseconds_per_fuel": 1, "fitted": {**msgspec.to_builtins(model),
          "core_power_mw": -1}},
     )  # fmt: skip
-    assert kept.energy_model().core_power_mw == 5_000
+    assert calibration.energy_model().core_power_mw == 5_000
 
 
-def silicon(idle_mw):
+def fitted_model(idle_mw):
     model = EnergyModel.modelled(5_000, idle_mw)
     return msgspec.structs.replace(model, provenance="silicon", source="fitted")
 
 
-def test_a_run_lowers_the_idle_power_that_is_kept():
-    found = Calibration(switch_ns=1, picoseconds_per_fuel=20, fitted=silicon(70_000))
+def test_cached_idle_power_only_decreases():
+    found = Calibration(switch_ns=1, picoseconds_per_fuel=20, fitted=fitted_model(70_000))
     found = msgspec.structs.replace(found, measured_s=int(time.time()))
-    kept.store_measurement(kept.KIND, kept._key(counters=True), found)
-    kept.keep_idle(10_000)
-    kept.keep_idle(40_000)
-    assert kept.energy_model().idle_power_mw == 10_000
-    assert kept.energy_model(NodeConfig(idle_power_mw=3)).idle_power_mw == 3
-    assert kept.energy_model().idle_power_mw == 10_000
+    calibration.store_measurement(calibration.KIND, calibration._key(counters=True), found)
+    calibration.keep_idle(10_000)
+    calibration.keep_idle(40_000)
+    assert calibration.energy_model().idle_power_mw == 10_000
+    assert calibration.energy_model(NodeConfig(idle_power_mw=3)).idle_power_mw == 3
+    assert calibration.energy_model().idle_power_mw == 10_000
 
 
-def test_idle_power_is_the_least_of_several_pauses(tmp_path):
-    machine, clock = Machine(tmp_path), Clock()
+def test_idle_power_is_minimum_of_samples(tmp_path):
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
     watts = iter([70, 70, 12, 10, 35, 70])
 
@@ -160,12 +164,16 @@ def test_idle_power_is_the_least_of_several_pauses(tmp_path):
     assert measure_idle_mw(host=HostPaths(sysfs=tmp_path / "none"), clock_ns=clock) is None
 
 
-def test_idle_power_falls_when_the_load_has_gone(tmp_path):
-    machine, clock = Machine(tmp_path), Clock()
+def test_idle_power_estimate_drops_when_load_ends(tmp_path):
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 50_000_000)
     busy = [0]
     meter = NodeMeter(
-        silicon(70_000), clock, lambda: CpuTimes(cells_ns=busy[0]), machine.host, learns_idle=True
+        fitted_model(70_000),
+        clock,
+        lambda: CpuTimes(cells_ns=busy[0]),
+        machine.host,
+        learns_idle=True,
     )
 
     def epochs(count, watts, cpu=0):

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def failing(error: int) -> Callable[[int], int]:
+def failing_clock(error: int) -> Callable[[int], int]:
     def clock(_: int) -> int:
         raise OSError(error, "gone")
 
     return clock
 
 
-def test_our_own_clock() -> None:
+def test_current_process_clock() -> None:
     clock = ProcessCpuClock(os.getpid())
     first = clock.read()
     assert first > 0
@@ -32,7 +32,7 @@ def test_our_own_clock() -> None:
     assert not clock.is_dead
 
 
-def test_a_child_keeps_its_time_after_death() -> None:
+def test_child_cpu_time_is_retained_after_exit() -> None:
     """A zombie's CPU time is readable, and is retained after the process is reaped."""
     child = subprocess.Popen(
         [sys.executable, "-c", "sum(range(10**5)); print('x'); input()"],
@@ -57,25 +57,25 @@ def test_a_child_keeps_its_time_after_death() -> None:
     assert clock.close() == clock.read()
 
 
-def test_proc_stands_in(tmp_path: Path) -> None:
+def test_falls_back_to_procfs(tmp_path: Path) -> None:
     host = HostPaths(procfs=tmp_path)
     (tmp_path / "77").mkdir()
     fields = ["S", *["0"] * 10, "150", "50", *["0"] * 30]
     (tmp_path / "77/stat").write_text("77 (a) b (c) " + " ".join(fields))
-    clock = ProcessCpuClock(77, host=host, clock_gettime_ns=failing(22))
+    clock = ProcessCpuClock(77, host=host, clock_gettime_ns=failing_clock(22))
     assert clock.read() == 200 * 10**9 // os.sysconf("SC_CLK_TCK")
     (tmp_path / "77/stat").write_text("77 (a) S 1")
     assert clock.read() == 200 * 10**9 // os.sysconf("SC_CLK_TCK")
     assert clock.is_dead
 
 
-def test_time_never_runs_backwards() -> None:
+def test_cpu_time_is_monotonic() -> None:
     values = iter([5, 9, 7])
     clock = ProcessCpuClock(77, clock_gettime_ns=lambda _: next(values))
     assert [clock.read(), clock.read(), clock.read()] == [5, 9, 9]
 
 
-def test_the_clock_id_is_the_kernels() -> None:
+def test_clock_id_matches_kernel_encoding() -> None:
     seen: list[int] = []
 
     def clock(number: int) -> int:
@@ -86,7 +86,7 @@ def test_the_clock_id_is_the_kernels() -> None:
     assert seen == [-1235 * 8 + 2]
 
 
-def test_a_node() -> None:
+def test_reaped_cell_is_not_counted_as_helper() -> None:
     """A reaped cell is not also counted as a helper."""
     now = {"parent": 100, "children": 1_000, "cell": 0}
     meter = CpuMeter(parent_ns=lambda: now["parent"], children_ns=lambda: now["children"])
@@ -109,7 +109,7 @@ def test_a_node() -> None:
         meter.add_cell(78)
 
 
-def test_the_real_node() -> None:
+def test_real_subprocess_counts_as_helper() -> None:
     meter = CpuMeter()
     first = meter()
     subprocess.run([sys.executable, "-c", "pass"], check=True)

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from energy.fakes import RANGE_UJ, Clock, Machine
-from energy.test_meter import MODEL, NOWHERE, Cpu
+from energy.fakes import RANGE_UJ, FakeClock, FakeMachine
+from energy.test_meter import MODEL, NO_SENSORS, FakeCpuTimes
 from maxwell.energy import NodeMeter
 from maxwell.energy.counter_gaps import HOUR_NS, HourlyGapTracker
 from maxwell.energy.sources import rapl
@@ -19,16 +19,16 @@ S = 10**9
 MONTH_H = 30 * 24
 
 
-class Month:
+class HourlySampledNode:
     """A 100 W node, sampled hourly, whose counter never wraps."""
 
-    def __init__(self, folder: Path, *, by_hour: bool, range_uj: int | None = None) -> None:
-        self.machine, self.clock, self.cpu = Machine(folder), Clock(), Cpu()
+    def __init__(self, directory: Path, *, by_hour: bool, range_uj: int | None = None) -> None:
+        self.machine, self.clock, self.cpu = FakeMachine(directory), FakeClock(), FakeCpuTimes()
         self.machine.zone("intel-rapl:0", "package-0", 0, range_uj=range_uj)
         self.meter = NodeMeter(MODEL, self.clock, self.cpu, self.machine.host, by_hour=by_hour)
         self.busy_ns = self.counted_j = 0
 
-    def pass_hours(self, count: int) -> None:
+    def advance_hours(self, count: int) -> None:
         for _ in range(count):
             self.clock.advance(HOUR_NS)
             self.busy_ns += HOUR_NS // 2
@@ -46,17 +46,17 @@ class Month:
             self.machine.set("intel-rapl:0", self.counted_j * J)
 
 
-def test_a_month_with_one_bad_hour_says_so(tmp_path: Path) -> None:
-    node = Month(tmp_path, by_hour=True)
-    node.pass_hours(12)
+def test_counter_gap_marks_only_its_hour_as_modelled(tmp_path: Path) -> None:
+    node = HourlySampledNode(tmp_path, by_hour=True)
+    node.advance_hours(12)
     assert node.last.provenance == "silicon"
     node.fail()
     assert node.last.provenance == "modelled"
-    node.pass_hours(1)
+    node.advance_hours(1)
     assert node.last.provenance == "modelled"  # the previous hour had a gap
-    node.pass_hours(1)
+    node.advance_hours(1)
     assert node.last.provenance == "silicon"
-    node.pass_hours(MONTH_H - 14)
+    node.advance_hours(MONTH_H - 14)
     reading = node.last
     assert (reading.provenance, reading.modelled_hours) == ("silicon", 1)
     assert reading.hours == MONTH_H + 1
@@ -65,18 +65,18 @@ def test_a_month_with_one_bad_hour_says_so(tmp_path: Path) -> None:
     assert reading.filled_uj == 60 * 2 * J  # idle power, for a minute
 
 
-def test_a_run_has_one_word_for_all_of_it(tmp_path: Path) -> None:
-    run = Month(tmp_path, by_hour=False)
-    run.pass_hours(1)
+def test_counter_gap_marks_entire_run_as_modelled(tmp_path: Path) -> None:
+    run = HourlySampledNode(tmp_path, by_hour=False)
+    run.advance_hours(1)
     run.fail()
-    run.pass_hours(5)
+    run.advance_hours(5)
     assert (run.last.provenance, run.last.hours, run.last.modelled_hours) == ("modelled", 1, 1)
 
 
 def test_the_model_is_exact_after_a_year() -> None:
     """Integer arithmetic accumulates no rounding error over a year of readings."""
-    clock, cpu = Clock(), Cpu()
-    meter = NodeMeter(MODEL, clock, cpu, NOWHERE, by_hour=True)
+    clock, cpu = FakeClock(), FakeCpuTimes()
+    meter = NodeMeter(MODEL, clock, cpu, NO_SENSORS, by_hour=True)
     busy_ns = 0
     for hour in range(365 * 24):
         clock.advance(HOUR_NS + hour % 7)
@@ -88,7 +88,7 @@ def test_the_model_is_exact_after_a_year() -> None:
 
 
 @pytest.mark.parametrize(("each", "modelled"), [(True, 4), (False, 1)])
-def test_a_gap_marks_all_hours_that_it_touches(each: bool, modelled: int) -> None:
+def test_gap_marks_every_overlapping_hour(each: bool, modelled: int) -> None:
     hours = HourlyGapTracker(each=each)
     hours.record(0, HOUR_NS // 2, has_gap=False)
     assert hours.is_measured
@@ -99,9 +99,9 @@ def test_a_gap_marks_all_hours_that_it_touches(each: bool, modelled: int) -> Non
     assert hours.is_measured == each
 
 
-def test_dies_that_part_after_hours_owe_an_hour_at_most(tmp_path: Path) -> None:
+def test_diverging_dies_are_backfilled_for_at_most_one_hour(tmp_path: Path) -> None:
     """A driver that splits a shared counter does not cause all history to be billed again."""
-    machine, clock = Machine(tmp_path), Clock()
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     for number in range(2):
         machine.zone(f"intel-rapl:{number}", f"package-{number}", 0)
     source = rapl.RaplSource(machine.host, clock)
@@ -118,14 +118,14 @@ def test_dies_that_part_after_hours_owe_an_hour_at_most(tmp_path: Path) -> None:
     assert (source.read().energy_uj or 0) <= 60 * 600 * J + 1_260 * J
 
 
-def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) -> None:
+def test_idle_node_polls_counters_before_wraparound(tmp_path: Path) -> None:
     """Counters are polled even though an empty node settles no epochs for two hours."""
-    node = Month(tmp_path, by_hour=True, range_uj=RANGE_UJ)
+    node = HourlySampledNode(tmp_path, by_hour=True, range_uj=RANGE_UJ)
     clock = SimpleNamespace(is_virtual=False, elapsed_ns=0)
-    living = SimpleNamespace(current={})
-    figures = StatsSampler(
+    process_table = SimpleNamespace(current={})
+    sampler = StatsSampler(
         SimpleNamespace(clock=clock),
-        living,
+        process_table,
         node.meter,
         reserve_ppm=1,
         duration_ns=None,
@@ -136,10 +136,10 @@ def test_an_empty_node_reads_its_counters_before_they_turn_over(tmp_path: Path) 
         for _ in range(5):
             node.clock.advance(S)
             clock.elapsed_ns += S
-            figures.poll()
+            sampler.poll()
     node.clock.advance(S)
     node.machine.add("intel-rapl:0", 100 * J)
     reading = node.meter.read()
     assert (reading.provenance, reading.gaps) == ("silicon", 0)
     assert reading.metered_uj == 7_201 * 100 * J > RANGE_UJ
-    assert figures.power_mw == 100_000
+    assert sampler.power_mw == 100_000

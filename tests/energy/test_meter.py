@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from energy.fakes import Clock, Machine
+from energy.fakes import FakeClock, FakeMachine
 from maxwell.energy import CpuTimes, EnergyModel, HostPaths, NodeMeter
 from maxwell.errors import InternalError
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 MODEL = EnergyModel.modelled(5_000, 2_000)
 J = 10**6
 S = 10**9
-NOWHERE = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
+NO_SENSORS = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
 
 
-class Cpu:
+class FakeCpuTimes:
     """A CPU time source that returns values set by the test."""
 
     def __init__(self) -> None:
@@ -35,9 +35,9 @@ class Cpu:
 
 
 def test_modelled() -> None:
-    clock, cpu = Clock(7), Cpu()
+    clock, cpu = FakeClock(7), FakeCpuTimes()
     cpu.set(10, 20, 30)
-    meter = NodeMeter(MODEL, clock, cpu, NOWHERE)
+    meter = NodeMeter(MODEL, clock, cpu, NO_SENSORS)
     assert meter.read().metered_uj == 0
     clock.advance(2 * S)
     cpu.set(10 + S, 20 + S // 4, 30 + S // 4)
@@ -51,10 +51,10 @@ def test_modelled() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 10**9)), max_size=20))
-def test_reading_often_loses_nothing(steps: list[tuple[int, int]]) -> None:
+def test_frequent_reads_accumulate_no_rounding_error(steps: list[tuple[int, int]]) -> None:
     """Readings are cumulative, so no remainder is dropped between epochs."""
-    clock, cpu = Clock(), Cpu()
-    meter = NodeMeter(MODEL, clock, cpu, NOWHERE)
+    clock, cpu = FakeClock(), FakeCpuTimes()
+    meter = NodeMeter(MODEL, clock, cpu, NO_SENSORS)
     elapsed = busy = last = 0
     for step_ns, busy_ns in steps:
         clock.advance(step_ns)
@@ -68,7 +68,7 @@ def test_reading_often_loses_nothing(steps: list[tuple[int, int]]) -> None:
 
 
 def test_measured(tmp_path: Path) -> None:
-    machine, clock, cpu = Machine(tmp_path), Clock(), Cpu()
+    machine, clock, cpu = FakeMachine(tmp_path), FakeClock(), FakeCpuTimes()
     machine.zone("intel-rapl:0", "package-0", 0)
     meter = NodeMeter(MODEL, clock, cpu, machine.host)
     assert meter.source == "RAPL: package-0"
@@ -80,18 +80,18 @@ def test_measured(tmp_path: Path) -> None:
     assert (reading.provenance, reading.interval_uj) == ("silicon", 3 * J)
 
 
-def test_idle_is_not_more_than_the_meter_saw(tmp_path: Path) -> None:
-    machine, clock = Machine(tmp_path), Clock()
+def test_idle_energy_is_capped_at_metered_energy(tmp_path: Path) -> None:
+    machine, clock = FakeMachine(tmp_path), FakeClock()
     machine.zone("intel-rapl:0", "package-0", 0)
-    meter = NodeMeter(MODEL, clock, Cpu(), machine.host)
+    meter = NodeMeter(MODEL, clock, FakeCpuTimes(), machine.host)
     clock.advance(S)
     machine.add("intel-rapl:0", J)
     reading = meter.read()
     assert (reading.metered_uj, reading.idle_uj) == (J, J)
 
 
-def test_a_gap_is_filled_by_the_model_and_said_so(tmp_path: Path) -> None:
-    machine, clock, cpu = Machine(tmp_path), Clock(), Cpu()
+def test_gap_is_filled_by_model_and_reported(tmp_path: Path) -> None:
+    machine, clock, cpu = FakeMachine(tmp_path), FakeClock(), FakeCpuTimes()
     machine.zone("intel-rapl:0", "package-0", 100_000 * J)
     meter = NodeMeter(MODEL, clock, cpu, machine.host)
     clock.advance(S)
@@ -109,9 +109,9 @@ def test_a_gap_is_filled_by_the_model_and_said_so(tmp_path: Path) -> None:
     assert reading.interval_uj == J + 7 * J * 2 // 5
 
 
-def test_counters_that_stand_still_are_no_measurement(tmp_path: Path) -> None:
+def test_stuck_counters_fall_back_to_model(tmp_path: Path) -> None:
     """A virtual machine with stuck counters is billed by the model throughout."""
-    machine, clock, cpu = Machine(tmp_path), Clock(), Cpu()
+    machine, clock, cpu = FakeMachine(tmp_path), FakeClock(), FakeCpuTimes()
     machine.zone("intel-rapl:0", "package-0", 0)
     meter = NodeMeter(MODEL, clock, cpu, machine.host)
     for at_ms in range(10, 290, 20):
@@ -125,7 +125,7 @@ def test_counters_that_stand_still_are_no_measurement(tmp_path: Path) -> None:
 
 
 def test_deterministic_mode_reads_no_sensor(tmp_path: Path) -> None:
-    machine, clock, cpu = Machine(tmp_path), Clock(), Cpu()
+    machine, clock, cpu = FakeMachine(tmp_path), FakeClock(), FakeCpuTimes()
     machine.zone("intel-rapl:0", "package-0", 0)
     meter = NodeMeter(EnergyModel.deterministic(cells=2), clock, cpu, machine.host)
     clock.advance(S)
@@ -137,10 +137,10 @@ def test_deterministic_mode_reads_no_sensor(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("what", ["clock", "cells", "parent"])
-def test_time_that_runs_backwards_is_a_bug(what: str) -> None:
-    clock, cpu = Clock(S), Cpu()
+def test_decreasing_time_raises_internal_error(what: str) -> None:
+    clock, cpu = FakeClock(S), FakeCpuTimes()
     cpu.set(S, S)
-    meter = NodeMeter(MODEL, clock, cpu, NOWHERE)
+    meter = NodeMeter(MODEL, clock, cpu, NO_SENSORS)
     if what == "clock":
         clock.advance(-1)
     else:

@@ -12,7 +12,7 @@ from maxwell.energy.model import fold_alpha_pj_per_fuel
 from maxwell.errors import EnergyError
 
 
-def test_deterministic_is_a_constant() -> None:
+def test_deterministic_model_has_fixed_coefficients() -> None:
     model = EnergyModel.deterministic(cells=2)
     assert (model.alpha_pj_per_fuel, model.beta_pj_per_ns) == (100, 0)
     assert model.alpha_deterministic_pj_per_fuel == 100
@@ -64,21 +64,21 @@ def test_folding_is_within_a_picojoule(alpha: int, beta: int, ps: int) -> None:
         {"switch_pj": 2**53},
     ],
 )
-def test_absurd_models_are_refused(change: dict[str, int]) -> None:
+def test_out_of_range_coefficients_are_rejected(change: dict[str, int]) -> None:
     with pytest.raises(EnergyError) as caught:
         msgspec.structs.replace(EnergyModel.modelled(), **change)
     assert caught.value.code == "MX1400"
 
 
-def test_a_model_can_be_written_and_read() -> None:
+def test_model_round_trips_through_json() -> None:
     model = EnergyModel.modelled()
     assert msgspec.json.decode(msgspec.json.encode(model), type=EnergyModel) == model
 
 
-def test_a_tariff_names_the_charges_and_nothing_else() -> None:
+def test_tariff_depends_only_on_billing_coefficients() -> None:
     model = EnergyModel.modelled(switch_ns=700)
-    alike = msgspec.structs.replace(model, idle_power_mw=1, source="", picoseconds_per_fuel=1)
-    assert alike.tariff == model.tariff
+    equivalent = msgspec.structs.replace(model, idle_power_mw=1, source="", picoseconds_per_fuel=1)
+    assert equivalent.tariff == model.tariff
     for name in ("alpha_pj_per_fuel", "beta_pj_per_ns", "gamma_pj_per_byte", "switch_pj"):
-        dearer = msgspec.structs.replace(model, **{name: getattr(model, name) + 1})
-        assert dearer.tariff != model.tariff, name
+        costlier = msgspec.structs.replace(model, **{name: getattr(model, name) + 1})
+        assert costlier.tariff != model.tariff, name

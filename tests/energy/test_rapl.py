@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from energy.fakes import RANGE_UJ, Clock, Machine
+from energy.fakes import RANGE_UJ, FakeClock, FakeMachine
 from maxwell.energy.sources import RaplSource, Sample, delta, find_zones
 from maxwell.energy.sources.rapl import TICK_NS
 from maxwell.errors import EnergyError
@@ -57,7 +57,7 @@ def test_delta_rules(
     power_mw=st.integers(0, 1_000 * W),
     elapsed_ns=st.integers(1, 130 * S),
 )
-def test_a_true_step_is_never_wrong(start: int, power_mw: int, elapsed_ns: int) -> None:
+def test_plausible_delta_is_exact(start: int, power_mw: int, elapsed_ns: int) -> None:
     """The delta is exact for any plausible draw below half the range, even across a wrap."""
     drawn = power_mw * elapsed_ns // 10**6
     end = (start + drawn) % RANGE_UJ
@@ -67,21 +67,21 @@ def test_a_true_step_is_never_wrong(start: int, power_mw: int, elapsed_ns: int) 
 
 
 @given(start=st.integers(0, RANGE_UJ), end=st.integers(0, RANGE_UJ), elapsed=st.integers(1, S))
-def test_no_step_bills_more_than_the_domain_can_draw(start: int, end: int, elapsed: int) -> None:
+def test_delta_never_exceeds_domain_power_limit(start: int, end: int, elapsed: int) -> None:
     step = delta(sample(start, 0), sample(end, elapsed), power_max_mw=1_000 * W)
     assert step.energy_uj is None or 0 <= step.energy_uj <= -(-1_000 * W * elapsed // 10**6)
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Machine:
-    return Machine(tmp_path)
+def machine(tmp_path: Path) -> FakeMachine:
+    return FakeMachine(tmp_path)
 
 
-def domains(machine: Machine) -> list[str]:
-    return [zone.domain for zone in RaplSource(machine.host, Clock()).zones]
+def domains(machine: FakeMachine) -> list[str]:
+    return [zone.domain for zone in RaplSource(machine.host, FakeClock()).zones]
 
 
-def test_packages_and_their_dram_without_cores(machine: Machine) -> None:
+def test_selects_package_and_dram_zones_only(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 100 * J)
     machine.zone("intel-rapl:0:0", "core", 50 * J)
     machine.zone("intel-rapl:0:1", "dram", 10 * J)
@@ -91,20 +91,20 @@ def test_packages_and_their_dram_without_cores(machine: Machine) -> None:
     assert domains(machine) == ["package-0", "package-0/dram", "package-1"]
 
 
-def test_psys_covers_everything(machine: Machine) -> None:
+def test_psys_is_preferred_over_packages(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 100 * J)
     machine.zone("intel-rapl:1", "psys", 300 * J)
     assert domains(machine) == ["psys-1"]
 
 
-def test_mmio_twins_are_left_out(machine: Machine) -> None:
+def test_duplicate_mmio_zones_are_skipped(machine: FakeMachine) -> None:
     machine.zone("intel-rapl-mmio:0", "package-0", 7 * J)
     machine.zone("intel-rapl:0", "package-0", 100 * J)
     (zone,) = find_zones(machine.host)
     assert zone.counter.parent.name == "intel-rapl:0"
 
 
-def test_mirrored_packages_count_once(machine: Machine) -> None:
+def test_mirrored_packages_count_once(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 5_000 * J)
     machine.zone("intel-rapl:1", "package-1", 5_000 * J + 20_000)
     machine.zone("intel-rapl:1:0", "dram", 10 * J)
@@ -112,22 +112,22 @@ def test_mirrored_packages_count_once(machine: Machine) -> None:
 
 
 def readings(
-    machine: Machine, steps: list[dict[str, int]], *, every_ns: int = S // 10
+    machine: FakeMachine, steps: list[dict[str, int]], *, every_ns: int = S // 10
 ) -> tuple[list[int | None], RaplSource]:
     """Applies each step's counter increments and takes a reading."""
-    clock = Clock()
+    clock = FakeClock()
     source = RaplSource(machine.host, clock)
     seen: list[int | None] = []
     for step in steps:
         clock.advance(every_ns)
-        for folder, uj in step.items():
-            machine.add(folder, uj)
+        for directory, uj in step.items():
+            machine.add(directory, uj)
         seen.append(source.read().energy_uj)
     return seen, source
 
 
 @pytest.mark.parametrize("start", [0, 3 * J, 5_000 * J, RANGE_UJ - 12 * J])
-def test_dies_that_show_one_counter_count_once(machine: Machine, start: int) -> None:
+def test_dies_sharing_a_counter_count_once(machine: FakeMachine, start: int) -> None:
     """Duplicates are detected at any value, across a wrap and when read a tick apart."""
     machine.zone("intel-rapl:0", "package-0-die-0", start)
     machine.zone("intel-rapl:1", "package-0-die-1", start)
@@ -138,11 +138,11 @@ def test_dies_that_show_one_counter_count_once(machine: Machine, start: int) -> 
     assert [zone.domain for zone in source.zones] == ["package-0-die-0"]
 
 
-def test_dies_read_far_apart_stay_one(machine: Machine) -> None:
+def test_delayed_read_does_not_split_shared_counter(machine: FakeMachine) -> None:
     """Preemption between two reads does not split a shared counter."""
     machine.zone("intel-rapl:0", "package-0-die-0", 900 * J)
     machine.zone("intel-rapl:1", "package-0-die-1", 900 * J)
-    clock = Clock()
+    clock = FakeClock()
 
     def slow() -> int:
         clock.advance(S // 20)
@@ -154,19 +154,19 @@ def test_dies_read_far_apart_stay_one(machine: Machine) -> None:
     assert source.read().energy_uj == 5 * J
 
 
-DRAWN = st.lists(st.tuples(st.integers(0, 90 * J), st.integers(0, 90 * J)), max_size=20)
+ENERGY_STEPS = st.lists(st.tuples(st.integers(0, 90 * J), st.integers(0, 90 * J)), max_size=20)
 
 
 @settings(max_examples=25, deadline=None)
-@given(apart=st.integers(0, 5 * J), drawn=DRAWN, every_ns=st.sampled_from([S // 10, 2 * S]))
-def test_sockets_that_start_alike_lose_nothing(
+@given(apart=st.integers(0, 5 * J), drawn=ENERGY_STEPS, every_ns=st.sampled_from([S // 10, 2 * S]))
+def test_sockets_with_similar_initial_counters_lose_no_energy(
     tmp_path_factory: pytest.TempPathFactory,
     apart: int,
     drawn: list[tuple[int, int]],
     every_ns: int,
 ) -> None:
     """Counters that diverge by more than a tick are counted separately from the start."""
-    machine = Machine(tmp_path_factory.mktemp("sockets"))
+    machine = FakeMachine(tmp_path_factory.mktemp("sockets"))
     machine.zone("intel-rapl:0", "package-0", 0)
     machine.zone("intel-rapl:1", "package-1", apart)
     steps = [{"intel-rapl:0": a, "intel-rapl:1": b} for a, b in drawn]
@@ -185,8 +185,8 @@ def test_sockets_that_start_alike_lose_nothing(
     ("psys", "energy", "domain"),
     [(0, 5 * J, "package-0"), (J // 2, 5 * J, "package-0"), (9 * J, 9 * J, "psys-1")],
 )
-def test_a_whole_is_no_less_than_its_parts(
-    machine: Machine, psys: int, energy: int, domain: str
+def test_psys_below_package_sum_is_ignored(
+    machine: FakeMachine, psys: int, energy: int, domain: str
 ) -> None:
     """`psys` is used unless it is stuck or under-reports."""
     machine.zone("intel-rapl:0", "package-0", 50 * J)
@@ -196,15 +196,15 @@ def test_a_whole_is_no_less_than_its_parts(
     assert [zone.domain for zone in source.zones] == [domain]
 
 
-def test_a_psys_that_stops_is_left_within_a_second(machine: Machine) -> None:
+def test_stuck_psys_is_dropped_within_a_second(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 50 * J)
     machine.zone("intel-rapl:1", "psys", 5 * J)
-    whole = {"intel-rapl:0": 5 * J, "intel-rapl:1": 9 * J}
-    seen, _ = readings(machine, [whole] * 10 + [{"intel-rapl:0": 5 * J}] * 20)
+    both = {"intel-rapl:0": 5 * J, "intel-rapl:1": 9 * J}
+    seen, _ = readings(machine, [both] * 10 + [{"intel-rapl:0": 5 * J}] * 20)
     assert seen == [9 * J] * 10 + [5 * J] * 20
 
 
-def test_a_psys_that_shows_nonsense_is_no_gap(machine: Machine) -> None:
+def test_implausible_psys_causes_no_gap(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 50 * J)
     machine.zone("intel-rapl:1", "psys", 2**63)
     seen, _ = readings(machine, [{"intel-rapl:0": 5 * J}] * 3)
@@ -213,8 +213,8 @@ def test_a_psys_that_shows_nonsense_is_no_gap(machine: Machine) -> None:
 
 @pytest.mark.parametrize("watts", [1, 100, 400, 999])
 @pytest.mark.parametrize("every_us", [50, 300, 999, 1_700])
-def test_readings_between_two_ticks_lose_nothing(
-    machine: Machine, watts: int, every_us: int
+def test_reads_between_counter_updates_lose_no_energy(
+    machine: FakeMachine, watts: int, every_us: int
 ) -> None:
     """A tick may report a full millisecond's energy right after the previous reading."""
     machine.zone("intel-rapl:0", "package-0", 50 * J)
@@ -224,10 +224,10 @@ def test_readings_between_two_ticks_lose_nothing(
     assert seen == [watts * 1_000 * count for count in ticks]
 
 
-def test_counters_that_all_stand_still_measure_nothing(machine: Machine) -> None:
+def test_stuck_counters_are_reported_as_gaps(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", 0)
     machine.zone("intel-rapl:0:0", "dram", 0)
-    clock = Clock()
+    clock = FakeClock()
     source = RaplSource(machine.host, clock)
     clock.advance(S // 1_000)
     assert source.read().energy_uj == 0
@@ -238,20 +238,20 @@ def test_counters_that_all_stand_still_measure_nothing(machine: Machine) -> None
     assert source.read().energy_uj == J
 
 
-def test_nothing_readable(machine: Machine) -> None:
+def test_no_readable_zone_is_an_error(machine: FakeMachine) -> None:
     assert find_zones(machine.host) == ()
     machine.zone("intel-rapl:0", "package-0", 1)
     machine.set("intel-rapl:0", "")
     assert find_zones(machine.host) == ()
     with pytest.raises(EnergyError) as caught:
-        RaplSource(machine.host, Clock())
+        RaplSource(machine.host, FakeClock())
     assert caught.value.code == "MX1402"
 
 
-def test_readings_add_zones_and_name_gaps(machine: Machine) -> None:
+def test_readings_sum_zones_and_report_gaps(machine: FakeMachine) -> None:
     machine.zone("intel-rapl:0", "package-0", RANGE_UJ - 2 * J)
     machine.zone("intel-rapl:0:0", "dram", 10 * J)
-    clock = Clock()
+    clock = FakeClock()
     source = RaplSource(machine.host, clock)
     clock.advance(S)
     machine.add("intel-rapl:0", 5 * J)

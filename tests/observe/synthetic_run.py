@@ -32,13 +32,13 @@ class Guest:
     """Parameters and accounting state of one synthetic process."""
 
     name: str
-    appetite: float
+    cpu_weight: float
     memory_mib: int
     results_per_j: float = 0.0
     pay_uj: int = 0
     finish_j: float = 1e9
     sleep_until_s: float = 0.0
-    ending: Outcome = "finished"
+    planned_outcome: Outcome = "finished"
     funds: int = 20_000_000
     purse: int = 0
     burned: int = 0
@@ -79,16 +79,16 @@ def small_fleet() -> list[Guest]:
 
 def large_fleet(count: int, seed: int) -> list[Guest]:
     """Returns `count` guests with mixed outcomes."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     return [
         Guest(
             f"worker-{index + 1}",
-            chance.uniform(0.2, 2.0),
-            chance.choice([1, 4, 16, 64]),
-            results_per_j=chance.choice([0.0, 100.0, 500.0]),
+            rng.uniform(0.2, 2.0),
+            rng.choice([1, 4, 16, 64]),
+            results_per_j=rng.choice([0.0, 100.0, 500.0]),
             pay_uj=3_000,
-            finish_j=chance.choice([1.0, 2.5, 1e9]),
-            funds=chance.randrange(1_000_000, 4_000_000),
+            finish_j=rng.choice([1.0, 2.5, 1e9]),
+            funds=rng.randrange(1_000_000, 4_000_000),
         )
         for index in range(count)
     ]
@@ -102,7 +102,7 @@ class SyntheticRun:
     ) -> None:
         self.guests = small_fleet() if guests is None else guests
         self.epochs = round(seconds * 10)
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.seed = seed
         self.commons = 0
         self.escrow = 180_000_000
@@ -116,7 +116,7 @@ class SyntheticRun:
 
     def views(self, log: EventLog | None = None) -> Iterator[NodeView]:
         """Runs the simulation and yields a snapshot after each epoch."""
-        self._open(log)
+        self._start(log)
         for epoch in range(1, self.epochs + 1):
             self.elapsed_ns = epoch * EPOCH_NS
             self._step(log)
@@ -139,7 +139,7 @@ class SyntheticRun:
                 break
         for guest in self.guests:
             if guest.outcome is None:
-                self._end(guest, "deadline", "the run's duration ended", log)
+                self._exit_guest(guest, "deadline", "the run's duration ended", log)
         if log is not None:
             log.write("run_finished", self.elapsed_ns, conservation_ok=True)
 
@@ -221,7 +221,7 @@ class SyntheticRun:
         assert credits.conserved, credits
         return credits
 
-    def _open(self, log: EventLog | None) -> None:
+    def _start(self, log: EventLog | None) -> None:
         if log is not None:
             names = [guest.name for guest in self.guests]
             log.write(
@@ -246,37 +246,41 @@ class SyntheticRun:
         self.system_uj += 21_000
         self.unattributed_uj += 7_000
         alive = [guest for guest in self.guests if guest.outcome is None]
-        hungry = [g for g in alive if g.appetite and self.elapsed_ns >= g.sleep_until_s * NS]
-        weight = sum(guest.appetite for guest in hungry) or 1.0
-        crowd = min(len(hungry), 8)
-        wave = 1 + 0.25 * math.sin(self.elapsed_ns / NS / 3) + self.chance.uniform(-0.1, 0.1)
-        self.price_ppm = round(1_000_000 * (1 + 0.11 * max(crowd - 2, 0) * wave))
+        runnable = [g for g in alive if g.cpu_weight and self.elapsed_ns >= g.sleep_until_s * NS]
+        weight = sum(guest.cpu_weight for guest in runnable) or 1.0
+        contenders = min(len(runnable), 8)
+        wave = 1 + 0.25 * math.sin(self.elapsed_ns / NS / 3) + self.rng.uniform(-0.1, 0.1)
+        self.price_ppm = round(1_000_000 * (1 + 0.11 * max(contenders - 2, 0) * wave))
         for guest in alive:
-            self._live(guest, hungry, weight, log)
+            self._step_guest(guest, runnable, weight, log)
 
-    def _live(self, guest: Guest, hungry: list[Guest], weight: float, log: EventLog | None) -> None:
+    def _step_guest(
+        self, guest: Guest, runnable: list[Guest], weight: float, log: EventLog | None
+    ) -> None:
         due = guest.rent_s // 10
         if due > guest.purse:
             self.commons += guest.purse
             guest.rent += guest.purse
             guest.unpaid = due - guest.purse
             guest.purse = 0
-            self._end(guest, "bankrupt", "the purse could not pay the rent that was due", log)
+            self._exit_guest(
+                guest, "bankrupt", "the purse could not pay the rent that was due", log
+            )
             return
         guest.purse -= due
         guest.rent += due
         self.commons += due
         guest.power_mw = 0
-        if guest in hungry and guest.purse > guest.rent_s:
+        if guest in runnable and guest.purse > guest.rent_s:
             self._burn(guest, weight, log)
-        elif not guest.appetite and self.elapsed_ns >= guest.sleep_until_s * NS:
-            self._end(guest, "finished", "exit code 0", log)
+        elif not guest.cpu_weight and self.elapsed_ns >= guest.sleep_until_s * NS:
+            self._exit_guest(guest, "finished", "exit code 0", log)
 
     def _burn(self, guest: Guest, weight: float, log: EventLog | None) -> None:
         guest.bid_ppm = max(1_000_000, round(guest.purse / 5_000_000 * 500_000))
         guest.price_ppm = min(self.price_ppm, max(guest.bid_ppm, 1_000_000))
-        afford = (guest.purse - guest.rent_s) * 1_000_000 // guest.price_ppm
-        energy = min(round(1_000_000 * guest.appetite / weight), afford)
+        affordable_uj = (guest.purse - guest.rent_s) * 1_000_000 // guest.price_ppm
+        energy = min(round(1_000_000 * guest.cpu_weight / weight), affordable_uj)
         charge = -(-energy * guest.price_ppm // 1_000_000)
         guest.purse -= charge
         guest.burned += energy
@@ -284,8 +288,8 @@ class SyntheticRun:
         self.commons += charge - energy
         guest.power_mw = energy // 100
         before = guest.results
-        wanted = int(guest.burned / 1e6 * guest.results_per_j)
-        while guest.results < wanted and self.escrow >= guest.pay_uj:
+        target_results = int(guest.burned / 1e6 * guest.results_per_j)
+        while guest.results < target_results and self.escrow >= guest.pay_uj:
             guest.results += 1
             guest.earned += guest.pay_uj
             guest.purse += guest.pay_uj
@@ -300,9 +304,11 @@ class SyntheticRun:
                 paid_credits=guest.pay_uj,
             )
         if guest.burned >= guest.finish_j * 1e6:
-            self._end(guest, guest.ending, "exit code 0", log)
+            self._exit_guest(guest, guest.planned_outcome, "exit code 0", log)
 
-    def _end(self, guest: Guest, outcome: Outcome, reason: str, log: EventLog | None) -> None:
+    def _exit_guest(
+        self, guest: Guest, outcome: Outcome, reason: str, log: EventLog | None
+    ) -> None:
         guest.outcome = outcome
         guest.reason = reason
         guest.died_ns = self.elapsed_ns
@@ -386,11 +392,11 @@ class SyntheticRun:
 
 
 def write_run(
-    folder: Path, guests: list[Guest] | None = None, *, seconds: float = 75.0
+    directory: Path, guests: list[Guest] | None = None, *, seconds: float = 75.0
 ) -> RunRecord:
     """Writes a synthetic run's event log to a directory and returns its run record."""
     run = SyntheticRun(guests, seconds=seconds)
-    with EventLog(folder / "events.jsonl") as log:
+    with EventLog(directory / "events.jsonl") as log:
         for _ in run.views(log):
             pass
     return run.record()

@@ -21,7 +21,7 @@ def bill(module: str, funds: str) -> tuple[ProcessRecord, str]:
 
 
 @pytest.mark.parametrize(("module", "funds"), [("hello", "1 J"), ("hog", "100 mJ")])
-def test_a_bill_names_all_that_was_paid_for(module: str, funds: str) -> None:
+def test_bill_items_sum_to_total_paid(module: str, funds: str) -> None:
     record, line = bill(module, funds)
     assert record.admission_credits > 0
     parts = re.search(r"\((.*)\)", line)
@@ -34,20 +34,20 @@ def test_a_bill_names_all_that_was_paid_for(module: str, funds: str) -> None:
     assert "admission" in line
 
 
-def test_a_bankrupt_has_nothing_left_but_its_bond() -> None:
+def test_bankrupt_guest_is_refunded_only_its_bond() -> None:
     record, line = bill("hog", "100 mJ")
     assert record.outcome == "bankrupt"
     assert record.returned_credits > 0
     assert re.search(r"; nothing left, [0-9.]+ (µ|m)J of bond returned; ", line)
 
 
-def test_a_command_that_was_ended_early_has_something_left() -> None:
+def test_command_stopped_early_shows_remaining_balance() -> None:
     report = run([process("guest", "samples:hog.wasm", funds="100 mJ")], budget="5 J").report
     command = msgspec.structs.replace(report.record.processes[0], metered_by="control group v2")
     record = msgspec.structs.replace(report.record, processes=(command,))
     assert re.search(r"J\); [0-9.]+ (µ|m)J left; ", exit_summary_lines(Report(record))[2])
 
 
-def test_who_was_never_placed_paid_nothing() -> None:
+def test_unplaced_process_pays_nothing() -> None:
     _, line = bill("hello", "1 uJ")
     assert line.startswith("paid 0 µJ; nothing left; ")

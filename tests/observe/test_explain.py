@@ -26,7 +26,7 @@ def rendered(report: Report, name: str, width: int = 90) -> str:
     return capture.get()
 
 
-def test_a_purse_is_drawn_over_the_time_that_is_known(report: Report) -> None:
+def test_balance_chart_covers_retained_history(report: Report) -> None:
     """A daemon retains only the last second of a process's history."""
     explanation = explain_process(report, "leech")
 
@@ -47,7 +47,7 @@ def test_every_outcome_has_a_rule() -> None:
     assert set(RULES) == set(get_args(Outcome))
 
 
-def test_a_bankrupts_story(report: Report) -> None:
+def test_bankruptcy_explanation(report: Report) -> None:
     explanation = explain_process(report, "leech")
     process = report.process("leech")
     assert explanation.outcome == "bankrupt"
@@ -60,14 +60,14 @@ def test_a_bankrupts_story(report: Report) -> None:
     assert 1 <= len(explanation.last) <= 11
 
 
-def test_memory_is_named_where_rent_was_a_real_cost(report: Report) -> None:
+def test_memory_advice_requires_significant_rent(report: Report) -> None:
     hog = explain_process(report, "hog").counterfactuals
     assert any(text.startswith("Memory: 512 MiB less") for text in hog)
     leech = explain_process(report, "leech").counterfactuals
     assert not any(text.startswith("Memory") for text in leech)
 
 
-def test_more_money_would_have_bought_what_is_claimed(report: Report) -> None:
+def test_spending_rate_is_close_to_lifetime_mean(report: Report) -> None:
     """The spending rate behind the funding advice is within 2x of the lifetime mean."""
     explanation = explain_process(report, "leech")
     process = report.process("leech")
@@ -77,7 +77,7 @@ def test_more_money_would_have_bought_what_is_claimed(report: Report) -> None:
     assert explanation.income_uj_per_s == 0
 
 
-def test_the_purse_balances(report: Report) -> None:
+def test_funds_plus_earnings_equal_payments_plus_refund(report: Report) -> None:
     for process in report.record.processes:
         funded = opening_credits(process)
         assert funded == 20_000_000
@@ -85,7 +85,7 @@ def test_the_purse_balances(report: Report) -> None:
 
 
 @pytest.mark.parametrize("outcome", get_args(Outcome))
-def test_every_outcome_can_be_told(report: Report, run_dir: Path, outcome: Outcome) -> None:
+def test_every_outcome_renders(report: Report, run_dir: Path, outcome: Outcome) -> None:
     record = report.record
     changed = msgspec.structs.replace(
         record.processes[0],
@@ -96,30 +96,30 @@ def test_every_outcome_can_be_told(report: Report, run_dir: Path, outcome: Outco
         unsupported_calls=("sock_accept",),
         returned_credits=0,
     )
-    told = Report(msgspec.structs.replace(record, processes=(changed,)), run_dir=run_dir)
-    text = " ".join(rendered(told, changed.name).split())
+    modified_report = Report(msgspec.structs.replace(record, processes=(changed,)), run_dir=run_dir)
+    text = " ".join(rendered(modified_report, changed.name).split())
     assert outcome.replace("_", " ") in text
     assert "It never won a slice" in text
     assert "sock_accept" in text
     assert "9 B of its output" in text
 
 
-def test_a_life_of_no_time_is_told_too(report: Report) -> None:
+def test_zero_lifetime_process_renders(report: Report) -> None:
     record = report.record
     process = msgspec.structs.replace(
         record.processes[0], outcome="bankrupt", born_ns=5, died_ns=5, paid_credits=0
     )
-    told = Report(msgspec.structs.replace(record, processes=(process,)))
-    assert "bankrupt" in rendered(told, process.name)
+    modified_report = Report(msgspec.structs.replace(record, processes=(process,)))
+    assert "bankrupt" in rendered(modified_report, process.name)
 
 
 @pytest.mark.parametrize("width", [20, 40, 80, 200])
-def test_the_picture_of_the_purse_fits(report: Report, width: int) -> None:
+def test_explanation_fits_terminal_width(report: Report, width: int) -> None:
     for line in rendered(report, "leech", width).splitlines():
         assert len(line.rstrip()) <= width
 
 
-def test_json_holds_the_same(report: Report) -> None:
+def test_explanation_serializes_to_json(report: Report) -> None:
     data = explanation_json(explain_process(report, "hog"))
     text = json.dumps(data)
     assert json.loads(text) == data

@@ -22,7 +22,7 @@ def regular(path: Path) -> None:
     path.chmod(0o640)
 
 
-def linked(path: Path) -> None:
+def symlinked(path: Path) -> None:
     regular(path.with_name("target"))
     path.symlink_to("target")
 
@@ -31,7 +31,7 @@ def dangling(path: Path) -> None:
     path.symlink_to("later")
 
 
-def named_twice(path: Path) -> None:
+def hard_linked(path: Path) -> None:
     regular(path)
     os.link(path, path.with_name("twice"))
 
@@ -40,7 +40,7 @@ def absent(path: Path) -> None:
     del path
 
 
-def state(folder: Path) -> dict[str, tuple[int, int, bytes, str]]:
+def state(directory: Path) -> dict[str, tuple[int, int, bytes, str]]:
     """Returns the mode, link count, contents and symlink target of each file."""
     return {
         path.name: (
@@ -49,12 +49,12 @@ def state(folder: Path) -> dict[str, tuple[int, int, bytes, str]]:
             path.read_bytes(),
             str(path.readlink()) if path.is_symlink() else "",
         )
-        for path in folder.iterdir()
+        for path in directory.iterdir()
     }
 
 
-@pytest.mark.parametrize("make", [regular, linked, named_twice, absent])
-def test_it_leaves_what_cp_leaves(tmp_path: Path, make: Callable[[Path], None]) -> None:
+@pytest.mark.parametrize("make", [regular, symlinked, hard_linked, absent])
+def test_overwrite_matches_cp(tmp_path: Path, make: Callable[[Path], None]) -> None:
     source = tmp_path / "source"
     source.write_bytes(b"new")
     source.chmod(0o666 & ~_umask())
@@ -72,14 +72,14 @@ def _umask() -> int:
     return mask
 
 
-def test_a_link_to_nothing_leads_to_the_file_then(tmp_path: Path) -> None:
+def test_dangling_symlink_target_is_created(tmp_path: Path) -> None:
     dangling(tmp_path / "file")
     write_file(tmp_path / "file", b"new")
     assert (tmp_path / "later").read_bytes() == b"new"
     assert (tmp_path / "file").is_symlink()
 
 
-def test_a_device_stays_a_device(tmp_path: Path) -> None:
+def test_device_file_is_not_replaced(tmp_path: Path) -> None:
     write_file(Path("/dev/null"), b"new")
     assert Path("/dev/null").is_char_device()
     (tmp_path / "null").symlink_to("/dev/null")
@@ -89,7 +89,7 @@ def test_a_device_stays_a_device(tmp_path: Path) -> None:
         write_file(Path("/dev/full"), b"new")
 
 
-def test_a_fifo_brings_it_to_its_reader(tmp_path: Path) -> None:
+def test_fifo_reader_receives_data(tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     read: list[bytes] = []
@@ -101,7 +101,7 @@ def test_a_fifo_brings_it_to_its_reader(tmp_path: Path) -> None:
     assert fifo.is_fifo()
 
 
-def test_metrics_wait_for_no_reader(tmp_path: Path) -> None:
+def test_metrics_file_does_not_block_on_fifo(tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     PrometheusFile(fifo)
@@ -121,10 +121,8 @@ def test_standard_output_is_written_in_order(tmp_path: Path) -> None:
     assert (tmp_path / "out").read_text() == "before\nbetween\nafter\n"
 
 
-@pytest.mark.parametrize("make", [regular, named_twice, linked])
-def test_a_full_disk_leaves_the_file_as_it_was(
-    tmp_path: Path, make: Callable[[Path], None]
-) -> None:
+@pytest.mark.parametrize("make", [regular, hard_linked, symlinked])
+def test_failed_write_preserves_existing_file(tmp_path: Path, make: Callable[[Path], None]) -> None:
     make(tmp_path / "file")
     before = state(tmp_path)
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -137,10 +135,10 @@ def test_a_full_disk_leaves_the_file_as_it_was(
     assert state(tmp_path) == before
 
 
-def test_a_secret_is_its_owners_alone(tmp_path: Path) -> None:
+def test_secret_file_has_owner_only_permissions(tmp_path: Path) -> None:
     opening = InputOpening(commitment=bytes(32), batch=1, seed=bytes(32))
     regular(tmp_path / "old")
-    linked(tmp_path / "link")
+    symlinked(tmp_path / "link")
     for name in ("old", "link", "new"):
         opening.save(tmp_path / name)
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
@@ -149,7 +147,7 @@ def test_a_secret_is_its_owners_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.getuid() == 0, reason="root may write to all files")
-def test_a_protected_file_is_refused(tmp_path: Path) -> None:
+def test_read_only_file_is_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("old")
     (tmp_path / "file").chmod(0o444)
     with pytest.raises(PermissionError):

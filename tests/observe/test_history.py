@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_a_long_run_is_thinned_and_its_end_is_not(tmp_path: Path) -> None:
+def test_long_history_is_downsampled_except_last_samples(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
     epochs = 5 * POINTS_MAX
     with EventLog(path) as log:
@@ -38,7 +38,7 @@ def test_a_long_run_is_thinned_and_its_end_is_not(tmp_path: Path) -> None:
     assert history.end_ns == epochs + 1
 
 
-def test_the_last_epochs_are_those_in_which_it_ran(tmp_path: Path) -> None:
+def test_last_samples_skip_idle_epochs(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
     with EventLog(path) as log:
         for epoch in range(1, 40):
@@ -59,7 +59,7 @@ def test_an_unknown_process_has_an_empty_history(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("rows", ["x", [["a"]], [["a", "s", 1, 1, 1, 1.5]]])
-def test_a_damaged_sample_is_a_config_error(tmp_path: Path, rows: object) -> None:
+def test_corrupt_sample_raises_config_error(tmp_path: Path, rows: object) -> None:
     path = tmp_path / "events.jsonl"
     with EventLog(path) as log:
         log.write("sample", 1, price_ppm=1, power_mw=1, processes=rows)

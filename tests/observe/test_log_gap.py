@@ -18,31 +18,31 @@ pytestmark = pytest.mark.native
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     out = tmp_path_factory.mktemp("run") / "run"
     run([process("p", "samples:spin.wasm", funds="2 J")], out=out, duration="1 s")
     return out
 
 
-def gap(folder: Path) -> str:
-    return explain_process(Report.load(folder), "p").log_gap
+def gap(directory: Path) -> str:
+    return explain_process(Report.load(directory), "p").log_gap
 
 
-def test_a_cut_log_is_told(folder: Path, tmp_path: Path) -> None:
-    assert gap(folder) == ""
-    events = folder / "events.jsonl"
-    whole = events.read_bytes()
-    lines = whole.splitlines(keepends=True)
+def test_truncated_event_log_is_reported(directory: Path, tmp_path: Path) -> None:
+    assert gap(directory) == ""
+    events = directory / "events.jsonl"
+    original = events.read_bytes()
+    lines = original.splitlines(keepends=True)
     try:
-        for kept in (lines[:-1], [*lines[:-1], lines[-1][:20]], lines[: len(lines) // 2]):
-            events.write_bytes(b"".join(kept))
-            assert gap(folder).startswith("events.jsonl ends after ")
+        for remaining in (lines[:-1], [*lines[:-1], lines[-1][:20]], lines[: len(lines) // 2]):
+            events.write_bytes(b"".join(remaining))
+            assert gap(directory).startswith("events.jsonl ends after ")
         events.write_bytes(b"")
-        assert gap(folder).startswith("events.jsonl is missing or empty")
-        done = maxwell("why", "p", "--run", str(folder), cwd=tmp_path)
-        assert done.code == 0
-        assert "warning: events.jsonl is missing or empty" in done.err
+        assert gap(directory).startswith("events.jsonl is missing or empty")
+        result = maxwell("why", "p", "--run", str(directory), cwd=tmp_path)
+        assert result.code == 0
+        assert "warning: events.jsonl is missing or empty" in result.err
         events.unlink()
-        assert gap(folder).startswith("events.jsonl is missing or empty")
+        assert gap(directory).startswith("events.jsonl is missing or empty")
     finally:
-        events.write_bytes(whole)
+        events.write_bytes(original)

@@ -22,12 +22,12 @@ from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
 from maxwell.records.credits import Credits
 
-ODD = 'a"b\\c\nd}{=,é'
+SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")
 COUNTS = ("cells", "processes", "warnings", "results", "calls", "windows", "info", "lost")
 
 
-def measured() -> MetricsSnapshot:
+def sample_snapshot() -> MetricsSnapshot:
     node = Node(
         version="0.1.0",
         started_at="2026-01-01T00:00:00+00:00",
@@ -57,29 +57,31 @@ def measured() -> MetricsSnapshot:
         cells_lost=1,
         warnings=4,
         commits=CommitMetrics(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
-        accounts=[AccountMetrics(name=ODD, balance_credits=9, used=Used(energy_uj=1_500_000))],
-        processes=[process(ODD, 1, account=ODD), process("b", 2)],
+        accounts=[
+            AccountMetrics(name=SPECIAL_CHARS, balance_credits=9, used=Used(energy_uj=1_500_000))
+        ],
+        processes=[process(SPECIAL_CHARS, 1, account=SPECIAL_CHARS), process("b", 2)],
     )
 
 
 def families() -> dict[str, Metric]:
-    found = list(text_string_to_metric_families(metrics_text(measured())))
+    found = list(text_string_to_metric_families(metrics_text(sample_snapshot())))
     assert len({family.name for family in found}) == len(found)
     return {family.name: family for family in found}
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="no promtool here")
-def test_promtool_has_nothing_to_say() -> None:
+def test_metrics_pass_promtool_check() -> None:
     checked = subprocess.run(
         ["promtool", "check", "metrics"],
-        input=metrics_text(measured()).encode(),
+        input=metrics_text(sample_snapshot()).encode(),
         capture_output=True,
         check=False,
     )
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, b"", b"")
 
 
-def test_names_say_what_is_counted() -> None:
+def test_metric_names_end_in_unit() -> None:
     for name, family in families().items():
         assert re.fullmatch(r"maxwell(_[a-z]+)+", name)
         assert family.documentation
@@ -89,16 +91,16 @@ def test_names_say_what_is_counted() -> None:
         assert family.samples, name
 
 
-def test_any_name_is_a_label() -> None:
+def test_label_values_are_escaped() -> None:
     found = families()
-    assert found["maxwell_account_energy_joules"].samples[0].labels == {"account": ODD}
+    assert found["maxwell_account_energy_joules"].samples[0].labels == {"account": SPECIAL_CHARS}
     assert found["maxwell_process_memory_bytes"].samples[0].labels == {
-        "process": ODD,
-        "account": ODD,
+        "process": SPECIAL_CHARS,
+        "account": SPECIAL_CHARS,
     }
 
 
-def test_transactions_are_a_histogram() -> None:
+def test_commit_latency_histogram() -> None:
     samples = families()["maxwell_store_commit_seconds"].samples
     buckets = [(s.labels["le"], s.value) for s in samples if s.name.endswith("_bucket")]
     assert buckets[:3] == [("0.001", 4), ("0.002", 6), ("0.004", 6)]
@@ -106,23 +108,23 @@ def test_transactions_are_a_histogram() -> None:
     assert [s.value for s in samples if not s.name.endswith("_bucket")] == [0.0125, 7]
 
 
-def test_the_board_asks_for_what_there_is() -> None:
-    board = json.loads(dashboard_json())
-    known = {sample.name for family in families().values() for sample in family.samples}
-    taken: set[tuple[int, int]] = set()
-    for panel in board["panels"]:
-        place = panel["gridPos"]
-        assert place["x"] + place["w"] <= WIDTH
+def test_dashboard_queries_only_exported_metrics() -> None:
+    dashboard = json.loads(dashboard_json())
+    exported = {sample.name for family in families().values() for sample in family.samples}
+    occupied: set[tuple[int, int]] = set()
+    for panel in dashboard["panels"]:
+        position = panel["gridPos"]
+        assert position["x"] + position["w"] <= WIDTH
         cells = {
             (x, y)
-            for x in range(place["x"], place["x"] + place["w"])
-            for y in range(place["y"], place["y"] + place["h"])
+            for x in range(position["x"], position["x"] + position["w"])
+            for y in range(position["y"], position["y"] + position["h"])
         }
-        assert not cells & taken, panel["title"]
-        taken |= cells
+        assert not cells & occupied, panel["title"]
+        occupied |= cells
         for target in panel.get("targets", []):
-            named = set(re.findall(r"maxwell_\w+", target["expr"]))
-            assert named
-            assert named <= known, panel["title"]
+            queried = set(re.findall(r"maxwell_\w+", target["expr"]))
+            assert queried
+            assert queried <= exported, panel["title"]
             assert 'instance=~"$node"' in target["expr"]
-    assert len({panel["id"] for panel in board["panels"]}) == len(board["panels"])
+    assert len({panel["id"] for panel in dashboard["panels"]}) == len(dashboard["panels"])

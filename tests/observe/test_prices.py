@@ -21,7 +21,7 @@ def texts(svg: bytes) -> str:
     return " ".join("".join(node.itertext()) for node in ElementTree.fromstring(svg).iter())
 
 
-def test_the_picture_names_processes_and_their_ends(report: Report) -> None:
+def test_chart_labels_processes_and_outcomes(report: Report) -> None:
     svg = prices_svg(report.history, report.record)
     shown = texts(svg)
     for process in report.record.processes:
@@ -30,32 +30,32 @@ def test_the_picture_names_processes_and_their_ends(report: Report) -> None:
     assert "finished at" in shown
 
 
-def test_equal_runs_give_equal_pictures(report: Report) -> None:
+def test_chart_is_deterministic(report: Report) -> None:
     first = prices_svg(report.history, report.record)
     assert first == prices_svg(report.history, report.record)
     assert b"<dc:date>" not in first
 
 
-def test_a_hundred_processes_are_ten_names_and_a_count(tmp_path: Path) -> None:
+def test_large_fleet_labels_ten_processes(tmp_path: Path) -> None:
     record = write_run(tmp_path, large_fleet(100, seed=3), seconds=10)
     svg = prices_svg(read_history(tmp_path / "events.jsonl"), record)
     shown = texts(svg)
-    named = sum(f"{process.name}\n" in shown or f"{process.name} " in shown
+    labelled_count = sum(f"{process.name}\n" in shown or f"{process.name} " in shown
                 for process in record.processes)  # fmt: skip
-    assert named >= NAMED_MAX
+    assert labelled_count >= NAMED_MAX
     assert "90 more" in shown
     assert len(svg) < 1_000_000
 
 
 @pytest.mark.parametrize("seconds", [0.1, 1.0])
-def test_a_run_without_history_is_an_empty_picture(seconds: float) -> None:
+def test_empty_history_renders_valid_svg(seconds: float) -> None:
     run = SyntheticRun(seconds=seconds)
     for _ in run.views():
         pass
     ElementTree.fromstring(prices_svg(History(), run.record()))
 
 
-def test_the_plot_leaves_the_users_matplotlib_alone(report: Report) -> None:
+def test_plotting_preserves_matplotlib_settings(report: Report) -> None:
     import matplotlib as mpl
 
     before = dict(mpl.rcParams)

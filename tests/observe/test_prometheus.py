@@ -48,7 +48,7 @@ def exported(tmp_path: Path, count: int, *, deterministic: bool) -> tuple[Run, d
 @pytest.mark.native
 @pytest.mark.parametrize("deterministic", [True, False])
 @pytest.mark.parametrize("count", [1, 70])
-def test_the_last_figures_are_the_reports(tmp_path: Path, count: int, deterministic: bool) -> None:
+def test_final_metrics_match_report(tmp_path: Path, count: int, deterministic: bool) -> None:
     """With 70 processes, settlement runs once per second, long after they exit."""
     finished, metrics = exported(tmp_path, count, deterministic=deterministic)
     record = finished.report.record
@@ -62,31 +62,33 @@ def test_the_last_figures_are_the_reports(tmp_path: Path, count: int, determinis
 
 
 @pytest.mark.native
-def test_every_metric_has_its_help(tmp_path: Path) -> None:
+def test_every_metric_has_help_text(tmp_path: Path) -> None:
     finished, plain = exported(tmp_path, 1, deterministic=True)
     heat = HeatView(
         temperature_mc=50_000, predicted_mc=51_000, reserve_ppm=1, cap_ppm=2, simulated=False
     )
     last = finished.views[-1]
-    worked = [
+    with_inference = [
         type(p)(**{f: getattr(p, f) for f in p.__struct_fields__} | {"inference_uj": 7})
         for p in last.processes
     ]
     fields = {f: getattr(last, f) for f in last.__struct_fields__}
-    view = type(last)(**fields | {"heat": heat, "processes": tuple(worked)})
+    view = type(last)(**fields | {"heat": heat, "processes": tuple(with_inference)})
     text = "\n".join(prometheus_lines(view)) + "\n"
     assert len(families(text)) == len(plain) + 5
 
 
-def test_a_heat_node_explains_its_figures_as_a_run_does() -> None:
+def test_heat_metrics_have_specific_help_text() -> None:
     node = live(0, [1, 2]).node
     metrics = families("\n".join(heat_lines(HeatCounters(), dict(node.gauges(0)))) + "\n")
     assert len(metrics) == len(HeatCounters.__struct_fields__) + len(node.gauges(0))
     assert not any("A figure" in family.documentation for family in metrics.values())
 
 
-def test_any_text_is_a_label() -> None:
-    odd = 'a"b\\c\nd}{=,'
-    (family,) = families("\n".join(metric_lines("x", "gauge", odd, [({"k": odd}, "1")]))).values()
-    assert family.samples[0].labels == {"k": odd}
-    assert family.documentation == odd
+def test_labels_and_help_text_are_escaped() -> None:
+    special_chars = 'a"b\\c\nd}{=,'
+    (family,) = families(
+        "\n".join(metric_lines("x", "gauge", special_chars, [({"k": special_chars}, "1")]))
+    ).values()
+    assert family.samples[0].labels == {"k": special_chars}
+    assert family.documentation == special_chars

@@ -27,14 +27,14 @@ counts = st.integers(0, 2**53)
 names = st.text(min_size=1, max_size=20)
 
 
-def made_up_record() -> RunRecord:
+def synthetic_record() -> RunRecord:
     run = SyntheticRun(seconds=20)
     for _ in run.views():
         pass
     return run.record()
 
 
-RECORD = made_up_record()
+RECORD = synthetic_record()
 PROCESS = RECORD.processes[0]
 
 
@@ -71,14 +71,14 @@ def records(draw: st.DrawFn) -> RunRecord:
 
 @given(record=records())
 @settings(max_examples=60, deadline=None)
-def test_a_report_comes_back_from_json_as_it_was(record: RunRecord) -> None:
+def test_report_round_trips_through_json(record: RunRecord) -> None:
     data = report_text(record).encode()
     assert report_from_json(data, what="x") == record
 
 
 @given(record=records())
 @settings(max_examples=40, deadline=None)
-def test_any_report_is_of_the_documented_schema(record: RunRecord) -> None:
+def test_generated_reports_match_schema(record: RunRecord) -> None:
     validator().validate(json.loads(report_text(record)))
 
 
@@ -88,26 +88,26 @@ def validator() -> Any:
     return jsonschema.Draft202012Validator(schema)
 
 
-def test_the_made_up_report_is_of_the_documented_schema(report: Report) -> None:
+def test_synthetic_report_matches_schema(report: Report) -> None:
     validator().validate(report.to_json())
 
 
-def test_the_schema_lets_no_unknown_and_no_missing_key_pass(report: Report) -> None:
+def test_schema_rejects_unknown_and_missing_keys(report: Report) -> None:
     """The schema lists exactly the keys that the serializer writes."""
     data: dict[str, Any] = dict(report.to_json())
     with pytest.raises(jsonschema.ValidationError):
         validator().validate({**data, "joules": 1})
     for key in data:
-        fewer = {name: value for name, value in data.items() if name != key}
+        incomplete = {name: value for name, value in data.items() if name != key}
         with pytest.raises(jsonschema.ValidationError):
-            validator().validate(fewer)
+            validator().validate(incomplete)
     schema = json.loads(SCHEMA_FILE.read_text())["$defs"]
     for kind, example in (("process", data["processes"][0]), ("cell", data["cells"][0])):
         assert sorted(schema[kind]["required"]) == sorted(example)
         assert schema[kind]["additionalProperties"] is False
 
 
-def test_the_report_holds_at_least_what_was_promised(report: Report) -> None:
+def test_report_contains_required_fields(report: Report) -> None:
     data: dict[str, Any] = report.to_json()
     assert data["conservation_ok"] is True
     assert set(data["energy_uj"]) == {"metered", "processes", "idle", "system", "unattributed"}
@@ -131,17 +131,17 @@ def test_the_report_holds_at_least_what_was_promised(report: Report) -> None:
     assert isinstance(data["market_overhead_ratio"], float)
 
 
-def test_derived_figures_follow_from_the_record() -> None:
-    record = made_up_record()
+def test_derived_fields_match_record() -> None:
+    record = synthetic_record()
     data: dict[str, Any] = report_to_json(record)
-    for process, figures in zip(record.processes, data["processes"], strict=True):
-        assert int(figures["memory_byte_seconds"]) == process.memory_byte_ns // 10**9
-        assert int(figures["burned_credits"]) == process.energy_uj - process.uncollected_uj
-        assert figures["lived_s"] == (process.died_ns - process.born_ns) / 1e9
+    for process, fields in zip(record.processes, data["processes"], strict=True):
+        assert int(fields["memory_byte_seconds"]) == process.memory_byte_ns // 10**9
+        assert int(fields["burned_credits"]) == process.energy_uj - process.uncollected_uj
+        assert fields["lived_s"] == (process.died_ns - process.born_ns) / 1e9
 
 
 def test_save_and_load(tmp_path: Path) -> None:
-    record = made_up_record()
+    record = synthetic_record()
     report = Report(record)
     report.save(tmp_path)
     assert Report.load(tmp_path).record == Report.load(str(tmp_path)).record == record
@@ -149,16 +149,16 @@ def test_save_and_load(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["processes.csv", "report.json"]
 
 
-def test_equal_runs_give_equal_files(tmp_path: Path) -> None:
+def test_report_file_is_deterministic(tmp_path: Path) -> None:
     for name in ("a", "b"):
-        Report(made_up_record()).save(tmp_path / name)
+        Report(synthetic_record()).save(tmp_path / name)
     assert (tmp_path / "a/report.json").read_bytes() == (tmp_path / "b/report.json").read_bytes()
 
 
-def test_a_report_that_cannot_be_written_is_a_config_error(tmp_path: Path) -> None:
+def test_unwritable_report_raises_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot write the report"):
-        Report(made_up_record()).save(tmp_path / "file")
+        Report(synthetic_record()).save(tmp_path / "file")
 
 
 @pytest.mark.parametrize(
@@ -171,40 +171,40 @@ def test_a_report_that_cannot_be_written_is_a_config_error(tmp_path: Path) -> No
         (b'{"schema": "maxwell.report/1", "version": 7}', "not a whole report"),
     ],
 )
-def test_what_is_no_report_is_refused(tmp_path: Path, content: bytes, message: str) -> None:
+def test_invalid_report_is_rejected(tmp_path: Path, content: bytes, message: str) -> None:
     (tmp_path / "report.json").write_bytes(content)
     with pytest.raises(ConfigError, match=message):
         Report.load(tmp_path)
 
 
-def test_a_missing_report_names_the_remedy(tmp_path: Path) -> None:
+def test_missing_report_error_has_hint(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as error:
         Report.load(tmp_path)
     assert "--run DIR" in (error.value.hint or "")
 
 
-def test_an_unknown_process_gets_a_near_miss(report: Report) -> None:
+def test_unknown_process_suggests_closest_name(report: Report) -> None:
     with pytest.raises(ConfigError, match="no such process") as error:
         report.process("lech")
     assert "leech" in (error.value.hint or "")
 
 
 def test_later_warnings_are_saved(tmp_path: Path) -> None:
-    report = Report(made_up_record()).with_warnings(("events lost",))
+    report = Report(synthetic_record()).with_warnings(("events lost",))
     report.save(tmp_path)
     assert Report.load(tmp_path).warnings == ("events lost",)
     assert report.warnings == ("events lost",)
 
 
-def test_a_notebook_shows_a_table_and_a_picture(report: Report) -> None:
+def test_notebook_html_has_table_and_chart(report: Report) -> None:
     html = report._repr_html_()  # pyright: ignore[reportPrivateUsage]
     assert "<td>leech</td><td>bankrupt</td>" in html
     assert "conservation: ok" in html
     assert "data:image/svg+xml;base64," in html
 
 
-def test_a_notebook_escapes_names() -> None:
-    record = made_up_record()
+def test_notebook_html_escapes_names() -> None:
+    record = synthetic_record()
     evil = msgspec.structs.replace(record.processes[0], name="<script>x</script>")
     html = Report(msgspec.structs.replace(record, processes=(evil,)))._repr_html_()  # pyright: ignore[reportPrivateUsage]
     assert "<script>" not in html
@@ -212,7 +212,7 @@ def test_a_notebook_escapes_names() -> None:
 
 
 def test_records_are_frozen() -> None:
-    record = made_up_record()
+    record = synthetic_record()
     for struct in (record, record.processes[0], record.cells[0], record.credits, record.energy):
         assert isinstance(struct, RunRecord | ProcessRecord | CellRecord | Credits | EnergySplit)
         field = struct.__struct_fields__[0]

@@ -20,7 +20,7 @@ def read(path: Path) -> list[dict[str, str]]:
 
 
 @pytest.mark.native
-def test_a_run_leaves_a_table_of_its_processes(tmp_path: Path) -> None:
+def test_run_writes_processes_csv(tmp_path: Path) -> None:
     programs = [process(n, f"samples:{n}.wasm", funds="1 J") for n in ("hello", "hog", "leech")]
     finished = run(programs, out=tmp_path, budget="3 J", duration="3 s")
     rows = read(tmp_path / "processes.csv")
@@ -34,22 +34,25 @@ def test_a_run_leaves_a_table_of_its_processes(tmp_path: Path) -> None:
         assert int(row["lived_ms"]) == (record.died_ns - record.born_ns) // 1_000_000
 
 
-def test_texts_are_no_formulas_and_stay_in_their_cells(tmp_path: Path) -> None:
+def test_formulas_and_delimiters_are_escaped(tmp_path: Path) -> None:
     record = write_run(tmp_path)
-    odd = ["=1+1", "+1", "-x", "@a", "\t=1", "\r=1", "＝1", 'a, "b"\nc', "µJ"]
+    special_values = ["=1+1", "+1", "-x", "@a", "\t=1", "\r=1", "＝1", 'a, "b"\nc', "µJ"]
     processes = tuple(
         msgspec.structs.replace(record.processes[0], name=text, reason=text, bits_q32=-5)
-        for text in odd
+        for text in special_values
     )
     path = tmp_path / "processes.csv"
     path.write_bytes(sheet(msgspec.structs.replace(record, processes=processes)))
     rows = read(path)
-    assert [row["reason"] for row in rows] == [*(f"'{text}" for text in odd[:7]), *odd[7:]]
+    assert [row["reason"] for row in rows] == [
+        *(f"'{text}" for text in special_values[:7]),
+        *special_values[7:],
+    ]
     assert {row["bits_q32"] for row in rows} == {"-5"}, "a number stays one"
     assert escape_formula("a=b") == "a=b"
 
 
-def test_a_table_that_cannot_be_written_is_a_warning(tmp_path: Path) -> None:
+def test_unwritable_csv_causes_warning(tmp_path: Path) -> None:
     record = write_run(tmp_path)
     (tmp_path / "processes.csv").mkdir()
     report = Report(record)

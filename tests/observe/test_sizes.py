@@ -52,7 +52,7 @@ READERS: dict[str, tuple[Callable[[Path], object], str]] = {
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_what_is_too_large_is_not_read(tmp_path: Path, name: str) -> None:
+def test_oversized_file_is_rejected_without_reading(tmp_path: Path, name: str) -> None:
     read, limit = READERS[name]
     file = tmp_path / name
     file.touch()
@@ -65,13 +65,13 @@ def test_what_is_too_large_is_not_read(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in READERS if name != "x.wasm"])
-def test_a_pipe_is_not_waited_for(tmp_path: Path, name: str) -> None:
+def test_fifo_is_rejected_without_blocking(tmp_path: Path, name: str) -> None:
     os.mkfifo(tmp_path / name)
     with pytest.raises(MaxwellError, match="not a regular file"):
         READERS[name][0](tmp_path / name)
 
 
-def test_files_without_a_size_are_bounded_too(tmp_path: Path) -> None:
+def test_limit_applies_to_files_reporting_zero_size(tmp_path: Path) -> None:
     """Files in procfs report a size of 0."""
     status = Path("/proc/self/status")
     assert status.stat().st_size == 0
@@ -82,7 +82,7 @@ def test_files_without_a_size_are_bounded_too(tmp_path: Path) -> None:
     assert read_file(tmp_path / "file", 8) == b"x" * 8
 
 
-def test_the_kernel_has_the_same_limit_for_modules() -> None:
+def test_module_size_limit_matches_rust_kernel() -> None:
     """Python and Rust enforce the same module size limit."""
     source = Path(__file__).parents[2] / "crates/kernel/src/admission.rs"
     mib = MODULE_BYTES_MAX >> 20

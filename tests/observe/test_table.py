@@ -32,30 +32,30 @@ def view_after(epochs: int, run: SyntheticRun | None = None) -> NodeView:
 
 
 @pytest.mark.parametrize("width", [40, 72, 80, 100, 200])
-def test_the_live_table_fits(width: int) -> None:
+def test_live_table_fits_terminal_width(width: int) -> None:
     lines = rendered(live_table(view_after(90), [1, 2, 3], width=width, rows_max=30), width)
     assert max(map(len, lines)) <= width
     assert sum(line.startswith(("nextpnr", "primes", "hog")) for line in lines) == 4
 
 
-def test_no_purse_is_said_to_last_for_ever() -> None:
+def test_unknown_time_to_bankruptcy_shows_dash() -> None:
     view = view_after(90)
-    lives = next(p for p in view.processes if p.outcome is None)
-    still = msgspec.structs.replace(lives, bankrupt_in_s=None)
-    broke = msgspec.structs.replace(
-        lives, name="broke", outcome="bankrupt", state="dead", returned_credits=500
+    running = next(p for p in view.processes if p.outcome is None)
+    idle = msgspec.structs.replace(running, bankrupt_in_s=None)
+    bankrupt = msgspec.structs.replace(
+        running, name="broke", outcome="bankrupt", state="dead", returned_credits=500
     )
-    view = msgspec.structs.replace(view, processes=(still, broke))
+    view = msgspec.structs.replace(view, processes=(idle, bankrupt))
     rows = rendered(live_table(view, [1], width=120, rows_max=30), 120)
-    assert [row.split()[-1] for row in rows if row.startswith((still.name, "broke"))] == ["–"] * 2
+    assert [row.split()[-1] for row in rows if row.startswith((idle.name, "broke"))] == ["–"] * 2
     (row,) = (row for row in rows if row.startswith("broke"))
     assert row.split()[-3:] == ["0", "J", "–"], "what comes back is its bond"
 
 
-def test_the_live_table_shows_every_promised_column() -> None:
+def test_wide_live_table_shows_all_columns() -> None:
     lines = rendered(live_table(view_after(90), [1], width=120, rows_max=30), 120)
-    head = next(line for line in lines if line.startswith("process"))
-    assert head.split() == [
+    header = next(line for line in lines if line.startswith("process"))
+    assert header.split() == [
         "process", "state", "bid", "paid", "energy", "power", "results", "results/J", "purse",
         "broke", "in",
     ]  # fmt: skip
@@ -68,29 +68,29 @@ def test_the_live_table_shows_every_promised_column() -> None:
 
 
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 140])
-def test_the_live_table_keeps_its_shape(width: int) -> None:
+def test_live_table_layout_is_stable(width: int) -> None:
     """Column positions and table height do not change during a run."""
-    heads: set[str] = set()
-    shapes: set[int] = set()
+    headers: set[str] = set()
+    heights: set[int] = set()
     for view in SyntheticRun(seconds=30).views():
         lines = rendered(live_table(view, [1, 2], width=width, rows_max=30), width)
-        heads |= {line for line in lines if line.startswith("process")}
-        shapes.add(len(lines))
+        headers |= {line for line in lines if line.startswith("process")}
+        heights.add(len(lines))
         if width >= 72:
-            heads.add(" " * lines[0].index("price"))
-    assert len(heads) == (2 if width >= 72 else 1)
-    assert len(shapes) == 1
+            headers.add(" " * lines[0].index("price"))
+    assert len(headers) == (2 if width >= 72 else 1)
+    assert len(heights) == 1
 
 
-def test_what_a_standard_terminal_shows() -> None:
+def test_columns_at_width_80() -> None:
     lines = rendered(live_table(view_after(90), [1], width=80, rows_max=30), 80)
-    head = next(line for line in lines if line.startswith("process"))
-    assert head.split() == [
+    header = next(line for line in lines if line.startswith("process"))
+    assert header.split() == [
         "process", "state", "paid", "energy", "power", "results/J", "purse", "broke", "in",
     ]  # fmt: skip
 
 
-def test_a_purse_that_went_back_is_not_an_empty_one() -> None:
+def test_finished_process_shows_refunded_balance() -> None:
     """Finished processes show their refund; bankrupt ones show zero."""
     run = SyntheticRun(seconds=30)
     view = list(run.views())[-1]
@@ -126,20 +126,20 @@ def test_the_energy_line_fits_and_adds_up() -> None:
     assert max(map(len, shown(40))) == 40
 
 
-def test_an_interrupted_run_says_so(report: Report) -> None:
+def test_summary_reports_interruption(report: Report) -> None:
     record = msgspec.structs.replace(report.record, interrupted=True)
     assert run_line(record) == (
         "8 processes in 20 s, interrupted by Ctrl-C or SIGTERM: 5 finished, 3 bankrupt"
     )
 
 
-def test_no_figure_is_shown_that_is_noise(report: Report) -> None:
+def test_summary_omits_metering_overhead(report: Report) -> None:
     text = " ".join(rendered(summary(report), 120))
     assert "metering" not in text
     assert "auctions and settlement took 0.3 % of the cells' CPU time" in text
 
 
-def test_many_processes_are_the_busiest_and_a_count() -> None:
+def test_large_fleet_table_is_truncated() -> None:
     run = SyntheticRun(large_fleet(100, seed=1))
     lines = rendered(live_table(view_after(30, run), [1], width=100, rows_max=20), 100)
     assert sum(line.startswith("worker-") for line in lines) == 20
@@ -147,14 +147,14 @@ def test_many_processes_are_the_busiest_and_a_count() -> None:
 
 
 @pytest.mark.parametrize("width", [40, 80, 120])
-def test_the_report_fits(report: Report, width: int) -> None:
+def test_report_fits_terminal_width(report: Report, width: int) -> None:
     lines = rendered(report_table(report, width=width), width)
     lines += rendered(summary(report), width)
     assert max(map(len, lines)) <= width
     assert any(line.split() == ["conservation:", "ok"] for line in lines)
 
 
-def test_the_report_of_a_failed_conservation_says_so() -> None:
+def test_summary_reports_failed_conservation() -> None:
     run = SyntheticRun(seconds=1)
     for _ in run.views():
         pass
@@ -163,5 +163,5 @@ def test_the_report_of_a_failed_conservation_says_so() -> None:
     assert lines[0] == "conservation: FAILED: do not trust any figure of this run"
 
 
-def test_the_run_in_one_line(report: Report) -> None:
+def test_one_line_run_summary(report: Report) -> None:
     assert run_line(report.record) == "8 processes in 20 s: 5 finished, 3 bankrupt"

@@ -16,7 +16,7 @@ from maxwell.records import events, json_integers, run_directory
 @pytest.mark.parametrize(
     "module", [columns, json_integers, events, run_directory, processes, number_format]
 )
-def test_the_examples_of_the_documentation_run(module: ModuleType) -> None:
+def test_doctests(module: ModuleType) -> None:
     results = doctest.testmod(module)
     assert results.attempted > 0
     assert results.failed == 0
@@ -33,7 +33,7 @@ def test_energies_have_three_digits_and_a_unit(uj: int) -> None:
 
 
 @given(ppm=st.integers(0, 10**12))
-def test_prices_are_close_to_what_they_show(ppm: int) -> None:
+def test_formatted_price_is_accurate(ppm: int) -> None:
     assert float(number_format.price(ppm).replace(",", "")) == pytest.approx(
         ppm / 1e6, rel=1e-3, abs=6e-4
     )
@@ -49,9 +49,7 @@ def test_durations_are_short(value: float) -> None:
     width=st.integers(1, 50),
     height=st.integers(1, 8),
 )
-def test_plots_have_the_size_that_was_asked_for(
-    values: list[float], width: int, height: int
-) -> None:
+def test_plots_have_requested_size(values: list[float], width: int, height: int) -> None:
     line = number_format.sparkline(values, width=width)
     assert len(line) == min(width, len(values))
     lines = number_format.curve(values, width=width, height=height)
@@ -60,7 +58,7 @@ def test_plots_have_the_size_that_was_asked_for(
 
 
 @given(values=st.lists(st.integers(0, 10**9), min_size=1, max_size=60), width=st.integers(1, 60))
-def test_resampling_keeps_every_value_in_one_bin(values: list[int], width: int) -> None:
+def test_resampled_values_stay_within_input_range(values: list[int], width: int) -> None:
     bins = number_format.resample(values, width)
     assert len(bins) == min(width, len(values))
     assert min(values) <= min(bins) <= max(bins) <= max(values)

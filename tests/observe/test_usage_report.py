@@ -19,7 +19,7 @@ def read(text: str) -> list[dict[str, str]]:
     return list(csv.DictReader(StringIO(text.removeprefix("\ufeff"), newline="")))
 
 
-def test_figures_are_exact() -> None:
+def test_csv_values_are_exact() -> None:
     text = csv_text([day("ada", energy_uj=10**15 + 1, cpu_ns=1, model_cost_microusd=7)])
     (row,) = read(text)
     assert row["energy_joules"] == "1000000000.000001"
@@ -29,17 +29,17 @@ def test_figures_are_exact() -> None:
 
 
 @pytest.mark.parametrize("sign", ["=", "+", "-", "@", "\t", "\r", "\n", "＝"])
-def test_no_name_is_a_formula(sign: str) -> None:
+def test_formulas_in_account_names_are_escaped(sign: str) -> None:
     (row,) = read(csv_text([day(f'{sign}HYPERLINK("x";"y"),1')]))
     assert row["account"] == f'\'{sign}HYPERLINK("x";"y"),1'
 
 
-def test_a_mark_tells_of_other_letters_only() -> None:
+def test_bom_is_written_only_for_non_ascii_csv() -> None:
     assert csv_text([day("ada")]).isascii()
     assert csv_text([day("zoë")]).startswith("\ufeffday,")
 
 
-def test_people_see_a_sum() -> None:
+def test_table_has_total_row() -> None:
     lines = usage_lines([day("ada", energy_uj=1_000_000), day("bob", energy_uj=2_000_000)], 100)
     assert [line.split()[0] for line in lines] == ["day", "2026-11-02", "2026-11-02", "all"]
     assert "3.00 J" in lines[-1]

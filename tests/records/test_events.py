@@ -18,21 +18,23 @@ from maxwell.records.events import EVENTS, Event, EventLog, as_integer, read_eve
 
 
 class FailingSink:
-    """An in-memory file whose writes fail once it holds `room` bytes."""
+    """An in-memory file whose writes fail once it holds `capacity` bytes."""
 
-    def __init__(self, room: int, *, code: int = errno.ENOSPC, can_truncate: bool = True) -> None:
+    def __init__(
+        self, capacity: int, *, code: int = errno.ENOSPC, can_truncate: bool = True
+    ) -> None:
         self.data = bytearray()
-        self.room = room
+        self.capacity = capacity
         self.code = code
         self.can_truncate = can_truncate
         self.closed = False
 
     def write(self, data: bytes, /) -> int:
-        taken = data[: self.room - len(self.data)]
-        if not taken:
+        accepted = data[: self.capacity - len(self.data)]
+        if not accepted:
             raise OSError(self.code, "failing on purpose")
-        self.data += taken
-        return len(taken)
+        self.data += accepted
+        return len(accepted)
 
     def truncate(self, size: int, /) -> int:
         if not self.can_truncate:
@@ -71,7 +73,7 @@ def test_every_integer_with_a_unit_is_a_decimal_string(tmp_path: Path) -> None:
     assert lines[2]["energy_uj"] == {"metered": "7"}
 
 
-def test_events_come_back_as_they_were_written(tmp_path: Path) -> None:
+def test_events_round_trip(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
     with EventLog(path) as log:
         log.write("spawned", 5, process='ä\n"', account="b", cell=0, funds_credits=7)
@@ -84,7 +86,7 @@ def test_events_come_back_as_they_were_written(tmp_path: Path) -> None:
     assert events[0].text("nothing") == ""
 
 
-def test_lines_reach_the_file_once_a_second_of_the_runs_clock(tmp_path: Path) -> None:
+def test_log_flushes_once_per_second_of_run_time(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
     with EventLog(path) as log:
         log.write("started", 0, process="a")
@@ -94,7 +96,7 @@ def test_lines_reach_the_file_once_a_second_of_the_runs_clock(tmp_path: Path) ->
         assert path.read_bytes().count(b"\n") == 3
 
 
-def test_a_full_disk_stops_the_log_and_not_the_run() -> None:
+def test_full_disk_drops_events_without_raising() -> None:
     """Every write to `/dev/full` fails with ENOSPC."""
     log = EventLog(Path("/dev/full"))
     log.write("started", 0, process="a")
@@ -116,7 +118,7 @@ def test_a_full_disk_stops_the_log_and_not_the_run() -> None:
     count=st.integers(1, 8),
     code=st.sampled_from([errno.ENOSPC, errno.EIO, errno.EDQUOT]),
 )
-def test_a_failing_file_ends_with_its_last_whole_line(room: int, count: int, code: int) -> None:
+def test_failed_write_truncates_to_last_complete_line(room: int, count: int, code: int) -> None:
     sink = FailingSink(room, code=code)
     log = EventLog(Path("unused"), sink=sink)
     for index in range(count):
@@ -132,7 +134,7 @@ def test_a_failing_file_ends_with_its_last_whole_line(room: int, count: int, cod
     assert (log.warning() is None) == (statistics.lost_events == 0)
 
 
-def test_a_device_that_cannot_be_cut_leaves_one_torn_line(tmp_path: Path) -> None:
+def test_partial_line_is_skipped_when_truncation_fails(tmp_path: Path) -> None:
     sink = FailingSink(70, can_truncate=False)
     log = EventLog(Path("unused"), sink=sink)
     for index in range(3):
@@ -143,7 +145,7 @@ def test_a_device_that_cannot_be_cut_leaves_one_torn_line(tmp_path: Path) -> Non
     assert len(list(read_events(path))) == log.statistics().written_events == 1
 
 
-def test_a_full_log_keeps_room_for_deaths(tmp_path: Path) -> None:
+def test_size_limit_reserves_space_for_exit_events(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
     with EventLog(path, file_bytes_max=4_000) as log:
         for index in range(200):
@@ -172,7 +174,7 @@ def test_a_torn_last_line_is_tolerated(tmp_path: Path) -> None:
     "line",
     [b"nonsense", b"[]", b'{"event":"warning"}', b'{"event":1,"t_ns":"1"}', b'{"t_ns":"x"}', b""],
 )
-def test_damage_before_the_end_is_an_error_with_its_line(tmp_path: Path, line: bytes) -> None:
+def test_corrupt_middle_line_reports_line_number(tmp_path: Path, line: bytes) -> None:
     path = tmp_path / "events.jsonl"
     good = b'{"event":"warning","t_ns":"1","text":"a"}\n'
     path.write_bytes(good + line + b"\n" + good)
@@ -186,7 +188,9 @@ def test_a_missing_file_is_a_config_error(tmp_path: Path) -> None:
 
 
 @given(cut=st.integers(0, 300))
-def test_any_cut_of_a_file_is_readable(tmp_path_factory: pytest.TempPathFactory, cut: int) -> None:
+def test_log_truncated_at_any_offset_is_readable(
+    tmp_path_factory: pytest.TempPathFactory, cut: int
+) -> None:
     """Every complete line is readable from a log truncated by a killed run."""
     path = tmp_path_factory.getbasetemp() / "cut.jsonl"
     with EventLog(path) as log:
@@ -194,16 +198,16 @@ def test_any_cut_of_a_file_is_readable(tmp_path_factory: pytest.TempPathFactory,
             log.write("result", index, process="a", reward="r", line="7", paid_credits=2**60)
     data = path.read_bytes()[:cut]
     path.write_bytes(data)
-    whole = data.count(b"\n")
-    assert len(list(read_events(path))) in (whole, whole + 1)
+    complete_lines = data.count(b"\n")
+    assert len(list(read_events(path))) in (complete_lines, complete_lines + 1)
 
 
-def test_unknown_events_are_programmers_errors(tmp_path: Path) -> None:
+def test_unknown_event_name_fails_assertion(tmp_path: Path) -> None:
     with EventLog(tmp_path / "e") as log, pytest.raises(AssertionError, match="BUG"):
         log.write("exploded", 0)
 
 
-def test_as_integer_refuses_what_is_no_integer() -> None:
+def test_as_integer_rejects_non_integers() -> None:
     values: list[object] = [None, True, 1.5, "1.5", "", "0x1", [], "1" * 50]
     for value in values:
         with pytest.raises(ConfigError, match="not an integer"):

@@ -24,7 +24,7 @@ from maxwell.records.run_directory import (
 
 
 @given(name=st.text(min_size=1, max_size=40))
-def test_any_name_is_a_file_inside_the_folder(name: str) -> None:
+def test_file_name_cannot_escape_directory(name: str) -> None:
     safe = file_name(name)
     assert safe == Path(safe).name
     assert safe not in {"", ".", ".."}
@@ -32,11 +32,11 @@ def test_any_name_is_a_file_inside_the_folder(name: str) -> None:
 
 
 @given(first=st.text(max_size=12), second=st.text(max_size=12))
-def test_different_names_are_different_files(first: str, second: str) -> None:
+def test_distinct_names_map_to_distinct_files(first: str, second: str) -> None:
     assert (file_name(first) == file_name(second)) == (first == second)
 
 
-def test_a_folder_that_cannot_be_made_is_a_config_error(tmp_path: Path) -> None:
+def test_directory_creation_failure_raises_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot write a run folder"):
         RunDirectory(tmp_path / "file" / "run").create()
@@ -50,29 +50,29 @@ def test_a_read_only_file_system_is_a_config_error() -> None:
 
 def test_runs_are_numbered_and_the_newest_is_found(tmp_path: Path) -> None:
     for number in (1, 2):
-        folder = next_run_directory(tmp_path, "fleet")
-        assert folder.path.name == f"fleet-{number}"
-        folder.create()
-        folder.report.write_text("{}")
-        os.utime(folder.report, (number, number))
+        directory = next_run_directory(tmp_path, "fleet")
+        assert directory.path.name == f"fleet-{number}"
+        directory.create()
+        directory.report.write_text("{}")
+        os.utime(directory.report, (number, number))
     assert latest_run_directory(tmp_path).path.name == "fleet-2"
 
 
-def test_runs_that_start_together_get_folders_of_their_own(tmp_path: Path) -> None:
+def test_concurrent_runs_get_distinct_directories(tmp_path: Path) -> None:
     """Eight threads request ten directories each, and all are distinct."""
 
-    def ask(number: int) -> RunDirectory:
+    def allocate(number: int) -> RunDirectory:
         del number
         return next_run_directory(tmp_path / "runs", "demo")
 
     with ThreadPoolExecutor(8) as pool:
-        folders = list(pool.map(ask, range(80)))
-    names = [folder.path.name for folder in folders]
+        directories = list(pool.map(allocate, range(80)))
+    names = [directory.path.name for directory in directories]
     assert sorted(names) == sorted({f"demo-{number}" for number in range(1, 81)})
-    assert all(folder.path.is_dir() for folder in folders)
+    assert all(directory.path.is_dir() for directory in directories)
 
 
-def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
+def test_directory_locked_by_another_run_is_rejected(tmp_path: Path) -> None:
     """A second process is rejected only while the first holds the directory."""
     code = (
         "import sys\nfrom pathlib import Path\nfrom maxwell.records.run_directory import "
@@ -100,95 +100,95 @@ def test_a_folder_that_another_run_writes_is_refused(tmp_path: Path) -> None:
     assert other() == "free"
 
 
-def test_a_name_of_any_kind_gives_a_plain_folder(tmp_path: Path) -> None:
+def test_run_directory_name_is_sanitized(tmp_path: Path) -> None:
     assert next_run_directory(tmp_path, "my fleet").path.name == "my-fleet-1"
     assert next_run_directory(tmp_path, "../x").path.parent == tmp_path
 
 
-def test_an_earlier_run_is_named_before_it_is_replaced(tmp_path: Path) -> None:
-    folder = RunDirectory(tmp_path / "run")
-    assert folder.earlier_run_ns() is None
-    folder.create()
-    assert folder.earlier_run_ns() is None
-    folder.report.write_text("{}")
-    os.utime(folder.report, ns=(5_000_000_000, 5_000_000_000))
-    assert folder.earlier_run_ns() == 5_000_000_000
+def test_earlier_run_timestamp_is_report_mtime(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path / "run")
+    assert directory.earlier_run_ns() is None
+    directory.create()
+    assert directory.earlier_run_ns() is None
+    directory.report.write_text("{}")
+    os.utime(directory.report, ns=(5_000_000_000, 5_000_000_000))
+    assert directory.earlier_run_ns() == 5_000_000_000
 
 
-def test_no_run_at_all_names_the_remedy(tmp_path: Path) -> None:
+def test_missing_run_error_has_hint(tmp_path: Path) -> None:
     for parent in (tmp_path, tmp_path / "absent"):
         with pytest.raises(ConfigError, match="no run: ") as error:
             latest_run_directory(parent)
         assert "--run DIR" in (error.value.hint or "")
 
 
-def folder_at(path: Path) -> RunDirectory:
-    folder = RunDirectory(path)
-    folder.create()
-    return folder
+def create_run_directory(path: Path) -> RunDirectory:
+    directory = RunDirectory(path)
+    directory.create()
+    return directory
 
 
-def test_output_goes_to_one_file_a_stream(tmp_path: Path) -> None:
-    folder = folder_at(tmp_path / "run")
-    outputs = OutputFiles(folder)
+def test_each_stream_has_its_own_file(tmp_path: Path) -> None:
+    directory = create_run_directory(tmp_path / "run")
+    outputs = OutputFiles(directory)
     outputs.write("a", "stdout", b"one\n")
     outputs.write("a", "stderr", b"two\n")
     outputs.write("a", "stdout", b"three\n")
     outputs.close()
-    assert folder.output_file("a", "stdout").read_bytes() == b"one\nthree\n"
-    assert folder.output_file("a", "stderr").read_bytes() == b"two\n"
+    assert directory.output_file("a", "stdout").read_bytes() == b"one\nthree\n"
+    assert directory.output_file("a", "stderr").read_bytes() == b"two\n"
     assert outputs.warnings() == ()
 
 
 @given(chunks=st.lists(st.binary(max_size=30), max_size=12), limit=st.integers(1, 100))
-def test_output_is_bounded_and_what_is_lost_is_counted(
+def test_output_is_capped_and_dropped_bytes_are_counted(
     tmp_path_factory: pytest.TempPathFactory, chunks: list[bytes], limit: int
 ) -> None:
-    folder = folder_at(tmp_path_factory.mktemp("bounded"))
-    outputs = OutputFiles(folder, stream_bytes_max=limit)
+    directory = create_run_directory(tmp_path_factory.mktemp("bounded"))
+    outputs = OutputFiles(directory, stream_bytes_max=limit)
     for chunk in chunks:
         outputs.write("a", "stdout", chunk)
     outputs.close()
-    whole = b"".join(chunks)
-    path = folder.output_file("a", "stdout")
-    kept = path.read_bytes() if path.exists() else b""
-    lost = max(len(whole) - limit, 0)
-    assert kept.startswith(whole[:limit])
+    output = b"".join(chunks)
+    path = directory.output_file("a", "stdout")
+    stored = path.read_bytes() if path.exists() else b""
+    lost = max(len(output) - limit, 0)
+    assert stored.startswith(output[:limit])
     assert outputs.lost() == ({("a", "stdout"): lost} if lost else {})
-    assert kept[len(whole[:limit]) :] == (
+    assert stored[len(output[:limit]) :] == (
         f"\n[maxwell: {lost:,} bytes lost]\n".encode() if lost else b""
     )
 
 
 def test_bytes_that_the_cell_dropped_are_counted_too(tmp_path: Path) -> None:
-    outputs = OutputFiles(folder_at(tmp_path / "run"))
+    outputs = OutputFiles(create_run_directory(tmp_path / "run"))
     outputs.write("a", "stdout", b"x", 1_000)
     outputs.close()
     assert outputs.warnings() == ("1000 B of guests' output were dropped: a",)
 
 
-def test_a_disk_that_fails_loses_output_and_not_the_run(tmp_path: Path) -> None:
+def test_full_disk_drops_output_without_raising(tmp_path: Path) -> None:
     """The output file is a symlink to `/dev/full`, so every write fails with ENOSPC."""
-    folder = folder_at(tmp_path / "run")
-    folder.output_file("a", "stdout").symlink_to("/dev/full")
-    outputs = OutputFiles(folder)
+    directory = create_run_directory(tmp_path / "run")
+    directory.output_file("a", "stdout").symlink_to("/dev/full")
+    outputs = OutputFiles(directory)
     outputs.write("a", "stdout", b"12345")
     outputs.close()
     assert outputs.lost() == {("a", "stdout"): 5}
 
 
-def descriptors_in(folder: Path) -> int:
-    """Counts this process's open files in `folder`; other descriptors may close meanwhile."""
+def descriptors_in(directory: Path) -> int:
+    """Counts this process's open files in `directory`; other descriptors may close meanwhile."""
     found = 0
     for descriptor in os.listdir("/proc/self/fd"):
         with suppress(OSError):
-            found += os.readlink(f"/proc/self/fd/{descriptor}").startswith(str(folder))
+            found += os.readlink(f"/proc/self/fd/{descriptor}").startswith(str(directory))
     return found
 
 
-def test_many_streams_share_few_descriptors(tmp_path: Path) -> None:
-    folder = folder_at(tmp_path / "run")
-    outputs = OutputFiles(folder)
+def test_open_file_count_is_bounded(tmp_path: Path) -> None:
+    directory = create_run_directory(tmp_path / "run")
+    outputs = OutputFiles(directory)
     before = descriptors_in(tmp_path)
     for round_number in range(2):
         for index in range(3 * OPEN_FILES_MAX):
@@ -196,4 +196,4 @@ def test_many_streams_share_few_descriptors(tmp_path: Path) -> None:
     assert before < descriptors_in(tmp_path) <= before + OPEN_FILES_MAX
     outputs.close()
     assert descriptors_in(tmp_path) == before
-    assert folder.output_file("p0", "stdout").read_bytes() == b"0\n1\n"
+    assert directory.output_file("p0", "stdout").read_bytes() == b"0\n1\n"

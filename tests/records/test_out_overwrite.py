@@ -16,53 +16,53 @@ from maxwell.records.overwrite_check import check_files
 from maxwell.records.run_directory import RunDirectory
 from observe.synthetic_run import write_run
 
-FIRST = b'{"event":"run_started","t_ns":"0","schema":"maxwell.events/1","fleet":["a b"]}\n'
+FIRST_EVENT = b'{"event":"run_started","t_ns":"0","schema":"maxwell.events/1","fleet":["a b"]}\n'
 
 
-def killed_at_once(folder: Path) -> None:
-    (folder / "output").mkdir()
-    (folder / "events.jsonl").touch()
-    (folder / "receipts.cbor").touch()
+def killed_at_startup(directory: Path) -> None:
+    (directory / "output").mkdir()
+    (directory / "events.jsonl").touch()
+    (directory / "receipts.cbor").touch()
 
 
-def killed_later(folder: Path) -> None:
-    killed_at_once(folder)
-    (folder / "events.jsonl").write_bytes(FIRST + b'{"event":"adm')
-    (folder / "output/a%20b.stdout").write_text("half a li")
-    (folder / ".report.json.123").write_text("{")
-    (folder / ".maxwell-123-0a1b2c3d").write_text("{")
+def killed_mid_run(directory: Path) -> None:
+    killed_at_startup(directory)
+    (directory / "events.jsonl").write_bytes(FIRST_EVENT + b'{"event":"adm')
+    (directory / "output/a%20b.stdout").write_text("half a li")
+    (directory / ".report.json.123").write_text("{")
+    (directory / ".maxwell-123-0a1b2c3d").write_text("{")
 
 
-def killed_in_its_first_line(folder: Path) -> None:
-    killed_at_once(folder)
-    (folder / "events.jsonl").write_bytes(FIRST[:-9])
+def killed_during_first_event(directory: Path) -> None:
+    killed_at_startup(directory)
+    (directory / "events.jsonl").write_bytes(FIRST_EVENT[:-9])
 
 
 @cache
 def finished_run() -> dict[str, bytes]:
     """Returns the files of a finished run, cached to render the chart only once."""
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        Report(write_run(folder, seconds=2), run_dir=folder).save(folder)
-        return {path.name: path.read_bytes() for path in folder.iterdir()}
+        directory = Path(name)
+        Report(write_run(directory, seconds=2), run_dir=directory).save(directory)
+        return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def finished(folder: Path) -> None:
-    folder.mkdir(exist_ok=True)
-    (folder / "output").mkdir()
+def finished(directory: Path) -> None:
+    directory.mkdir(exist_ok=True)
+    (directory / "output").mkdir()
     for name, content in finished_run().items():
-        (folder / name).write_bytes(content)
+        (directory / name).write_bytes(content)
 
 
-RUNS = [killed_at_once, killed_later, killed_in_its_first_line, finished]
+RUNS = [killed_at_startup, killed_mid_run, killed_during_first_event, finished]
 
 
-def snapshot(folder: Path) -> dict[str, bytes | str | None]:
+def snapshot(directory: Path) -> dict[str, bytes | str | None]:
     return {
-        str(path.relative_to(folder)): str(path.readlink())
+        str(path.relative_to(directory)): str(path.readlink())
         if path.is_symlink()
         else (path.read_bytes() if path.is_file() else None)
-        for path in sorted(folder.rglob("*"))
+        for path in sorted(directory.rglob("*"))
     }
 
 
@@ -72,11 +72,11 @@ def test_an_earlier_run_is_replaced_when_the_new_one_begins(
 ) -> None:
     make(tmp_path)
     before = snapshot(tmp_path)
-    folder = RunDirectory(tmp_path)
-    folder.claim()
-    folder.remove_unused()
+    directory = RunDirectory(tmp_path)
+    directory.claim()
+    directory.remove_unused()
     assert snapshot(tmp_path) == before
-    folder.clear()
+    directory.clear()
     assert snapshot(tmp_path) == {"events.jsonl": b"", "output": None}
 
 
@@ -97,7 +97,7 @@ def link(name: str, target: str) -> Callable[[Path], None]:
     return make
 
 
-OWN = {
+USER_FILES = {
     "a text in output": (put("output/thesis.txt", "precious"), "output/thesis.txt"),
     "an empty file in output": (put("output/todo", ""), "output/todo"),
     "a stream of nobody": (put("output/thesis.stdout", "precious"), "output/thesis.stdout"),
@@ -117,15 +117,15 @@ OWN = {
 
 
 @pytest.mark.parametrize("run", [None, *RUNS])
-@pytest.mark.parametrize("own", OWN)
-def test_a_file_of_the_users_is_named_and_nothing_changes(
-    tmp_path: Path, run: Callable[[Path], None] | None, own: str
+@pytest.mark.parametrize("case", USER_FILES)
+def test_user_file_is_reported_and_preserved(
+    tmp_path: Path, run: Callable[[Path], None] | None, case: str
 ) -> None:
     (tmp_path / "output").mkdir()
     if run is not None:
         (tmp_path / "output").rmdir()
         run(tmp_path)
-    make, name = OWN[own]
+    make, name = USER_FILES[case]
     make(tmp_path)
     before = snapshot(tmp_path)
     with pytest.raises(ConfigError, match="run folder: ") as error:
@@ -136,47 +136,47 @@ def test_a_file_of_the_users_is_named_and_nothing_changes(
     assert snapshot(tmp_path) == before
 
 
-def test_a_link_in_the_place_of_output_is_not_followed(tmp_path: Path) -> None:
-    outside, folder = tmp_path / "outside", tmp_path / "run"
+def test_symlinked_output_directory_is_not_followed(tmp_path: Path) -> None:
+    outside, directory = tmp_path / "outside", tmp_path / "run"
     put("a.stdout", "precious")(outside)
-    folder.mkdir()
-    (folder / "output").symlink_to(outside)
+    directory.mkdir()
+    (directory / "output").symlink_to(outside)
     with pytest.raises(ConfigError, match="'output'"):
-        RunDirectory(folder).create()
+        RunDirectory(directory).create()
     assert (outside / "a.stdout").read_text() == "precious"
 
 
-def test_files_of_two_runs_are_no_run(tmp_path: Path) -> None:
+def test_files_from_different_runs_are_rejected(tmp_path: Path) -> None:
     finished(tmp_path)
-    (tmp_path / "events.jsonl").write_bytes(FIRST)
+    (tmp_path / "events.jsonl").write_bytes(FIRST_EVENT)
     with pytest.raises(ConfigError, match=r"of another run than events.jsonl"):
         RunDirectory(tmp_path).create()
 
 
-def test_a_file_that_came_after_the_first_look_is_seen(tmp_path: Path) -> None:
+def test_file_added_after_claim_prevents_clearing(tmp_path: Path) -> None:
     finished(tmp_path)
-    folder = RunDirectory(tmp_path)
-    folder.claim()
+    directory = RunDirectory(tmp_path)
+    directory.claim()
     (tmp_path / "thesis.txt").write_text("precious")
     before = snapshot(tmp_path)
     with pytest.raises(ConfigError, match=r"more than a run folder: .* holds 'thesis.txt'"):
-        folder.clear()
+        directory.clear()
     assert snapshot(tmp_path) == before
 
 
-def test_a_folder_that_was_there_outlives_a_refused_run(tmp_path: Path) -> None:
+def test_existing_directory_survives_rejected_run(tmp_path: Path) -> None:
     for existed in (True, False):
         path = tmp_path / str(existed)
         if existed:
             path.mkdir()
-        folder = RunDirectory(path)
-        folder.claim()
-        folder.release()
-        folder.remove_unused()
+        directory = RunDirectory(path)
+        directory.claim()
+        directory.release()
+        directory.remove_unused()
         assert path.exists() == existed
 
 
-def test_a_report_is_not_saved_over_another_programs(tmp_path: Path) -> None:
+def test_save_does_not_overwrite_unrelated_report(tmp_path: Path) -> None:
     finished(tmp_path / "run")
     report = Report.load(tmp_path / "run")
     put("report.json", '{"tests": 3}')(tmp_path)
@@ -186,7 +186,7 @@ def test_a_report_is_not_saved_over_another_programs(tmp_path: Path) -> None:
     report.save(tmp_path / "run")
 
 
-def test_results_of_experiments_replace_only_such(tmp_path: Path) -> None:
+def test_experiment_results_do_not_overwrite_user_files(tmp_path: Path) -> None:
     names = ("figures.json", "table.md", "ratio.svg")
     docs = Path(__file__).resolve().parents[2] / "docs/experiments/scientist-vs-leech"
     check_files(docs, names, what="results")

@@ -12,21 +12,21 @@ from support.guests import REPOSITORY
 
 
 @pytest.mark.parametrize(("extra", "package"), [("lab", "wasmtime"), ("proofs", "onnx")])
-def test_an_extra_is_its_packages(extra: str, package: str) -> None:
+def test_extra_expands_to_its_packages(extra: str, package: str) -> None:
     command = extra_command(extra)
     assert command.startswith(f"{sys.executable} -m pip install ")
     assert f"'{package}>=" in command
     assert "maxwell" not in command.partition(" install ")[2]
 
 
-def test_an_environment_without_pip_is_one_of_uv() -> None:
+def test_install_command_uses_uv_without_pip() -> None:
     """`python -S` hides site-packages, which makes pip unavailable."""
     code = "from maxwell.util.extras import install_command; print(install_command('a b', 'c'))"
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-S", "-c", code],
         env={"PYTHONPATH": str(REPOSITORY / "python")},
         capture_output=True,
         text=True,
         check=True,
     )
-    assert done.stdout == f"uv pip install --python {sys.executable} 'a b' c\n"
+    assert result.stdout == f"uv pip install --python {sys.executable} 'a b' c\n"
