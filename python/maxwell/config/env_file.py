@@ -54,7 +54,7 @@ class Assignment(NamedTuple):
 
     name: str
     value: str
-    """Without its quotes, and not interpolated."""
+    """The value without quotes, before interpolation."""
     span: tuple[int, int]
     """Position of the value in the text, quotes included."""
     is_comment: bool

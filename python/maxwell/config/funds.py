@@ -149,7 +149,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     for index, process in enumerate(refilled):
         share_uj = (process.default_budget_uj or 0) - process.funds_uj
         if spare_uj is not None:
-            # Rewards that a trial has yet to price keep one share for their escrows.
+            # Reserve one share for the escrows of rewards that are not priced yet.
             equal_uj = spare_uj // (len(refilled) - index + (not fleet.is_priced))
             share_uj = equal_uj if process.energy_max_uj is None else min(share_uj, equal_uj)
             spare_uj -= share_uj

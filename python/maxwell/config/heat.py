@@ -18,7 +18,7 @@ TRIP_C_LEAST, TRIP_C_MOST = 40, 120
 
 
 def read_heat(table: Table, base_dir: Path) -> HeatConfig:
-    """Reads the table.
+    """Parses the `[heat]` table.
 
     Raises:
         ConfigError: MX1003 to MX1006.
@@ -46,7 +46,7 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
 
 
 def sensor_path(text: str, base_dir: Path) -> str:
-    """Returns `auto` or `simulated`, or an absolute path."""
+    """Resolves a sensor path against `base_dir`; `auto` and `simulated` pass through."""
     return text if text in {AUTO, SIMULATED} else str(base_dir / Path(text))
 
 

@@ -1,4 +1,4 @@
-"""`[[model]]`: models that the host runs for guests."""
+"""Parses `[[model]]` tables, which declare ONNX models that the host runs for guests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def read_model(table: Table) -> ModelConfig:
-    """Reads a table.
+    """Parses one `[[model]]` table.
 
     Raises:
         ConfigError: MX1003 to MX1006.

@@ -1,17 +1,17 @@
-"""From a fleet file to a `FleetConfig`: read, check, expand.
+"""Parses, validates and expands a fleet file into a `FleetConfig`.
 
-Defaults that depend on other keys, in one place:
+These defaults depend on other keys:
 
-- `account` of a process: an account with the process's own name, holding the process's funds.
-- `funds` of an account: the sum of its processes' funds.
-- `funds` of a process: 20 J; where its account's funds are given, an equal share (rounded down)
-  of what the account's other processes leave; where the budget leaves less, a share of that.
-- a process with `energy_max` or `spend_max` but no `funds`: its account also holds its default
-  budget (`energy_max`, else 10 kJ), and refills its purse from that.
-- `budget` without `power`: what the file hands out, opening funds and escrows, and nothing more.
-- `escrow` of a sponsor: what its rewards pay for the `results` that they expect.
-- `cells`: one for each processor that this process may use; 1 in deterministic mode, whose result
-  must not depend on the machine.
+- Process `account`: an implicit account named after the process, holding its funds.
+- Account `funds`: the sum of its processes' funds.
+- Process `funds`: 20 J. If its account sets `funds`, an equal share of the unclaimed amount,
+  rounded down. If the budget is too small, an equal share of the remaining budget.
+- A process with `energy_max` or `spend_max` but no `funds`: its account also holds a default budget
+  (`energy_max`, otherwise 10 kJ), from which it refills the purse.
+- `budget` without `power`: the sum of all opening funds and escrows.
+- Sponsor `escrow`: the sum over its rewards of price times expected `results`.
+- `cells`: one per available CPU, or 1 in deterministic mode, whose results must not depend on the
+  machine.
 """
 
 from __future__ import annotations

@@ -103,6 +103,6 @@ def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
 def _settled(reward: RewardConfig, cost_uj: int | None) -> RewardConfig:
     if reward.pays_over_cost_ppm is None or cost_uj is None:
         return reward
-    # Rounded up: a result never pays less than was promised.
+    # Round up so that a result never pays less than the configured multiple.
     pays = max(1, -(-cost_uj * reward.pays_over_cost_ppm // PPM))
     return msgspec.structs.replace(reward, pays_credits=pays, cost_credits=cost_uj)

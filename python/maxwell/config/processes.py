@@ -64,7 +64,7 @@ class ProcessDraft(NamedTuple):
 
 
 def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list[ProcessDraft]:
-    """Reads one table; returns a draft for each copy.
+    """Parses one `[[process]]` table into `count` process drafts.
 
     Raises:
         ConfigError: MX1001 to MX1009, MX1015.
@@ -182,7 +182,10 @@ def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
 def _read_environment(
     table: Table, base_dir: Path
 ) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
-    """Returns the paths in `env_file`, and the variables. Later files win, and `env` over all."""
+    """Returns a process's `env_file` paths and its merged environment variables.
+
+    Later files override earlier ones, and `env` overrides all files.
+    """
     if not table.has("env_file"):
         return (), table.pairs("env")
     from maxwell.config.env_file import read_env_file

@@ -1,6 +1,6 @@
-"""The options of `[[reward]]` tables that pay for inferences: `resolver = "proof"`.
+"""Parses the options of `proof` rewards, which pay for verified model inferences.
 
-Checked when a fleet file is read; the inputs are read when the run begins.
+Options are validated with the fleet file. The input data is loaded when the run starts.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ class ProofOptions(msgspec.Struct, frozen=True, kw_only=True):
     model: str
     """Name of a `[[model]]`."""
     inputs: str
-    """A `.npy` or `.npz` file, relative to the fleet file: the sponsor's inputs, batch first."""
+    """Path of the `.npy` or `.npz` inputs, relative to the fleet file. Axis 0 is the batch."""
     array: str = ""
     """Name of the array to read from an `.npz` file."""
     tier: str = "T0"
     batch: int = 1
     """Number of inputs per order."""
     rounds: int = 1
-    """How often each input is ordered, each time with another nonce; once at tier T1."""
+    """Number of orders per input, each with a fresh nonce. Must be 1 at tier T1."""
     expires_ns: int = _EXPIRES_NS
     """Timeout after which an undelivered order is reassigned."""
 
 
 def is_proof(resolver: str) -> bool:
-    """Returns whether a reward pays for inferences that verify."""
+    """Returns whether a resolver pays for verified inferences."""
     return resolver == PROOF_RESOLVER
 
 

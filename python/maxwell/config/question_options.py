@@ -1,6 +1,6 @@
-"""The options of `[[reward]]` tables that ask questions: `stream` and `predicate`.
+"""Parses the options of `stream` and `predicate` rewards, which pay for predictions.
 
-Checked when a fleet file is read; the text of a stream is read when the run begins.
+Options are validated with the fleet file. A stream's text is loaded when the run starts.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 QUESTION_RESOLVERS: Final = ("stream", "predicate")
 CHUNK_MAX: Final = 256
-"""Symbols that one `observe` may reveal: the kernel settles at most two blocks in it."""
+"""Maximum symbols per `observe` host call, in which the kernel settles at most two blocks."""
 BYTES: Final = "bytes"
 TESTS: Final = ("prime",)
 
@@ -32,9 +32,9 @@ class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
     file: str
     """A path relative to the fleet file, or `cache:path`."""
     alphabet: bytes = b""
-    """The symbols in the order of the outcomes; empty for all 256 bytes."""
+    """The symbols, ordered by outcome index. Empty means all 256 byte values."""
     chunk: int = 1
-    """Symbols that one `observe` reveals."""
+    """Number of symbols revealed per `observe` host call."""
     limit: int | None = None
     """Maximum number of symbols to read from the file."""
     deadline_ns: int | None = None

@@ -19,7 +19,7 @@ _METHOD: Final = re.compile(r"[A-Z]{1,16}")
 
 
 def read_request(table: Table) -> RequestConfig:
-    """Reads one rule.
+    """Parses one `[[request]]` table.
 
     Raises:
         ConfigError: MX1003 to MX1006.

@@ -1,7 +1,7 @@
-"""The typed form of a fleet file: frozen records, integers with their unit in the name.
+"""Immutable configuration types for a fleet. Quantities are integers with a unit suffix.
 
-`maxwell.config.parse` makes them from TOML and checks them; a program may also build them itself
-and call `maxwell.config.check_fleet`.
+`maxwell.config.parse` builds and validates them from TOML. Programs may also construct them
+directly and call `maxwell.config.check_fleet`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
 """10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
 TEMPERATURE_LOG2_DEFAULT: Final = 2
-"""T = 2^-2 = 1/4."""
+"""Default auction temperature: T = 2^-2 = 1/4."""
 RESERVE_PPM_DEFAULT: Final = 1_000_000
-"""Cost price: one credit a microjoule."""
+"""Default reserve price: one credit per microjoule."""
 QUANTUM_FUEL_DEFAULT: Final = 800_000
 SLICE_QUANTA_DEFAULT: Final = 10
 HORIZON_DIVISOR: Final = 4
@@ -38,15 +38,15 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The `[node]` table: cell count, energy limit and scheduler settings."""
 
     cells: int = 1
-    """Worker processes, each pinned to one core."""
+    """Number of worker processes, each pinned to one core."""
     cells_missing: int = 0
     """Number of requested cells that were dropped for lack of CPU cores."""
     power_mw: int | None = None
-    """Power cap; excludes `budget_uj`."""
+    """Power cap; mutually exclusive with `budget_uj`."""
     budget_uj: int | None = None
-    """Energy minted once; excludes `power_mw`."""
+    """Energy budget, minted once; mutually exclusive with `power_mw`."""
     duration_ns: int | None = None
-    """End of the run; None runs until nothing is left to run."""
+    """Time limit of the run. None runs until all processes exit."""
     seed: int = 0
     temperature_log2: int = TEMPERATURE_LOG2_DEFAULT
     """Temperature of the auction, T = 2^-n."""
@@ -97,7 +97,7 @@ class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
     funds_uj: int
     """Opening funds; 1 µJ is one credit."""
     income_share_ppm: int = 0
-    """Part of the power minted each epoch that this account receives."""
+    """This account's share of the credits minted each epoch under a power cap."""
 
 
 class SponsorConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,8 +117,9 @@ class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
     resolver: str
     """`prime`, `regex`, `python:module:function`, `stream`, `predicate` or `proof`."""
     pays_credits: int
-    """Credits per result; per bit for `stream` and `predicate`; per million multiplications for
-    `proof`. 0 until a trial has found what one costs, where `pays_over_cost_ppm` is given."""
+    """Credits paid per result, per bit (`stream`, `predicate`) or per million multiplications
+    (`proof`). With `pays_over_cost_ppm`, this is 0 until a trial run measures the cost.
+    """
     options: dict[str, object] = {}
     """The resolver's own keys, checked by `maxwell.market.resolvers`."""
     pays_over_cost_ppm: int | None = None
@@ -160,11 +161,11 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
     digest: str = ""
     """Expected model digest. Without `onnx`, selects a model from the local store."""
     calibration: str = ""
-    """A `.npy` file of real inputs, for scales that the ONNX file leaves open."""
+    """A `.npy` file of sample inputs, used to derive quantization scales missing from the model."""
     batch_max: int = 64
     """Maximum number of inputs per call."""
     hiding: bool = False
-    """Whether its proofs hide its weights."""
+    """Whether proofs hide the model's weights."""
     security: int = 100
     """Security level of the model's proofs, in bits."""
 
@@ -179,7 +180,7 @@ class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """One process. After parsing `count` is 1: copies have become processes of their own."""
+    """Configuration of one process. Parsing expands replicas, after which `count` is 1."""
 
     name: str
     account: str
@@ -198,10 +199,11 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     energy_max_uj: int | None = None
     """Lifetime limit on everything the job pays for, model calls included."""
     default_budget_uj: int | None = None
-    """Set for a process with a limit but no funds: its account refills its purse until it has
-    spent this much, model calls excluded."""
+    """Default budget of a process that sets a limit but no funds. The account refills the purse
+    until the process has spent this much, excluding model calls.
+    """
     has_unpaid_calls: bool = False
-    """Whether the energy of its model calls is only counted, because the user set no budget."""
+    """Whether model call energy is recorded but not charged, because no budget was set."""
     env_files: tuple[str, ...] = ()
     """Absolute paths of the files that `env` was read from; the sandbox masks their keys."""
     args: tuple[str, ...] = ()
@@ -214,16 +216,16 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     funds_uj: int = FUNDS_UJ_DEFAULT
     """Opening purse, leased from the account."""
     urgency_millis: int = URGENCY_MILLIS_DEFAULT
-    """0..1000; the proxy bids urgency × purse / horizon."""
+    """Urgency from 0 to 1000. The automatic bid is urgency × purse / horizon."""
     bid_ppm: int | None = None
-    """An explicit bid instead of the proxy's."""
+    """A fixed bid that replaces automatic bidding."""
     horizon_uj: int | None = None
     """Energy use over which bidding spreads the purse; defaults to
     `FleetConfig.horizon_default_uj`.
     """
     rewards: tuple[str, ...] = ()
     requests: tuple[str, ...] = ()
-    """Names of the request rules it may use."""
+    """Names of the outbound request rules that the process may use."""
     models: tuple[str, ...] = ()
     """Names of the models that the process may call, besides those of its rewards."""
     memory_max_bytes: int = MEMORY_MAX_BYTES_DEFAULT
@@ -232,13 +234,13 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     deadline_ns: int | None = None
     """Time limit from process start, after which it exits with reason `deadline`."""
     top_up: bool = False
-    """Whether its account refills its purse; see `maxwell.engine.subsystems.top_up`."""
+    """Whether the account refills the purse; see `maxwell.engine.subsystems.top_up`."""
     restart: Literal["never", "lost", "always"] = "never"
     """Restart policy, applied only by a daemon."""
 
     @property
     def has_lifetime_limit(self) -> bool:
-        """Whether it has `spend_max` or `energy_max`."""
+        """Whether the process sets `spend_max` or `energy_max`."""
         return self.spend_max_microusd is not None or self.energy_max_uj is not None
 
 
@@ -273,7 +275,7 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def horizon_default_uj(self) -> int:
-        """A quarter of the mean opening purse, at least 1 µJ."""
+        """Default bidding horizon: a quarter of the mean opening funds, at least 1 µJ."""
         if not self.processes:
             return 1
         total = sum(process.funds_uj for process in self.processes)
@@ -281,5 +283,5 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def income_shares_ppm(self) -> dict[str, int]:
-        """Income shares of the accounts that have one."""
+        """Nonzero income shares, by account name."""
         return {a.name: a.income_share_ppm for a in self.accounts if a.income_share_ppm}
