@@ -74,21 +74,21 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
 
-def provide(told: Connection) -> None:
+def run_provider(pipe: Connection) -> None:
     """Runs a mock provider that responds immediately, and sends its port to the parent."""
     server: HTTPServer = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
-    told.send(server.server_address[1])
+    pipe.send(server.server_address[1])
     server.serve_forever()
 
 
-def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
+def run_client(routes: dict[str, tuple[str, str]], calls: int, pipe: Connection) -> None:
     """Alternates calls between routes and reports latencies in milliseconds."""
     messages = [{"role": "user", "content": "two plus two? " * 100}]
     body = {"model": "gpt-4o-mini", "messages": messages, "max_completion_tokens": 100}
-    found: dict[str, list[float]] = {}
+    latencies: dict[str, list[float]] = {}
     with httpx2.Client(timeout=60) as client:
         for number in range(calls + WARM_CALLS // 2):
-            for way, (address, key) in ways.items():
+            for route, (address, key) in routes.items():
                 headers = {"authorization": f"Bearer {key}"}
                 lowered = time.perf_counter()
                 client.post(
@@ -99,42 +99,44 @@ def ask(ways: dict[str, tuple[str, str]], calls: int, told: Connection) -> None:
                 plain = time.perf_counter()
                 with client.stream(
                     "POST", address + PATH, json=body | {"stream": True}, headers=headers
-                ) as answer:
-                    events = answer.iter_raw()
+                ) as response:
+                    events = response.iter_raw()
                     next(events)
                     first = time.perf_counter()
                     for _ in events:
                         pass
                 if number >= WARM_CALLS // 2:
-                    found.setdefault(f"{way} lowered call", []).append((begin - lowered) * 1_000)
-                    found.setdefault(f"{way} call", []).append((plain - begin) * 1_000)
-                    found.setdefault(f"{way} first event", []).append((first - plain) * 1_000)
-    told.send(found)
+                    latencies.setdefault(f"{route} lowered call", []).append(
+                        (begin - lowered) * 1_000
+                    )
+                    latencies.setdefault(f"{route} call", []).append((plain - begin) * 1_000)
+                    latencies.setdefault(f"{route} first event", []).append((first - plain) * 1_000)
+    pipe.send(latencies)
 
 
 def main() -> None:
     """Measures direct and proxied calls and prints the gateway's overhead."""
     options = parse_options(__doc__ or "")
     spawn = multiprocessing.get_context("spawn")
-    hears, tells = spawn.Pipe(duplex=False)
-    provider = spawn.Process(target=provide, args=(tells,), daemon=True)
+    receiver, sender = spawn.Pipe(duplex=False)
+    provider = spawn.Process(target=run_provider, args=(sender,), daemon=True)
     provider.start()
-    direct = f"http://127.0.0.1:{hears.recv()}/v1"
+    direct = f"http://127.0.0.1:{receiver.recv()}/v1"
     gateway = Gateway(Purse(None, 1_000_000_000))
     variables = gateway.start({"OPENAI_BASE_URL": direct, "OPENAI_API_KEY": "key"})
-    ways = {
+    routes = {
         "direct": (direct, "key"),
         "gateway": (variables["OPENAI_BASE_URL"], variables["OPENAI_API_KEY"]),
     }
-    client = spawn.Process(target=ask, args=(ways, 3 if options.smoke else CALLS, tells))
+    client = spawn.Process(target=run_client, args=(routes, 3 if options.smoke else CALLS, sender))
     client.start()
     warm = (0, 0)
-    while not hears.poll():
-        if select.select([gateway, hears], [], [])[0]:
+    while not receiver.poll():
+        if select.select([gateway, receiver], [], [])[0]:
             gateway.poll()
             if not warm[0] and gateway.bill() and gateway.bill()[0].calls >= WARM_CALLS:
                 warm = (gateway.bill()[0].calls, gateway.cpu_ns)
-    found = hears.recv()
+    latencies = receiver.recv()
     client.join()
     cpu_ns = gateway.cpu_ns - warm[1]
     (bill,) = gateway.close()
@@ -145,18 +147,18 @@ def main() -> None:
     emit("gateway.cpu_per_call", cpu_ms, "ms", what="CPU time of the gateway for a call")
     relative = ADDED_TIMES_DIRECT
     for what, times in (("call", relative), ("first event", relative), ("lowered call", None)):
-        own, peer = sorted(found[f"gateway {what}"]), sorted(found[f"direct {what}"])
+        proxied, peer = sorted(latencies[f"gateway {what}"]), sorted(latencies[f"direct {what}"])
         for name, part in (("p50", 50), ("p99", 99)):
-            there = percentile(peer, part)
+            baseline = percentile(peer, part)
             emit(
                 f"gateway.adds_to_{what.replace(' ', '_')}_{name}",
-                percentile(own, part) - there,
+                percentile(proxied, part) - baseline,
                 "ms",
                 what=f"the gateway adds to a {what}, {name}",
                 target=ADDED_MS_MAX if name == "p50" else None,
                 times_peer=times if name == "p50" else None,
                 peer="the same call made directly",
-                peer_value=there,
+                peer_value=baseline,
             )
 
 

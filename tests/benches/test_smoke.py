@@ -31,11 +31,11 @@ BENCHES_MARKED = [
     for path in BENCHES
 ]
 
-TIMES = {"ns", "us", "ms", "s"}
+TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
 
 
-def test_there_is_a_bench_for_every_promise() -> None:
+def test_expected_benchmarks_exist() -> None:
     names = ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
     names += ["information", "market_cost", "metering", "node"]
@@ -62,6 +62,6 @@ def test_bench_runs_and_prints_result_lines(path: Path) -> None:
         assert isinstance(result["ok"], bool)
         assert result["target"] is not None or result["ok"], "report-only lines are always ok"
         if result["target"] is not None and path.stem != "heat_scenarios":  # simulated time
-            assert result["unit"] not in TIMES or "target_times_peer" in result, result
+            assert result["unit"] not in TIME_UNITS or "target_times_peer" in result, result
     names = [result["bench"] for result in results]
     assert len(names) == len(set(names)), "each figure has one name"

@@ -19,7 +19,7 @@ from support.program import HANG_S
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 
-class Done(NamedTuple):
+class CliResult(NamedTuple):
     """Exit code and output of a CLI invocation."""
 
     code: int
@@ -27,7 +27,7 @@ class Done(NamedTuple):
     err: str
 
 
-Maxwell = Callable[..., Done]
+Maxwell = Callable[..., CliResult]
 
 
 @pytest.fixture
@@ -51,11 +51,11 @@ def maxwell(here: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> Maxwell:
     del here
     from maxwell.cli import main
 
-    def run(*arguments: str) -> Done:
+    def run(*arguments: str) -> CliResult:
         code = main(arguments)
         sys.stdout.flush()
         out, err = capfdbinary.readouterr()
-        return Done(code, out.decode(), err.decode())
+        return CliResult(code, out.decode(), err.decode())
 
     return run
 
@@ -71,9 +71,9 @@ def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
 @pytest.fixture(scope="session")
 def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory of a finished run with eight synthetic processes."""
-    folder = tmp_path_factory.mktemp("run")
-    Report(write_run(folder), run_dir=folder).save(folder)
-    return folder
+    directory = tmp_path_factory.mktemp("run")
+    Report(write_run(directory), run_dir=directory).save(directory)
+    return directory
 
 
 def subprocess_maxwell(

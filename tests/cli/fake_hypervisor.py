@@ -42,9 +42,9 @@ class FakeHypervisor(ModuleType):
         self.compiling: Compiling | None = None
         self.seen: FleetConfig | None = None
 
-    def priced_fleet(self, config: FleetConfig, **told_of: Callable[..., None]) -> FleetConfig:
+    def priced_fleet(self, config: FleetConfig, **callbacks: Callable[..., None]) -> FleetConfig:
         """Prices every result at a microjoule."""
-        del told_of
+        del callbacks
         return settle_prices(config, {reward.name: 1 for reward in config.rewards})
 
     def run_fleet(
@@ -56,10 +56,10 @@ class FakeHypervisor(ModuleType):
         on_output: Callable[[str, str, bytes, int], None],
         on_compile: Callable[[Compiling], None],
         on_start: Callable[[], None],
-        **told_of: object,
+        **callbacks: object,
     ) -> Report:
         """Simulates one synthetic guest per configured process."""
-        del told_of
+        del callbacks
         self.seen = config
         if self.compiling is not None:
             on_compile(self.compiling)

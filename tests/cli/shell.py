@@ -13,7 +13,7 @@ from cli.conftest import REPOSITORY
 
 DOCS = REPOSITORY / "docs"
 C_PAGE = "how-to/write-a-guest-in-c.md"
-PAID_UP = {0, 120, 124}
+ACCEPTED_RUN_CODES = {0, 120, 124}
 """Exit codes accepted from `maxwell run`: success, bankruptcy and deadline."""
 MARK = "\x1e"
 
@@ -28,44 +28,48 @@ C_PAGE_FILES = {"agent.c": blocks(C_PAGE, "c")[0], "fleet.toml": blocks(C_PAGE, 
 """Files that the C how-to asks the reader to create before its first command."""
 
 
-class Typed(NamedTuple):
+class ShellStep(NamedTuple):
     """A command from the manual and its result."""
 
     command: str
-    shown: str
+    expected_output: str
     """The output that the page shows for the command."""
     code: int = 0
     output: str = ""
 
     @property
-    def fault(self) -> bool:
+    def failed(self) -> bool:
         """Whether the command's result differs from the documented one."""
         if self.command.startswith("echo "):
-            return self.output != self.shown
-        if "error: " in self.shown:
+            return self.output != self.expected_output
+        if "error: " in self.expected_output:
             return self.code != 1
-        return self.code not in (PAID_UP if self.command.startswith("maxwell run ") else {0})
+        return self.code not in (
+            ACCEPTED_RUN_CODES if self.command.startswith("maxwell run ") else {0}
+        )
 
 
-def typed(page: str | Path) -> list[Typed]:
+def parse_steps(page: str | Path) -> list[ShellStep]:
     """Returns the commands of a page's console blocks, without their comments."""
-    steps: list[Typed] = []
+    steps: list[ShellStep] = []
     for block in blocks(page, "console"):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
             line, _, shown = part.partition("\n")
-            steps.append(Typed(line.partition(" #")[0].strip(), shown))
+            steps.append(ShellStep(line.partition(" #")[0].strip(), shown))
     return steps
 
 
 def commands(page: str | Path) -> list[str]:
     """Returns the commands of a page, without their comments."""
-    return [step.command for step in typed(page)]
+    return [step.command for step in parse_steps(page)]
 
 
-def person(binaries: Path, home: Path | None = None) -> dict[str, str]:
+def user_environment(binaries: Path, home: Path | None = None) -> dict[str, str]:
     """Returns an environment without Make's variables, optionally with a fresh home."""
-    ours = ("MAXWELL_", "MAKE", "PYTHON", "CARGO")
-    variables = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
+    excluded_prefixes = ("MAXWELL_", "MAKE", "PYTHON", "CARGO")
+    variables = {
+        name: value for name, value in os.environ.items() if not name.startswith(excluded_prefixes)
+    }
     variables["PATH"] = f"{binaries}:{variables['PATH']}"
     # Do not connect to a real daemon on this host.
     variables["MAXWELL_NODE"] = os.environ["MAXWELL_NODE"]
@@ -77,17 +81,17 @@ def person(binaries: Path, home: Path | None = None) -> dict[str, str]:
     return variables
 
 
-def follow(
-    page: str, folder: Path, environment: Mapping[str, str], without: Collection[str] = ()
-) -> list[Typed]:
+def run_page(
+    page: str, directory: Path, environment: Mapping[str, str], without: Collection[str] = ()
+) -> list[ShellStep]:
     """Runs a page's commands in order in one shell and returns their results."""
-    steps = [step for step in typed(page) if step.command not in without]
+    steps = [step for step in parse_steps(page) if step.command not in without]
     lines = [
         f"{step.command}\ncode=$?; printf '{MARK}%d{MARK}' $code; (exit $code)" for step in steps
     ]
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", "\n".join(lines)],
-        cwd=folder,
+        cwd=directory,
         env=dict(environment),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
@@ -96,8 +100,8 @@ def follow(
         timeout=1_500,
         check=False,
     )
-    outputs = done.stdout.split(MARK)
-    assert len(outputs) == 2 * len(steps) + 1, done.stdout[-2_000:]
+    outputs = result.stdout.split(MARK)
+    assert len(outputs) == 2 * len(steps) + 1, result.stdout[-2_000:]
     return [
         step._replace(output=output, code=int(code))
         for step, output, code in zip(steps, outputs[::2], outputs[1::2], strict=False)

@@ -25,40 +25,40 @@ def test_version(maxwell: Maxwell) -> None:
     assert maxwell("--debug", "--version").out == f"maxwell {__version__}\n"
 
 
-def test_version_is_little_more_than_a_bare_start_of_python(tmp_path: Path) -> None:
+def test_version_imports_few_modules(tmp_path: Path) -> None:
     """Counts imported modules (bare Python has 25), since timings vary by host."""
-    done = subprocess_maxwell("--version", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
-    imported = {line.split("|")[-1].strip() for line in done.stderr.splitlines()}
+    result = subprocess_maxwell("--version", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
+    imported = {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
     assert imported.isdisjoint(HEAVY)
     assert len(imported) < 80
 
 
-def test_help_imports_no_verb(tmp_path: Path) -> None:
-    done = subprocess_maxwell("--help", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
-    assert all(name in done.stdout for name in SUBCOMMANDS)
-    assert "maxwell.cli.commands.run" not in done.stderr
-    assert "rich" not in {line.split("|")[-1].strip() for line in done.stderr.splitlines()}
+def test_help_imports_no_subcommand(tmp_path: Path) -> None:
+    result = subprocess_maxwell("--help", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
+    assert all(name in result.stdout for name in SUBCOMMANDS)
+    assert "maxwell.cli.commands.run" not in result.stderr
+    assert "rich" not in {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
 
 
 def test_no_arguments_show_the_help(maxwell: Maxwell) -> None:
-    done = maxwell()
-    assert done.code == 0
-    assert "Usage: maxwell" in done.out
+    result = maxwell()
+    assert result.code == 0
+    assert "Usage: maxwell" in result.out
 
 
 @pytest.mark.parametrize("verb", SUBCOMMANDS)
-def test_every_verb_has_help_and_the_common_options(maxwell: Maxwell, verb: str) -> None:
-    done = maxwell(verb, "--help")
-    assert done.code == 0
-    assert done.err == ""
+def test_every_subcommand_has_help_and_common_options(maxwell: Maxwell, verb: str) -> None:
+    result = maxwell(verb, "--help")
+    assert result.code == 0
+    assert result.err == ""
     for option in ("--debug", "--no-progress", "--quiet", "--verbose"):
-        assert option in done.out
+        assert option in result.out
     # A raw docstring would print click's no-rewrap marker literally.
-    assert "\\" not in done.out
+    assert "\\" not in result.out
 
 
 @pytest.mark.parametrize("verb", SUBCOMMANDS)
-def test_the_list_of_verbs_and_the_verbs_agree(verb: str) -> None:
+def test_every_listed_subcommand_loads(verb: str) -> None:
     assert isinstance(program, LazyGroup)
     command = program.get_command(click.Context(program), verb)
     assert command is not None
@@ -89,13 +89,13 @@ def test_the_list_of_verbs_and_the_verbs_agree(verb: str) -> None:
         (("run", "x.wasm", "--nope"), "no such option '--nope'", "`maxwell run --help` lists"),
     ],
 )
-def test_a_wrong_command_line_is_exit_2(
+def test_usage_error_exits_2(
     maxwell: Maxwell, arguments: tuple[str, ...], error: str, hint: str
 ) -> None:
-    done = maxwell(*arguments)
-    assert done.code == 2
-    assert done.out == ""
-    lines = done.err.splitlines()
+    result = maxwell(*arguments)
+    assert result.code == 2
+    assert result.out == ""
+    lines = result.err.splitlines()
     assert lines[0].startswith(f"error: {error}")
     assert lines[1] == ""
     assert lines[2].startswith("hint: ")
@@ -108,20 +108,20 @@ def test_a_wrong_command_line_is_exit_2(
     [("run", "--budget", "5", "--", "true"), ("run", "--budget", "5", "samples:spin.wasm"),
      ("up", "--budget", "5")],
 )  # fmt: skip
-def test_a_mistake_in_an_option_names_no_table_of_a_file(
+def test_option_error_does_not_name_a_config_table(
     maxwell: Maxwell, arguments: tuple[str, ...]
 ) -> None:
     assert maxwell(*arguments).err.startswith("error: command line: budget: '5' has no unit ")
 
 
-def test_a_group_of_verbs_alone_shows_them(maxwell: Maxwell) -> None:
-    done = maxwell("account")
-    assert (done.code, done.out) == (2, "")
-    assert done.err.startswith("Usage: maxwell account ")
-    assert done.err.endswith(" Open an account.\n")
+def test_group_without_subcommand_prints_usage(maxwell: Maxwell) -> None:
+    result = maxwell("account")
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith("Usage: maxwell account ")
+    assert result.err.endswith(" Open an account.\n")
 
 
-def test_help_is_a_verb_too(maxwell: Maxwell) -> None:
+def test_help_subcommand_matches_help_flag(maxwell: Maxwell) -> None:
     assert maxwell("help") == maxwell("--help")
     assert maxwell("help", "run") == maxwell("run", "--help")
     assert maxwell("help", "rnu").code == 2
@@ -134,23 +134,23 @@ def test_the_defaults_are_in_the_help(maxwell: Maxwell) -> None:
     assert "an earlier run in it is replaced" in text
 
 
-def test_an_unexpected_error_is_a_bug_and_125(
+def test_unexpected_exception_reports_bug_and_exits_125(
     maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(code: str) -> str:
         raise ZeroDivisionError(code)
 
     monkeypatch.setattr("maxwell.cli.commands.explain.explain", broken)
-    done = maxwell("explain", "MX1000")
-    assert done.code == 125
-    assert done.err.startswith("error: BUG: ZeroDivisionError: MX1000 [MX1900]\n")
-    assert "Traceback" not in done.err
+    result = maxwell("explain", "MX1000")
+    assert result.code == 125
+    assert result.err.startswith("error: BUG: ZeroDivisionError: MX1000 [MX1900]\n")
+    assert "Traceback" not in result.err
     debugged = maxwell("--debug", "explain", "MX1000")
     assert "Traceback" in debugged.err
     assert debugged.code == 125
 
 
-def test_an_interrupt_is_130(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_exits_130(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(code: str) -> str:
         raise KeyboardInterrupt
 
@@ -158,17 +158,17 @@ def test_an_interrupt_is_130(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) 
     assert maxwell("explain", "MX1000").code == 130
 
 
-def test_the_package_exits_as_the_program_does(tmp_path: Path) -> None:
+def test_python_m_propagates_exit_code(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "maxwell", "explain", "MX0000"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False)
-    assert done.returncode == 2
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False)
+    assert result.returncode == 2
 
 
-def test_a_closed_pipe_is_no_traceback(tmp_path: Path) -> None:
+def test_broken_pipe_prints_no_traceback(tmp_path: Path) -> None:
     code = "import sys; from maxwell.cli import main; sys.exit(main())"
     shell = f"set -o pipefail; '{sys.executable}' -c '{code}' explain --json | head -c 1 >/dev/null"
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "python")}
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", shell],
         cwd=tmp_path,
         env=environment,
@@ -176,15 +176,15 @@ def test_a_closed_pipe_is_no_traceback(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert "Traceback" not in done.stderr
-    assert "Exception ignored" not in done.stderr
+    assert "Traceback" not in result.stderr
+    assert "Exception ignored" not in result.stderr
 
 
 def test_explain(maxwell: Maxwell) -> None:
-    done = maxwell("explain", "mx1202")
-    assert done.code == 0
-    assert done.out.startswith("MX1202  ")
-    assert " ".join(EXPLANATIONS["MX1202"].split()) in " ".join(done.out.split())
+    result = maxwell("explain", "mx1202")
+    assert result.code == 0
+    assert result.out.startswith("MX1202  ")
+    assert " ".join(EXPLANATIONS["MX1202"].split()) in " ".join(result.out.split())
     listed = maxwell("explain")
     assert all(code in listed.out for code in EXPLANATIONS)
     assert json.loads(maxwell("explain", "--json").out) == EXPLANATIONS
@@ -195,13 +195,13 @@ def test_explain(maxwell: Maxwell) -> None:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion(maxwell: Maxwell, shell: str) -> None:
-    done = maxwell("completion", shell)
-    assert done.code == 0
-    assert "_MAXWELL_COMPLETE" in done.out
+    result = maxwell("completion", shell)
+    assert result.code == 0
+    assert "_MAXWELL_COMPLETE" in result.out
 
 
 def test_completion_of_process_names(tmp_path: Path, run_dir: Path) -> None:
-    done = subprocess_maxwell(
+    result = subprocess_maxwell(
         cwd=tmp_path,
         env={
             "_MAXWELL_COMPLETE": "bash_complete",
@@ -209,7 +209,7 @@ def test_completion_of_process_names(tmp_path: Path, run_dir: Path) -> None:
             "COMP_CWORD": "4",
         },
     )
-    assert done.stdout == "plain,leech\n"
+    assert result.stdout == "plain,leech\n"
 
 
 def test_colour_only_on_request(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) -> None:

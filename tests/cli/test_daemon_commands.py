@@ -38,7 +38,7 @@ def node(served: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) 
     return served
 
 
-def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
+def spawn_cli(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [sys.executable, "-c", CODE, *arguments],
         env=environment(),
@@ -48,7 +48,9 @@ def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Pope
     )
 
 
-def asked(node: ApiFixture, kind: type, check: Callable[[object], object] = lambda _: True) -> None:
+def wait_for_request(
+    node: ApiFixture, kind: type, check: Callable[[object], object] = lambda _: True
+) -> None:
     """Waits until the engine has received a request of type `kind` that passes `check`."""
     await_true(
         kind.__name__, lambda: any(isinstance(v, kind) and check(v) for v in node.engine.requests)
@@ -68,7 +70,9 @@ def test_processes_are_listed(node: ApiFixture, maxwell: Maxwell) -> None:
     assert (shown["name"], shown["balance_credits"]) == ("agent", 5_000_000)
 
 
-def test_input_is_a_file_of_this_folder(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+def test_input_path_is_relative_to_current_directory(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
     (here / "x.txt").write_text("x")
     (here / "there").mkdir()
     assert maxwell("submit", "a.wasm", "--input", "x.txt").code == 0
@@ -94,7 +98,7 @@ def test_a_narrow_terminal_drops_columns(
     assert "purse" in lines[0]
 
 
-def test_what_runs_is_shown_before_the_account_that_all_have(
+def test_ps_hides_account_column_when_all_accounts_match(
     node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
@@ -107,7 +111,7 @@ def test_what_runs_is_shown_before_the_account_that_all_have(
     assert "account" in maxwell("ps").out
 
 
-def test_processes_are_funded_rebid_and_ended(node: ApiFixture, maxwell: Maxwell) -> None:
+def test_fund_bid_and_kill(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.add("b")
     assert "purse 7.00 J" in maxwell("fund", "a", "2J").out
@@ -117,13 +121,13 @@ def test_processes_are_funded_rebid_and_ended(node: ApiFixture, maxwell: Maxwell
     idle = maxwell("bid", "a", "0.5").out
     assert "bids 0.500, below the lowest price of 1.000: it gets no slice" in idle
     # An unknown name does not prevent killing the other processes.
-    done = maxwell("kill", "nobody", "a", "b", "--reason", "enough")
-    assert (done.code, done.out) == (1, "a\nb\n")
-    assert "MX2002" in done.err
+    result = maxwell("kill", "nobody", "a", "b", "--reason", "enough")
+    assert (result.code, result.out) == (1, "a\nb\n")
+    assert "MX2002" in result.err
     assert node.engine.processes["b"].reason == "enough"
 
 
-def test_a_new_bid_is_shown_before_it_is_made(node: ApiFixture, maxwell: Maxwell) -> None:
+def test_bid_prints_new_value_before_it_takes_effect(node: ApiFixture, maxwell: Maxwell) -> None:
     before = node.engine.add("a")
     node.engine.holds = messages.Rebid
 
@@ -139,13 +143,13 @@ def test_a_new_bid_is_shown_before_it_is_made(node: ApiFixture, maxwell: Maxwell
     thread.join()
 
 
-def test_waiting_exits_as_the_last_one_did(node: ApiFixture, maxwell: Maxwell) -> None:
+def test_wait_returns_exit_code_of_last_process(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.add("b", outcome="finished", exit_code=3)
     threading.Timer(0.1, lambda: node.engine.end("a", "bankrupt")).start()
-    done = maxwell("wait", "b", "a")
-    assert done.code == 120
-    assert done.out.splitlines() == [
+    result = maxwell("wait", "b", "a")
+    assert result.code == 120
+    assert result.out.splitlines() == [
         "b finished (exit code 3) after 1.5 s",
         "a bankrupt after 1.5 s: it bankrupt",
     ]
@@ -163,9 +167,7 @@ def test_accounts(node: ApiFixture, maxwell: Maxwell) -> None:
     assert "20 %" in maxwell("account", "ls").out
 
 
-def test_work_is_submitted_as_it_was_typed(
-    node: ApiFixture, maxwell: Maxwell, tmp_path: Path
-) -> None:
+def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: Path) -> None:
     options = (
         "--budget",
         "5J",
@@ -177,8 +179,8 @@ def test_work_is_submitted_as_it_was_typed(
         "75s",
         "--top-up",
     )
-    done = maxwell("submit", "some/agent.wasm", *options, "--", "-v", "x")
-    assert (done.code, done.out) == (0, "agent\n"), done.err
+    result = maxwell("submit", "some/agent.wasm", *options, "--", "-v", "x")
+    assert (result.code, result.out) == (0, "agent\n"), result.err
     submit = node.engine.requests[-1]
     assert isinstance(submit, messages.Submit)
     (config,) = submit.processes
@@ -209,15 +211,15 @@ def test_work_is_submitted_as_it_was_typed(
         (("--", "shh"), "command not found: shh"),
     ],
 )
-def test_a_submission_that_makes_no_sense_is_refused(
+def test_invalid_submission_is_rejected(
     maxwell: Maxwell, arguments: tuple[str, ...], error: str
 ) -> None:
-    done = maxwell("submit", *arguments)
-    assert done.code == (127 if "no such" in error or "not found" in error else 2)
-    assert error in done.err
+    result = maxwell("submit", *arguments)
+    assert result.code == (127 if "no such" in error or "not found" in error else 2)
+    assert error in result.err
 
 
-def test_a_command_is_submitted_with_its_surroundings(
+def test_submit_forwards_working_directory_and_environment(
     node: ApiFixture, maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TASK", "7")
@@ -228,10 +230,12 @@ def test_a_command_is_submitted_with_its_surroundings(
         ("agent.py", "--env", "TASK", "--", "-v"),
     )
     for command in commands:
-        done = maxwell("submit", *command)
-        assert done.code == 0, done.err
+        result = maxwell("submit", *command)
+        assert result.code == 0, result.err
     plain, confined, script = [
-        verb.processes[0] for verb in node.engine.requests if isinstance(verb, messages.Submit)
+        request.processes[0]
+        for request in node.engine.requests
+        if isinstance(request, messages.Submit)
     ]
     assert (plain.command, plain.folder, plain.env_only) == (("sleep", "9"), here, True)
     assert dict(plain.env) == {**os.environ}
@@ -240,7 +244,7 @@ def test_a_command_is_submitted_with_its_surroundings(
     assert (script.name, script.confine, dict(script.env)) == ("agent", True, {"TASK": "7"})
 
 
-def test_the_commands_of_a_fleet_work_in_its_folder(
+def test_fleet_commands_run_in_fleet_file_directory(
     node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     (here / "fleet/data").mkdir(parents=True)
@@ -249,20 +253,22 @@ def test_the_commands_of_a_fleet_work_in_its_folder(
         f'[[process]]\nname = "{name}"\ncommand = ["true"]\n{more}' for name, more in commands
     )
     (here / "fleet/f.toml").write_text(text)
-    done = maxwell("submit", "fleet/f.toml")
-    assert done.code == 0, done.err
-    submit = [verb for verb in node.engine.requests if isinstance(verb, messages.Submit)][-1]
+    result = maxwell("submit", "fleet/f.toml")
+    assert result.code == 0, result.err
+    submit = [request for request in node.engine.requests if isinstance(request, messages.Submit)][
+        -1
+    ]
     assert [p.folder for p in submit.processes] == [here / "fleet", here / "fleet/data"]
 
 
 def test_an_attached_process_has_input_output_and_exit_code(node: ApiFixture) -> None:
-    with started("submit", "--wait", "cat.wasm", stdin=subprocess.PIPE) as client:
-        asked(node, messages.Submit, lambda verb: verb.attach)
+    with spawn_cli("submit", "--wait", "cat.wasm", stdin=subprocess.PIPE) as client:
+        wait_for_request(node, messages.Submit, lambda verb: verb.attach)
         assert client.stdin is not None
         client.stdin.write(b"typed")
         client.stdin.close()
         client.stdin = None
-        asked(node, messages.WriteStdin, lambda verb: verb.is_last)
+        wait_for_request(node, messages.WriteStdin, lambda verb: verb.is_last)
         node.engine.write("cat", b"\x00out\xff")
         node.engine.write("cat", b"err\n", STDERR)
         node.engine.end("cat", exit_code=7)
@@ -276,9 +282,11 @@ def test_an_attached_process_has_input_output_and_exit_code(node: ApiFixture) ->
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_who_is_interrupted_ends_its_process(node: ApiFixture, number: signal.Signals) -> None:
-    with started("submit", "--wait", "spin.wasm") as client:
-        asked(node, messages.Submit)
+def test_interrupted_client_kills_attached_process(
+    node: ApiFixture, number: signal.Signals
+) -> None:
+    with spawn_cli("submit", "--wait", "spin.wasm") as client:
+        wait_for_request(node, messages.Submit)
         await_true("it listens", lambda: "spin" in node.engine.processes)
         node.engine.write("spin", b"x")
         assert client.stdout is not None
@@ -289,8 +297,8 @@ def test_who_is_interrupted_ends_its_process(node: ApiFixture, number: signal.Si
     assert node.engine.processes["spin"].outcome == "killed"
 
 
-def test_who_is_not_read_any_more_ends_its_process(node: ApiFixture) -> None:
-    with started("submit", "--wait", "yes.wasm") as client:
+def test_broken_stdout_pipe_kills_attached_process(node: ApiFixture) -> None:
+    with spawn_cli("submit", "--wait", "yes.wasm") as client:
         await_true("it was submitted", lambda: "yes" in node.engine.processes)
         assert client.stdout is not None
         client.stdout.close()
@@ -301,16 +309,16 @@ def test_who_is_not_read_any_more_ends_its_process(node: ApiFixture) -> None:
     assert node.engine.processes["yes"].outcome == "killed"
 
 
-def test_why_and_logs_mean_the_newer_of_process_and_run(
+def test_why_and_logs_select_newer_of_daemon_process_and_run(
     node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     node.engine.add("leech", submitted_at="2020-01-01T00:00:00Z")
     node.engine.write("leech", b"out\n")
     node.engine.write("leech", b"err\n", STDERR)
     assert maxwell("logs", "leech").out == "out\n"
-    done = maxwell("why", "leech")
-    assert done.out == "leech lives\n"
-    assert done.err.startswith("node: leech, submitted at 2020-01-01 ")
+    result = maxwell("why", "leech")
+    assert result.out == "leech lives\n"
+    assert result.err.startswith("node: leech, submitted at 2020-01-01 ")
     assert json.loads(maxwell("why", "leech", "--json").out)["process"]["name"] == "leech"
     run = here / "runs/demo-1"
     run.mkdir(parents=True)
@@ -323,10 +331,10 @@ def test_why_and_logs_mean_the_newer_of_process_and_run(
     # The run is newer, but has no process with this name.
     node.engine.add("elsewhere", submitted_at="2020-01-01T00:00:00Z")
     assert maxwell("why", "elsewhere").out == "elsewhere lives\n"
-    for verb in ("why", "logs"):
-        nobody = maxwell(verb, "elsewere")
-        assert "neither on the node nor in runs/demo-1" in nobody.err
-        assert "did you mean 'elsewhere'?" in nobody.err
+    for request in ("why", "logs"):
+        unknown = maxwell(request, "elsewere")
+        assert "neither on the node nor in runs/demo-1" in unknown.err
+        assert "did you mean 'elsewhere'?" in unknown.err
     assert maxwell("logs", "-f", "leech").code == 2
 
 
@@ -342,13 +350,13 @@ def test_logs_are_followed_to_the_end(node: ApiFixture, maxwell: Maxwell) -> Non
     assert maxwell("logs", "-qf", "a").out == "one\ntwo\n"
 
 
-def test_events_are_told_as_they_happen(node: ApiFixture) -> None:
-    with started("events") as text, started("events", "--json") as lines:
-        heard: dict[int, bytes] = {}
+def test_events_are_streamed(node: ApiFixture) -> None:
+    with spawn_cli("events") as text, spawn_cli("events", "--json") as lines:
+        received: dict[int, bytes] = {}
 
         def read(client: subprocess.Popen[bytes]) -> None:
             assert client.stdout is not None
-            heard[client.pid] = client.stdout.readline()
+            received[client.pid] = client.stdout.readline()
 
         readers = [threading.Thread(target=read, args=(client,)) for client in (text, lines)]
         for reader in readers:
@@ -359,11 +367,11 @@ def test_events_are_told_as_they_happen(node: ApiFixture) -> None:
             node.engine.add(f"p{(count := count + 1)}")
         text.kill()
         lines.kill()
-    assert heard[text.pid].endswith(b" submitted\n")
-    assert json.loads(heard[lines.pid])["change"] == "submitted"
+    assert received[text.pid].endswith(b" submitted\n")
+    assert json.loads(received[lines.pid])["change"] == "submitted"
 
 
-def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
+def test_top_renders_and_handles_keys(node: ApiFixture) -> None:
     for name, power_mw in (("idle", 10), ("busy", 9_000)):
         node.engine.add(name, power_mw=power_mw)
 
@@ -373,17 +381,17 @@ def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
         node.engine.do(lambda: node.engine.link.put(messages.Sampled(now)))
 
     drawn = bytearray()
-    ours, theirs = pty.openpty()
+    leader, follower = pty.openpty()
     with subprocess.Popen(
         [sys.executable, "-c", CODE, "top"],
         env=environment({"TERM": "xterm", "COLUMNS": "100", "LINES": "20"}),
-        stdin=theirs,
-        stdout=theirs,
-        stderr=theirs,
+        stdin=follower,
+        stdout=follower,
+        stderr=follower,
         start_new_session=True,
     ) as top:
-        os.close(theirs)
-        reader = threading.Thread(target=_read_all, args=(ours, drawn))
+        os.close(follower)
+        reader = threading.Thread(target=_read_all, args=(leader, drawn))
         reader.start()
 
         def shows(text: bytes, *, without: bytes = b"nothing") -> None:
@@ -398,28 +406,28 @@ def test_top_draws_and_its_keys_act(node: ApiFixture) -> None:
             drawn.clear()
 
         shows(b"busy")
-        os.write(ours, b"k")
+        os.write(leader, b"k")
         shows(b"end busy? y/n")
-        os.write(ours, b"n")
+        os.write(leader, b"n")
         shows(b"? all keys", without=b"y/n")
-        os.write(ours, b"?")
+        os.write(leader, b"?")
         shows(b"sort by time")
-        os.write(ours, b" ky")
-        asked(node, messages.Kill, lambda verb: verb.name == "busy")
+        os.write(leader, b" ky")
+        wait_for_request(node, messages.Kill, lambda verb: verb.name == "busy")
         shows(b"idle", without=b"busy")
-        os.write(ours, b"f")
+        os.write(leader, b"f")
         shows(b"energy for idle")
-        os.write(ours, b"2J\r")
-        asked(node, messages.Give, lambda verb: verb.credits == 2_000_000)
+        os.write(leader, b"2J\r")
+        wait_for_request(node, messages.Give, lambda verb: verb.credits == 2_000_000)
         shows(b"idle: purse 7.00 J, bids 2.000")
-        os.write(ours, b"b0.5\r")
+        os.write(leader, b"b0.5\r")
         shows(b"bids 0.500, below the lowest price")
-        os.write(ours, b"w")
+        os.write(leader, b"w")
         shows(b"idle lives")
-        os.write(ours, b" q")
+        os.write(leader, b" q")
         assert top.wait(HANG_S) == 0
         reader.join()
-    os.close(ours)
+    os.close(leader)
 
 
 def _read_all(descriptor: int, into: bytearray) -> None:
@@ -428,7 +436,7 @@ def _read_all(descriptor: int, into: bytearray) -> None:
             into += data
 
 
-def test_top_sorts_filters_and_keeps_its_choice() -> None:
+def test_top_sorts_filters_and_keeps_selection() -> None:
     view = TopView()
     processes = [
         process("a", 1, power_mw=1, energy_uj=9, bankrupt_in_ms=None),
@@ -468,7 +476,7 @@ def test_names_are_completed(node: ApiFixture, tmp_path: Path) -> None:
     node.engine.add("leech")
     node.engine.add("left", outcome="finished")
     for words, offered in (("kill le", ["leech"]), ("why le", ["leech", "left"])):
-        done = subprocess_maxwell(
+        result = subprocess_maxwell(
             cwd=tmp_path,
             env={
                 "_MAXWELL_COMPLETE": "bash_complete",
@@ -476,7 +484,7 @@ def test_names_are_completed(node: ApiFixture, tmp_path: Path) -> None:
                 "COMP_CWORD": "2",
             },
         )
-        assert done.stdout.split() == [f"plain,{name}" for name in offered]
+        assert result.stdout.split() == [f"plain,{name}" for name in offered]
 
 
 @pytest.mark.parametrize(
@@ -486,11 +494,11 @@ def test_names_are_completed(node: ApiFixture, tmp_path: Path) -> None:
         ("kill", "a"), ("wait", "a"), ("fund", "a", "1J"), ("bid", "a", "1"),
     ],
 )  # fmt: skip
-def test_without_a_node_each_verb_says_how_to_start_one(
+def test_subcommands_suggest_up_when_no_daemon_runs(
     maxwell: Maxwell, arguments: tuple[str, ...]
 ) -> None:
-    done = maxwell(*arguments)
-    assert done.code == 1
-    assert "no node runs at " in done.err
-    assert "[MX2001]" in done.err
-    assert "hint: `maxwell up` starts one" in done.err
+    result = maxwell(*arguments)
+    assert result.code == 1
+    assert "no node runs at " in result.err
+    assert "[MX2001]" in result.err
+    assert "hint: `maxwell up` starts one" in result.err

@@ -41,7 +41,7 @@ TODAY = date(2026, 3, 4)
         ("this year", "2026-01-01", "2026-12-31"),
     ],
 )
-def test_a_day(text: str, first: str, last: str) -> None:
+def test_valid_date_is_parsed(text: str, first: str, last: str) -> None:
     days = parse_days(text, what="--since", today=TODAY)
     assert tuple(map(str, days)) == (first, last)
 
@@ -50,12 +50,12 @@ def test_a_day(text: str, first: str, last: str) -> None:
     "text",
     ["", "soon", "02/03/2026", "2026-02-30", "2026-13", "31 Feb", "12", "feb 2 3 4 x", "0d."],
 )
-def test_no_day(text: str) -> None:
+def test_invalid_date_is_rejected(text: str) -> None:
     """Ambiguous dates such as 02/03 are rejected."""
     with pytest.raises(ConfigError, match="--since: not a day") as refused:
         parse_days(text, what="--since", today=TODAY)
     assert "yesterday" in str(refused.value.hint)
 
 
-def test_the_last_day_of_a_month_has_one_in_each() -> None:
+def test_month_offset_clamps_to_end_of_month() -> None:
     assert parse_days("1m", what="", today=date(2026, 3, 31))[0] == date(2026, 2, 28)

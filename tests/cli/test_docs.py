@@ -18,7 +18,7 @@ PAGES = sorted(
 )
 
 
-def test_links_are_ordinary_and_lead_somewhere() -> None:
+def test_links_are_plain_markdown_and_resolve() -> None:
     links: list[tuple[Path, str]] = []
     for page in PAGES:
         text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
@@ -36,7 +36,7 @@ def test_no_formula_is_broken_into_a_list() -> None:
         assert re.findall(r"^\s*\+ .*", text, re.MULTILINE) == [], page
 
 
-def test_the_steps_of_the_fleet_page_add_up(tmp_path: Path) -> None:
+def test_fleet_how_to_examples_parse(tmp_path: Path) -> None:
     """Steps 1 to 3 combine into a valid fleet file; step 4 is a separate one."""
     first, rivals, sponsor, power, *_ = blocks("how-to/write-a-fleet-file.md", "toml")
     (tmp_path / "data").mkdir()

@@ -55,12 +55,12 @@ funds = "1 J"
 """
 
 
-def report_of(folder: Path) -> dict[str, Any]:
+def report_of(directory: Path) -> dict[str, Any]:
     """Reads a run's report after verifying its receipts and its credit and energy totals."""
-    audit = subprocess_maxwell("audit", ".", "--json", cwd=folder)
+    audit = subprocess_maxwell("audit", ".", "--json", cwd=directory)
     assert json.loads(audit.stdout)["violation"] is None
     assert audit.returncode == 0, audit.stderr
-    data: dict[str, Any] = json.loads((folder / "report.json").read_text())
+    data: dict[str, Any] = json.loads((directory / "report.json").read_text())
     credits = {name: int(value) for name, value in data["credits"].items()}
     assert data["conservation_ok"] is True
     assert credits["minted"] == sum(credits.values()) - credits["minted"]
@@ -72,19 +72,19 @@ def report_of(folder: Path) -> dict[str, Any]:
 
 
 def test_hello(tmp_path: Path) -> None:
-    done = subprocess_maxwell("run", "samples:hello.wasm", "--", "Ada", cwd=tmp_path)
-    assert (done.returncode, done.stdout) == (0, "hello, Ada\n")
-    assert done.stderr.startswith("maxwell: hello finished (exit code 0) after ")
-    assert done.stderr.rstrip().endswith("conservation ok")
+    result = subprocess_maxwell("run", "samples:hello.wasm", "--", "Ada", cwd=tmp_path)
+    assert (result.returncode, result.stdout) == (0, "hello, Ada\n")
+    assert result.stderr.startswith("maxwell: hello finished (exit code 0) after ")
+    assert result.stderr.rstrip().endswith("conservation ok")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_leech_goes_bankrupt_and_can_be_asked_why(tmp_path: Path) -> None:
-    done = subprocess_maxwell(
+def test_leech_goes_bankrupt_and_why_explains_it(tmp_path: Path) -> None:
+    result = subprocess_maxwell(
         "run", "samples:leech.wasm", "--budget", "500mJ", "--out", "run", cwd=tmp_path
     )
-    assert done.returncode == 120
-    assert done.stdout.startswith("leech: nonce ")
+    assert result.returncode == 120
+    assert result.stdout.startswith("leech: nonce ")
     process = report_of(tmp_path / "run")["processes"][0]
     assert process["outcome"] == "bankrupt"
     assert int(process["paid_credits"]) + int(process["returned_credits"]) == 500_000
@@ -96,9 +96,9 @@ def test_a_leech_goes_bankrupt_and_can_be_asked_why(tmp_path: Path) -> None:
 
 @pytest.mark.alone
 def test_the_demo(tmp_path: Path) -> None:
-    done = subprocess_maxwell("demo", "--out", "run", cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    assert "conservation: ok" in done.stdout
+    result = subprocess_maxwell("demo", "--out", "run", cwd=tmp_path)
+    assert result.returncode == 0, result.stderr
+    assert "conservation: ok" in result.stdout
     data = report_of(tmp_path / "run")
     outcomes = {process["name"]: process["outcome"] for process in data["processes"]}
     assert outcomes["leech"] == outcomes["loop"] == "bankrupt"
@@ -110,20 +110,20 @@ def test_the_demo(tmp_path: Path) -> None:
     assert (tmp_path / "run/output/leech.stdout").exists()
     # Every exit is printed, including those in the last epoch.
     for name, outcome in outcomes.items():
-        assert f"{name} {outcome.replace('_', ' ')}" in done.stderr
+        assert f"{name} {outcome.replace('_', ' ')}" in result.stderr
 
 
 def test_deterministic_runs_are_equal_byte_by_byte(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     for name in ("a", "b"):
-        done = subprocess_maxwell("run", "fleet.toml", "--out", name, "--quiet", cwd=tmp_path)
-        assert done.returncode == 0, done.stderr
+        result = subprocess_maxwell("run", "fleet.toml", "--out", name, "--quiet", cwd=tmp_path)
+        assert result.returncode == 0, result.stderr
         report_of(tmp_path / name)
     for file in ("report.json", "events.jsonl", "prices.svg", "receipts.cbor", "summary.cbor"):
         assert (tmp_path / "a" / file).read_bytes() == (tmp_path / "b" / file).read_bytes(), file
 
 
-def test_another_seed_is_another_run(tmp_path: Path) -> None:
+def test_different_seeds_give_different_schedules(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     digests: set[str] = set()
     for seed in ("1", "2"):
@@ -165,26 +165,26 @@ def test_an_interrupted_run_settles_first(tmp_path: Path, number: signal.Signals
     ("content", "code"),
     [(b"not wasm at all", 126), (b"", 126), (b"\0asm\x01\0\0\0", 126)],
 )
-def test_what_is_no_program_is_not_runnable(tmp_path: Path, content: bytes, code: int) -> None:
+def test_invalid_module_exits_126(tmp_path: Path, content: bytes, code: int) -> None:
     (tmp_path / "x.wasm").write_bytes(content)
-    done = subprocess_maxwell("run", "x.wasm", cwd=tmp_path)
-    assert done.returncode == code
-    assert done.stderr.startswith("error: ")
-    assert "Traceback" not in done.stderr
+    result = subprocess_maxwell("run", "x.wasm", cwd=tmp_path)
+    assert result.returncode == code
+    assert result.stderr.startswith("error: ")
+    assert "Traceback" not in result.stderr
 
 
-def test_a_fleet_that_is_refused_has_not_run(tmp_path: Path) -> None:
+def test_rejected_fleet_leaves_no_run_directory(tmp_path: Path) -> None:
     """A rejected fleet prints no start message and leaves no run directory."""
     (tmp_path / "x").mkdir()
     (tmp_path / "text.wasm").write_text("not wasm")
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "x"\nmodule = "x/../text.wasm"\n')
-    done = subprocess_maxwell("run", "fleet.toml", cwd=tmp_path)
-    assert done.returncode == 126
-    assert done.stderr.startswith(f"error: process 'x': {tmp_path}/text.wasm: ")
+    result = subprocess_maxwell("run", "fleet.toml", cwd=tmp_path)
+    assert result.returncode == 126
+    assert result.stderr.startswith(f"error: process 'x': {tmp_path}/text.wasm: ")
     assert list((tmp_path / "runs").iterdir()) == []
 
 
-def test_runs_at_the_same_time_keep_apart(tmp_path: Path) -> None:
+def test_concurrent_runs_use_separate_directories(tmp_path: Path) -> None:
     """Concurrent runs get separate directories; a directory in use is rejected."""
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC.replace('"3 s"', '"500 ms"'))
 
@@ -203,16 +203,16 @@ def test_runs_at_the_same_time_keep_apart(tmp_path: Path) -> None:
     for run in runs:
         _, err = run.communicate(timeout=HANG_S)
         assert run.returncode == 0, err
-    assert sorted(folder.name for folder in (tmp_path / "runs").iterdir()) == [
+    assert sorted(directory.name for directory in (tmp_path / "runs").iterdir()) == [
         "fleet-1", "fleet-2", "fleet-3",
     ]  # fmt: skip
     for number in (1, 2, 3):
         report_of(tmp_path / f"runs/fleet-{number}")
     held = RunDirectory(tmp_path / "out")
     held.create()
-    done = subprocess_maxwell("run", "fleet.toml", "--out", "out", cwd=tmp_path)
-    assert done.returncode == 2
-    assert done.stderr.startswith("error: another run is writing to out [MX1018]")
+    result = subprocess_maxwell("run", "fleet.toml", "--out", "out", cwd=tmp_path)
+    assert result.returncode == 2
+    assert result.stderr.startswith("error: another run is writing to out [MX1018]")
 
 
 def test_a_full_disk_does_not_stop_a_run(tmp_path: Path) -> None:
@@ -231,7 +231,7 @@ def test_a_full_disk_does_not_stop_a_run(tmp_path: Path) -> None:
         "assert report.conservation_ok\n"
         "assert any('events' in text for text in report.warnings), report.warnings\n"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(REPOSITORY / "python")},
@@ -240,22 +240,22 @@ def test_a_full_disk_does_not_stop_a_run(tmp_path: Path) -> None:
         timeout=HANG_S,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
-def test_the_samples_are_there() -> None:
+def test_samples_are_bundled() -> None:
     assert {path.stem for path in SAMPLES.glob("*.wasm")} >= {"hello", "scientist", "leech", "hog"}
 
 
 @pytest.mark.parametrize("kind", ["a file", "a folder of the kernel"])
-def test_a_cache_that_cannot_be_written_is_the_users_to_mend(tmp_path: Path, kind: str) -> None:
+def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) -> None:
     (tmp_path / "file").write_text("")
     cache = tmp_path / "file" if kind == "a file" else Path("/proc/nope")
     environment = {"MAXWELL_CACHE_DIR": str(cache)}
-    done = subprocess_maxwell("run", "samples:hello.wasm", cwd=tmp_path, env=environment)
-    assert done.returncode == 2
-    assert done.stderr.startswith(f"error: cannot write the cache folder: {cache}")
-    assert "[MX1017]\n\nhint: set MAXWELL_CACHE_DIR" in done.stderr
+    result = subprocess_maxwell("run", "samples:hello.wasm", cwd=tmp_path, env=environment)
+    assert result.returncode == 2
+    assert result.stderr.startswith(f"error: cannot write the cache folder: {cache}")
+    assert "[MX1017]\n\nhint: set MAXWELL_CACHE_DIR" in result.stderr
     doctor = subprocess_maxwell("doctor", cwd=tmp_path, env=environment)
     assert "cannot write the cache folder" in doctor.stdout
     measured = subprocess_maxwell("calibrate", cwd=tmp_path, env=environment)
@@ -264,7 +264,7 @@ def test_a_cache_that_cannot_be_written_is_the_users_to_mend(tmp_path: Path, kin
     assert doctor.returncode == 125
 
 
-def test_verbose_says_what_is_done(tmp_path: Path) -> None:
+def test_verbose_logs_compilation_and_events(tmp_path: Path) -> None:
     """`-v` logs compilation and cache hits; `-vv` also logs each event."""
     environment = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     arguments = ("run", "samples:hello.wasm", "--deterministic", "--out", "run")
@@ -282,7 +282,7 @@ def test_verbose_says_what_is_done(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_cold_cache_is_no_silence(tmp_path: Path) -> None:
+def test_cold_cache_prints_compile_progress(tmp_path: Path) -> None:
     """Compiling CPython takes seconds, so a progress line is printed before the run."""
     module = REPOSITORY / ".cache/maxwell/fleet/cpython/python3.11.wasm"
     if not module.exists():
@@ -293,6 +293,6 @@ def test_a_cold_cache_is_no_silence(tmp_path: Path) -> None:
         '[[process]]\nname = "hello"\nmodule = "samples:hello.wasm"\nfunds = "0 J"\n'
     )
     environment = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
-    done = subprocess_maxwell("run", "fleet.toml", cwd=tmp_path, env=environment)
+    result = subprocess_maxwell("run", "fleet.toml", cwd=tmp_path, env=environment)
     line = f"compiling python3.11.wasm (2 of 2, kept in {tmp_path / 'cache/compiled'})"
-    assert line in done.stderr.splitlines(), done.stderr
+    assert line in result.stderr.splitlines(), result.stderr

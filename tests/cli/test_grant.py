@@ -29,13 +29,17 @@ def node(served: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) 
     return served
 
 
-def test_a_grant_is_made_listed_and_ended(node: ApiFixture, maxwell: Maxwell) -> None:
-    made = maxwell(
+def test_grant_is_created_listed_and_revoked(node: ApiFixture, maxwell: Maxwell) -> None:
+    created = maxwell(
         "grant", "new", "50J", "--for", "alice", "--expires", "7d", "--spend-max", "1USD"
     )
-    assert (made.code, made.out) == (0, "grant\n")
-    (asked,) = (verb for verb in node.engine.requests if isinstance(verb, messages.MakeGrant))
-    assert (asked.energy_uj, asked.lasts_s, asked.cost_microusd) == (50_000_000, 604_800, 1_000_000)
+    assert (created.code, created.out) == (0, "grant\n")
+    (request,) = (verb for verb in node.engine.requests if isinstance(verb, messages.MakeGrant))
+    assert (request.energy_uj, request.lasts_s, request.cost_microusd) == (
+        50_000_000,
+        604_800,
+        1_000_000,
+    )
     listed = maxwell("grant", "ls").out.splitlines()
     assert listed[0].split() == ["id", "for", "left", "of", "until", "processes", "account"]
     assert listed[1].startswith("00aa  alice")
@@ -49,8 +53,12 @@ def test_a_grant_is_narrowed_without_a_node(
     monkeypatch.setenv("MAXWELL_GRANT", f"{TOKEN}\n")
     digest = f"sha256:{'a' * 64}"
     line = ("--energy", "5J", "--expires", "1h", "--spend-max", "1USD", "--module", digest)
-    part = read_grant(maxwell("grant", "narrow", *line).out.strip())
-    assert (part.energy_uj, part.cost_microusd, len(part.blocks)) == (5_000_000, 1_000_000, 2)
+    narrowed = read_grant(maxwell("grant", "narrow", *line).out.strip())
+    assert (narrowed.energy_uj, narrowed.cost_microusd, len(narrowed.blocks)) == (
+        5_000_000,
+        1_000_000,
+        2,
+    )
     shown = maxwell("grant", "show")
     assert shown.code == 0
     assert "energy   at most 50 J" in shown.out
@@ -77,7 +85,7 @@ def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
     assert supply["cap_uj"] == 40_000_000
 
 
-def test_checkpoints_are_files(maxwell: Maxwell, here: Path) -> None:
+def test_audit_rejects_invalid_checkpoint_file(maxwell: Maxwell, here: Path) -> None:
     (here / "x").write_text("nothing\n")
     refused = maxwell("audit", ".", "--since", "x")
     assert refused.code == 2
@@ -85,7 +93,7 @@ def test_checkpoints_are_files(maxwell: Maxwell, here: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["garbage", TOKEN[:200]])
-def test_nobody_pays_by_mistake_for_a_grant_that_is_none(
+def test_malformed_grant_is_rejected_before_submission(
     node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
     """The owner's socket accepts any token, so the client must reject a malformed grant."""

@@ -18,11 +18,11 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import C_PAGE, C_PAGE_FILES, follow
+from cli.shell import C_PAGE, C_PAGE_FILES, run_page
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
-INSIDE = (
+PACKAGED_FILES = (
     "maxwell/_native.pyi",
     "maxwell/py.typed",
     "maxwell/cli/demo.toml",
@@ -42,7 +42,7 @@ INSIDE = (
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A temporary git repository with the working tree's non-ignored files."""
-    folder = tmp_path_factory.mktemp("clone")
+    directory = tmp_path_factory.mktemp("clone")
     listed = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=REPOSITORY,
@@ -52,12 +52,12 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     )
     for name in filter(None, listed.stdout.split("\0")):
         if os.path.lexists(REPOSITORY / name):
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(REPOSITORY / name, folder / name, follow_symlinks=False)
-    who = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(REPOSITORY / name, directory / name, follow_symlinks=False)
+    identity = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for command in (["init", "--quiet"], ["add", "--all"], ["commit", "--quiet", "-m", "all"]):
-        subprocess.run(["git", *who, *command], cwd=folder, check=True)
-    return folder
+        subprocess.run(["git", *identity, *command], cwd=directory, check=True)
+    return directory
 
 
 @pytest.fixture(scope="module")
@@ -73,19 +73,19 @@ def environment(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Path]:
     """A fresh virtual environment with Maxwell in it."""
-    folder = tmp_path_factory.mktemp(request.param)
-    what = (
+    directory = tmp_path_factory.mktemp(request.param)
+    requirement = (
         str(request.getfixturevalue("wheel"))
         if request.param == "wheel"
         else f"git+file://{request.getfixturevalue('repository')}"
     )
-    subprocess.run([sys.executable, "-m", "venv", folder / "venv"], check=True)
+    subprocess.run([sys.executable, "-m", "venv", directory / "venv"], check=True)
     # Constrain dependencies to the tested versions.
     constraints = REPOSITORY / "requirements/run.txt"
-    pip = [folder / "venv/bin/pip", "install", "--quiet", "--constraint", constraints]
-    subprocess.run([*pip, what], check=True)
-    yield folder / "venv"
-    shutil.rmtree(folder)
+    pip = [directory / "venv/bin/pip", "install", "--quiet", "--constraint", constraints]
+    subprocess.run([*pip, requirement], check=True)
+    yield directory / "venv"
+    shutil.rmtree(directory)
 
 
 def shell_environment(environment: Path, home: Path) -> dict[str, str]:
@@ -103,24 +103,22 @@ def shell_environment(environment: Path, home: Path) -> dict[str, str]:
     return variables
 
 
-def test_the_wheel_is_abi3_and_carries_all_it_needs(wheel: Path) -> None:
+def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     assert wheel.name.startswith("maxwell_hypervisor-")
     assert "-cp311-abi3-" in wheel.name
     names = set(zipfile.ZipFile(wheel).namelist())
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
-    assert {"maxwell/_native.abi3.so", *samples, *INSIDE} - names == set()
+    assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
     assert not [name for name in names if "test_" in name or name.endswith((".rs", ".c"))]
 
 
-def test_a_source_distribution_has_sources_only_and_all_of_them(
-    repository: Path, tmp_path: Path
-) -> None:
+def test_sdist_has_all_sources_and_no_build_output(repository: Path, tmp_path: Path) -> None:
     maturin = Path(sys.executable).parent / "maturin"
     subprocess.run([maturin, "sdist", "--out", tmp_path], cwd=repository, check=True)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         names = {name.partition("/")[2] for name in tar.getnames()}
-    needed = {f"python/{name}" for name in INSIDE}
+    needed = {f"python/{name}" for name in PACKAGED_FILES}
     needed |= {"tools/build_backend.py", "guests/build.py", "guests/hello.c", "Cargo.lock"}
     # The samples are prebuilt, so that building the package needs no C compiler.
     samples = "python/maxwell/samples/"
@@ -130,7 +128,7 @@ def test_a_source_distribution_has_sources_only_and_all_of_them(
     assert not [name for name in built if not name.startswith(samples)]
 
 
-def test_it_runs_the_main_job(environment: Path, tmp_path: Path) -> None:
+def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Path) -> None:
     isolated = ["unshare", "--net"] if os.geteuid() == 0 and shutil.which("unshare") else []
     for arguments in (
         ["--version"],
@@ -141,7 +139,7 @@ def test_it_runs_the_main_job(environment: Path, tmp_path: Path) -> None:
         ["examples", "examples"],
         ["run", "examples/information.toml", "--out", "information"],
     ):
-        done = subprocess.run(
+        result = subprocess.run(
             [*isolated, environment / "bin/maxwell", *arguments],
             cwd=tmp_path,
             env=shell_environment(environment, tmp_path),
@@ -150,14 +148,14 @@ def test_it_runs_the_main_job(environment: Path, tmp_path: Path) -> None:
             timeout=200,
             check=False,
         )
-        assert done.returncode == 0, (arguments, done.stdout, done.stderr)
+        assert result.returncode == 0, (arguments, result.stdout, result.stderr)
     assert (tmp_path / "run/report.json").exists()
     assert (tmp_path / "information/report.json").exists()
 
 
-def test_a_guest_in_c_is_written_with_what_is_installed(environment: Path, tmp_path: Path) -> None:
+def test_c_how_to_works_with_installed_package(environment: Path, tmp_path: Path) -> None:
     for name, text in C_PAGE_FILES.items():
         (tmp_path / name).write_text(text)
-    done = follow(C_PAGE, tmp_path, shell_environment(environment, tmp_path))
-    assert [step for step in done if step.fault] == []
-    assert "finished" in "".join(step.output for step in done)
+    result = run_page(C_PAGE, tmp_path, shell_environment(environment, tmp_path))
+    assert [step for step in result if step.failed] == []
+    assert "finished" in "".join(step.output for step in result)

@@ -31,12 +31,12 @@ LOOP = ("run", "samples:spin.wasm", "--budget", "9kJ", "--duration", "1h", "--ou
 
 
 @contextmanager
-def job(folder: Path) -> Generator[subprocess.Popen[bytes]]:
+def job(directory: Path) -> Generator[subprocess.Popen[bytes]]:
     """Starts a busy-looping guest in a new process group and waits until it runs."""
-    with (folder / "log").open("wb") as log:
+    with (directory / "log").open("wb") as log:
         child = subprocess.Popen(
             [sys.executable, "-c", CODE, *LOOP],
-            cwd=folder,
+            cwd=directory,
             env=environment(),
             process_group=0,
             stdin=subprocess.DEVNULL,
@@ -44,7 +44,7 @@ def job(folder: Path) -> Generator[subprocess.Popen[bytes]]:
             stderr=log,
         )
     try:
-        await_true("it has begun", lambda: events_so_far(folder / "run"), while_runs=child)
+        await_true("it has begun", lambda: events_so_far(directory / "run"), while_runs=child)
         yield child
     finally:
         if child.poll() is None:
@@ -56,21 +56,21 @@ def state(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
 
 
-def press(child: subprocess.Popen[bytes], number: signal.Signals) -> None:
+def signal_job(child: subprocess.Popen[bytes], number: signal.Signals) -> None:
     """Signals the process group and waits until all processes have stopped or resumed."""
-    everybody = child.pid, *cells_of(child.pid)
-    assert len(everybody) == 2
+    pids = child.pid, *cells_of(child.pid)
+    assert len(pids) == 2
     os.killpg(child.pid, number)
     stops = number != signal.SIGCONT
-    await_true(number.name, lambda: [state(pid) == "T" for pid in everybody] == [stops] * 2)
+    await_true(number.name, lambda: [state(pid) == "T" for pid in pids] == [stops] * 2)
 
 
 @pytest.mark.parametrize("number", [signal.SIGTSTP, signal.SIGTTOU])
-def test_cells_stop_and_go_on_with_their_run(tmp_path: Path, number: signal.Signals) -> None:
+def test_cells_stop_and_resume_with_their_run(tmp_path: Path, number: signal.Signals) -> None:
     with job(tmp_path) as child:
         for _ in range(2):
-            press(child, number)
-            press(child, signal.SIGCONT)
+            signal_job(child, number)
+            signal_job(child, signal.SIGCONT)
         os.killpg(child.pid, signal.SIGINT)
         assert child.wait() == 130
     assert report_of(tmp_path / "run")["conservation_ok"]
@@ -78,14 +78,14 @@ def test_cells_stop_and_go_on_with_their_run(tmp_path: Path, number: signal.Sign
 
 def test_a_stopped_run_that_is_killed_leaves_no_cell(tmp_path: Path) -> None:
     with job(tmp_path) as child:
-        press(child, signal.SIGTSTP)
+        signal_job(child, signal.SIGTSTP)
         cells = cells_of(child.pid)
         child.kill()
         child.wait()
         await_true("its cells have ended", lambda: not any(map(is_running, cells)))
 
 
-def test_a_pause_is_no_part_of_the_duration() -> None:
+def test_suspended_time_does_not_count_toward_duration() -> None:
     """Time spent suspended does not count toward the run's duration."""
     pauses: list[int] = []
 
@@ -105,11 +105,11 @@ def test_a_pause_is_no_part_of_the_duration() -> None:
     before = signal.signal(signal.SIGTSTP, stand_still)
     try:
         spin = process("spin", "samples:spin.wasm", funds="90 J")
-        done = run([spin], on_view=press_once, deterministic=False, duration="1 s", budget="90 J")
+        result = run([spin], on_view=press_once, deterministic=False, duration="1 s", budget="90 J")
         assert signal.getsignal(signal.SIGTSTP) is stand_still
     finally:
         signal.signal(signal.SIGTSTP, before)
     assert len(pauses) == 1
-    assert done.report.record.wall_ns >= 1_000_000_000 + pauses[0]
-    times = [view.elapsed_ns for view in done.views]
+    assert result.report.record.wall_ns >= 1_000_000_000 + pauses[0]
+    times = [view.elapsed_ns for view in result.views]
     assert times == sorted(times)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MIB = 1 << 20
-NONE = "9223372036854771712"
+UNLIMITED = "9223372036854771712"
 SCOPE = "user.slice/user-1000.slice/run-7.scope"
 
 CASES: dict[str, tuple[str, dict[str, str], int | None, Fraction | None]] = {
@@ -60,7 +60,7 @@ CASES: dict[str, tuple[str, dict[str, str], int | None, Fraction | None]] = {
         "4:memory:/job/7\n2:cpu,cpuacct:/job/7\n1:name=systemd:/x\n0::/\n",
         {
             "memory/job/7/memory.limit_in_bytes": f"{512 * MIB}",
-            "memory/memory.limit_in_bytes": NONE,
+            "memory/memory.limit_in_bytes": UNLIMITED,
             "cpu,cpuacct/job/7/cpu.cfs_quota_us": "25000",
             "cpu,cpuacct/job/7/cpu.cfs_period_us": "100000",
         },
@@ -79,7 +79,7 @@ CASES: dict[str, tuple[str, dict[str, str], int | None, Fraction | None]] = {
     ),
     "version 1 without limits": (
         "4:memory:/\n2:cpu:/\n",
-        {"memory/memory.limit_in_bytes": NONE, "cpu/cpu.cfs_quota_us": "-1"},
+        {"memory/memory.limit_in_bytes": UNLIMITED, "cpu/cpu.cfs_quota_us": "-1"},
         None,
         None,
     ),
@@ -88,7 +88,7 @@ CASES: dict[str, tuple[str, dict[str, str], int | None, Fraction | None]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_limits_are_seen(tmp_path: Path, case: str) -> None:
+def test_cgroup_limits_are_detected(tmp_path: Path, case: str) -> None:
     groups, files, memory_bytes, cores = CASES[case]
     host = HostPaths(sysfs=tmp_path / "sys", procfs=tmp_path / "proc")
     (host.procfs / "self").mkdir(parents=True)
@@ -98,6 +98,8 @@ def test_limits_are_seen(tmp_path: Path, case: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text + "\n")
     assert group_limits(host) == GroupLimits(memory_bytes=memory_bytes, cores=cores)
-    there = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    assert memory_bytes_max(host) == min(MEMORY_BYTES_MAX, min(there, memory_bytes or there) // 2)
+    physical_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    assert memory_bytes_max(host) == min(
+        MEMORY_BYTES_MAX, min(physical_bytes, memory_bytes or physical_bytes) // 2
+    )
     assert check_cgroup(host).status == ("note" if memory_bytes or cores else "ok")

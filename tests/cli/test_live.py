@@ -61,7 +61,7 @@ def run_on_a_terminal(cwd: Path, *arguments: str, columns: int = 100) -> tuple[i
     return process.wait(timeout=HANG_S), shown.decode(errors="replace")
 
 
-def plain(text: str) -> str:
+def strip_ansi(text: str) -> str:
     """Removes colours and cursor movements."""
     return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", text)
 
@@ -69,14 +69,14 @@ def plain(text: str) -> str:
 def test_a_narrow_terminal_breaks_messages_between_words(tmp_path: Path) -> None:
     code, shown = run_on_a_terminal(tmp_path, "run", "no/such/module/of/mine.wasm", columns=40)
     assert code == 127
-    lines = plain(shown).splitlines()
+    lines = strip_ansi(shown).splitlines()
     assert lines[0].startswith("error: no such module:")
     words = " ".join(lines).split()
     assert "[MX1101]" in words
     assert str(tmp_path / "no/such/module/of/mine.wasm") in words
 
 
-def test_a_command_within_a_message_stays_whole() -> None:
+def test_wrapping_does_not_split_quoted_commands() -> None:
     text = "hint: `maxwell run --budget 5J -- python agent.py` runs it, and says what it cost"
     assert wrap_text(text, 60) == (
         "hint: `maxwell run --budget 5J -- python agent.py` runs it,\n  and says what it cost"
@@ -93,7 +93,7 @@ def test_a_command_within_a_message_stays_whole() -> None:
 def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, columns: int) -> None:
     code, shown = run_on_a_terminal(tmp_path, "demo", columns=columns)
     assert code == 0
-    text = " ".join(plain(shown).split())
+    text = " ".join(strip_ansi(shown).split())
     assert text.count("broke in") > 3
     assert "alive 5 of 5" in text
     report = text[text.index("conservation:") :]
@@ -102,7 +102,7 @@ def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, column
     assert shown.rindex("\x1b[?25h") > shown.rindex("\x1b[?25l")
 
 
-def test_frames_are_whole_and_overwrite_each_other(tmp_path: Path) -> None:
+def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
     """Each frame uses synchronised output and overwrites lines without clearing them."""
     _, shown = run_on_a_terminal(tmp_path, "demo")
     frames = shown.split("\x1b[?2026h")[1:]
@@ -110,18 +110,18 @@ def test_frames_are_whole_and_overwrite_each_other(tmp_path: Path) -> None:
     for frame in frames:
         assert "\x1b[?2026l" in frame
     assert "\x1b[2K" not in shown
-    drawn = [plain(frame.split("\x1b[?2026l")[0]) for frame in frames]
+    drawn = [strip_ansi(frame.split("\x1b[?2026l")[0]) for frame in frames]
     assert len({frame.count("\n") for frame in drawn}) == 1
 
 
-def test_verbose_lines_do_not_run_through_the_table(tmp_path: Path) -> None:
+def test_verbose_disables_live_table(tmp_path: Path) -> None:
     _, shown = run_on_a_terminal(tmp_path, "demo", "-v")
     assert "\x1b[?2026h" not in shown
-    assert "run folder runs/demo-1" in plain(shown)
+    assert "run folder runs/demo-1" in strip_ansi(shown)
 
 
-def test_no_progress_on_a_terminal_is_only_the_report(tmp_path: Path) -> None:
+def test_no_progress_prints_only_the_report(tmp_path: Path) -> None:
     code, shown = run_on_a_terminal(tmp_path, "demo", "--no-progress")
     assert code == 0
-    assert "broke in" not in plain(shown)
-    assert "conservation: ok" in plain(shown)
+    assert "broke in" not in strip_ansi(shown)
+    assert "conservation: ok" in strip_ansi(shown)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import C_PAGE, C_PAGE_FILES, DOCS, blocks, commands, follow, person
+from cli.shell import C_PAGE, C_PAGE_FILES, DOCS, blocks, commands, run_page, user_environment
 from executor.sandbox import sandbox_error
 from gateway.provider import serving
 from maxwell.api.state_dir import read_connection_info
@@ -38,7 +38,7 @@ LONG = {
 """Commands skipped in the quick test, with reasons."""
 NODE_PAGE = "how-to/run-a-node.md"
 """The page assumes a running daemon."""
-AWAY_PAGE = "how-to/use-a-node-from-another-machine.md"
+REMOTE_PAGE = "how-to/use-a-node-from-another-machine.md"
 """The page assumes a remote daemon."""
 GRANT_PAGE = "how-to/hand-over-energy.md"
 """The page assumes a daemon that can pay for model calls."""
@@ -56,7 +56,7 @@ WHOLE = {
 MODELS = REPOSITORY / "examples/models"
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
-HAS: dict[str, dict[str, str | Path]] = {
+PAGE_FILES: dict[str, dict[str, str | Path]] = {
     C_PAGE: {**C_PAGE_FILES},
     "how-to/give-an-agent-a-budget.md": {**AGENT},
     "how-to/run-a-command.md": {**AGENT},
@@ -65,7 +65,7 @@ HAS: dict[str, dict[str, str | Path]] = {
         "agent.wasm": SAMPLES / "hello.wasm",
         "helper.py": blocks(GRANT_PAGE, "python")[1],
     },
-    AWAY_PAGE: {"agent.wasm": SAMPLES / "hello.wasm", "data.txt": "1 2 3"},
+    REMOTE_PAGE: {"agent.wasm": SAMPLES / "hello.wasm", "data.txt": "1 2 3"},
     "how-to/prove-an-inference.md": {
         "digits_mlp.onnx": MODELS / "digits_mlp.onnx",
         "digits_calibration.npy": MODELS / "digits_calibration.npy",
@@ -77,7 +77,7 @@ HAS: dict[str, dict[str, str | Path]] = {
 
 OPTIONS = {
     NODE_PAGE: ("--power", "12W"),
-    AWAY_PAGE: ("--power", "12W", "--http", "127.0.0.1:0"),
+    REMOTE_PAGE: ("--power", "12W", "--http", "127.0.0.1:0"),
     GRANT_PAGE: ("--budget", "1MJ"),
 }
 """`maxwell up` options for the pages that assume a running daemon."""
@@ -86,49 +86,49 @@ OPTIONS = {
 @contextmanager
 def node(environment: dict[str, str], *options: str) -> Generator[None]:
     """Starts a daemon and points `MAXWELL_NODE` in `environment` at it."""
-    with tempfile.TemporaryDirectory(prefix="mx-") as folder:
-        environment["MAXWELL_NODE"] = folder
-        options = ("--state", folder, "--no-page", *options)
-        with started("up", *options, cwd=Path(folder)) as up:
-            await_true("a node", lambda: read_connection_info(Path(folder)), while_runs=up)
+    with tempfile.TemporaryDirectory(prefix="mx-") as directory:
+        environment["MAXWELL_NODE"] = directory
+        options = ("--state", directory, "--no-page", *options)
+        with started("up", *options, cwd=Path(directory)) as up:
+            await_true("a node", lambda: read_connection_info(Path(directory)), while_runs=up)
             if "--http" in options:
-                told = Path(folder) / "stderr"
-                await_true("its address", lambda: "#sha256=" in told.read_text(), while_runs=up)
-                environment["MAXWELL_NODE"] = told.read_text().split("'")[1]
+                log = Path(directory) / "stderr"
+                await_true("its address", lambda: "#sha256=" in log.read_text(), while_runs=up)
+                environment["MAXWELL_NODE"] = log.read_text().split("'")[1]
             yield
             up.terminate()
             assert up.wait(HANG_S) == 0
 
 
-def check(page: str, folder: Path, without: dict[str, str]) -> None:
+def check(page: str, directory: Path, without: dict[str, str]) -> None:
     """Runs a page's commands with the examples and a provider key available."""
-    here, home = folder / "here", folder / "home"
+    here, home = directory / "here", directory / "home"
     here.mkdir()
     home.mkdir()
     (here / "examples").symlink_to(REPOSITORY / "examples")
-    for name, content in HAS.get(page, {}).items():
+    for name, content in PAGE_FILES.get(page, {}).items():
         if isinstance(content, Path):
             (here / name).symlink_to(content)
         else:
             (here / name).write_text(content, encoding="utf-8")
-    environment = person(Path(sys.executable).parent, home)
+    environment = user_environment(Path(sys.executable).parent, home)
     # Packages that a page installs are already present, so pip needs no index.
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
-    with ExitStack() as there:
+    with ExitStack() as stack:
         if page == GRANT_PAGE:
-            provider = there.enter_context(serving())
+            provider = stack.enter_context(serving())
             environment |= provider.environ
         if page in OPTIONS:
-            there.enter_context(node(environment, *OPTIONS[page]))
-        done = follow(page, here, environment, without)
+            stack.enter_context(node(environment, *OPTIONS[page]))
+        result = run_page(page, here, environment, without)
         if page == GRANT_PAGE:
             assert len(provider.seen) == 3, "each helper asks a model"
-    assert done
+    assert result
     refused = sandbox_error()
-    for step in done:
+    for step in result:
         if refused is not None and refused.message in step.output:
             continue  # The kernel does not support sandboxing.
-        assert not step.fault, (step.command, step.code, step.output[-3_000:])
+        assert not step.failed, (step.command, step.code, step.output[-3_000:])
 
 
 @pytest.mark.parametrize(
@@ -151,6 +151,6 @@ def test_the_long_commands_of_a_page_work_too(page: str, tmp_path: Path) -> None
     check(page, tmp_path, {})
 
 
-def test_what_is_left_out_stands_in_a_page() -> None:
+def test_skipped_commands_and_pages_exist() -> None:
     typed = {command for page in PAGES for command in commands(page)}
     assert LONG.keys() | LONG_PAGES.keys() <= typed | set(PAGES)

@@ -17,25 +17,27 @@ MACHINE = {
 }  # fmt: skip
 
 
-def figure(bench: str, value: float | None, unit: str, **more: Any) -> dict[str, Any]:
-    known = {"of": "b", "bench": bench, "value": value, "unit": unit, "ok": True, "what": bench}
-    return known | {"target": None, "peer": None, "peer_value": None} | more
+def measurement(bench: str, value: float | None, unit: str, **more: Any) -> dict[str, Any]:
+    fields = {"of": "b", "bench": bench, "value": value, "unit": unit, "ok": True, "what": bench}
+    return fields | {"target": None, "peer": None, "peer_value": None} | more
 
 
-def shown(tmp_path: Path, *lines: dict[str, Any]) -> list[str]:
+def render(tmp_path: Path, *lines: dict[str, Any]) -> list[str]:
     file = tmp_path / "bench.jsonl"
     file.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
     return list(measured("b", file))
 
 
-def test_figures_stand_beside_their_peers_and_bounds(tmp_path: Path) -> None:
-    text = shown(
+def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
+    text = render(
         tmp_path,
         {"of": "other", "bench": "machine"},
         MACHINE,
-        figure("start", 40.0, "ms", peer="true", peer_value=8.0, target=80.0, target_times_peer=10),
-        figure("share", 0.02, "ratio", target=0.01, ok=False),
-        figure("none", None, "inferences"),
+        measurement(
+            "start", 40.0, "ms", peer="true", peer_value=8.0, target=80.0, target_times_peer=10
+        ),
+        measurement("share", 0.02, "ratio", target=0.01, ok=False),
+        measurement("none", None, "inferences"),
     )
     assert text == [
         "|  | measured | beside it | ratio | bound |",
@@ -49,15 +51,15 @@ def test_figures_stand_beside_their_peers_and_bounds(tmp_path: Path) -> None:
     ]
 
 
-def test_what_is_compared_has_a_row_each_with_peers_in_brackets(tmp_path: Path) -> None:
-    text = shown(
+def test_comparison_table_shows_baselines_in_parentheses(tmp_path: Path) -> None:
+    text = render(
         tmp_path,
         MACHINE,
-        figure("x.a.1", 1.5, "us", row="a", what="take", peer="tree", peer_value=3000.0),
-        figure("x.a.2", 1.5, "us", row="a", what="take", peer="heap", peer_value=0.5),
-        figure("x.b.1", 2.5, "us", row="b", what="take", ok=False),
-        figure("x.b.3", 2e5, "bytes", row="b", what="size"),
-        figure("y.b.3", 7, "bytes", row="b", what="size"),
+        measurement("x.a.1", 1.5, "us", row="a", what="take", peer="tree", peer_value=3000.0),
+        measurement("x.a.2", 1.5, "us", row="a", what="take", peer="heap", peer_value=0.5),
+        measurement("x.b.1", 2.5, "us", row="b", what="take", ok=False),
+        measurement("x.b.3", 2e5, "bytes", row="b", what="size"),
+        measurement("y.b.3", 7, "bytes", row="b", what="size"),
     )
     assert text[:8] == [
         "|  | take (tree; heap) | size |",
@@ -91,8 +93,8 @@ def test_quantities_have_three_digits(value: float, unit: str, text: str) -> Non
     assert quantity(value, unit) == text
 
 
-def test_what_is_kept_is_shipped_and_shown() -> None:
+def test_stored_results_render_as_tables() -> None:
     """Each benchmark in the results file renders as a table."""
-    kept = FIGURES.read_text(encoding="utf-8").splitlines() if FIGURES.exists() else []
-    for name in {json.loads(line)["of"] for line in kept}:
+    stored = FIGURES.read_text(encoding="utf-8").splitlines() if FIGURES.exists() else []
+    for name in {json.loads(line)["of"] for line in stored}:
         assert any("|---|" in line for line in measured(name))

@@ -25,7 +25,7 @@ def test_quantities(kind: Quantity, text: str, expected: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["1,5", "5 W", "", "nan", "inf", "five"])
-def test_refusals(text: str) -> None:
+def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter) as caught:
         SECONDS.convert(text, None, None)
     assert text in caught.value.message

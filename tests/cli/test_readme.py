@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import commands, person
+from cli.shell import commands, user_environment
 
 pytestmark = pytest.mark.native
 
@@ -23,7 +23,7 @@ TUTORIAL = REPOSITORY / "docs/tutorial/first-run.md"
 AGENT = "print('thinking …', flush=True)\nwhile True: pass\n"
 
 
-def test_the_readme_begins_with_a_command_and_names_the_two_of_set_up() -> None:
+def test_readme_starts_with_example_and_lists_setup_commands() -> None:
     first, *rest = commands(README)
     assert first.startswith("maxwell run ")
     assert rest == ["make run", "make test"]
@@ -34,7 +34,7 @@ def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         words,
         cwd=cwd,
-        env=person(cwd / ".venv/bin"),
+        env=user_environment(cwd / ".venv/bin"),
         capture_output=True,
         text=True,
         timeout=200,
@@ -53,31 +53,31 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_the_fleets_that_are_named_are_found_with_their_inputs(checkout: Path) -> None:
+def test_documented_fleet_files_load(checkout: Path) -> None:
     typed = [*commands(README), *commands(TUTORIAL)]
     named = {word for command in typed for word in shlex.split(command)}
     fleets = sorted(word for word in named if word.endswith(".toml"))
     assert fleets
     code = "import sys; from maxwell.config import load_fleet; load_fleet(sys.argv[1])"
     for fleet in fleets:
-        done = run_here([".venv/bin/python", "-c", code, fleet], checkout)
-        assert done.returncode == 0, (fleet, done.stderr)
+        result = run_here([".venv/bin/python", "-c", code, fleet], checkout)
+        assert result.returncode == 0, (fleet, result.stderr)
 
 
-def test_the_first_command_ends_as_the_readme_says(checkout: Path) -> None:
+def test_first_command_output_matches_readme(checkout: Path) -> None:
     """The output matches the README except for host-dependent timings."""
     text = README.read_text(encoding="utf-8")
     shown = text.partition("```console\n")[2].partition("```")[0].splitlines()[1:]
-    done = run_here(shlex.split(commands(README)[0]), checkout)
-    assert done.returncode == 120
-    printed = [*done.stderr.splitlines(), *done.stdout.splitlines()]
+    result = run_here(shlex.split(commands(README)[0]), checkout)
+    assert result.returncode == 120
+    printed = [*result.stderr.splitlines(), *result.stdout.splitlines()]
     reason = next(line for line in shown if "bankrupt" in line)
-    assert without_figures(reason) in map(without_figures, printed)
+    assert mask_timings(reason) in map(mask_timings, printed)
     assert "thinking …" in shown
     assert "thinking …" in printed
 
 
-def without_figures(line: str) -> str:
+def mask_timings(line: str) -> str:
     return re.sub(r"after [\d.]+ m?s", "after …", line)
 
 

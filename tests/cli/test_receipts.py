@@ -24,44 +24,46 @@ def folder(here: Path) -> Path:
 
 
 def test_verify_a_file(maxwell: Maxwell, folder: Path) -> None:
-    done = maxwell("receipt", "verify", str(folder))
-    assert (done.code, done.out) == (0, "10 receipts of 3 processes verify, until 4 s\n"), done.err
-    assert done.err == f"key: {KEY} (found in the file; pin it with --key)\n"
-    done = maxwell("receipt", "verify", str(folder / "receipts.cbor"), "--key", KEY, "--json")
-    assert done.err == ""
-    found: dict[str, Any] = json.loads(done.out)
+    result = maxwell("receipt", "verify", str(folder))
+    assert (result.code, result.out) == (0, "10 receipts of 3 processes verify, until 4 s\n"), (
+        result.err
+    )
+    assert result.err == f"key: {KEY} (found in the file; pin it with --key)\n"
+    result = maxwell("receipt", "verify", str(folder / "receipts.cbor"), "--key", KEY, "--json")
+    assert result.err == ""
+    found: dict[str, Any] = json.loads(result.out)
     assert (found["ok"], found["pinned"], found["key"]) == (True, True, KEY)
     assert found["processes"] == ["p1", "p2", "p3"]
-    done = maxwell("receipt", "verify", str(folder), "--key", "00" * 32)
-    assert done.code == 1
-    assert done.out == ""
-    assert "[MX1605]" in done.err
+    result = maxwell("receipt", "verify", str(folder), "--key", "00" * 32)
+    assert result.code == 1
+    assert result.out == ""
+    assert "[MX1605]" in result.err
 
 
 def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
-    done = maxwell("receipt", "show", str(folder))
-    assert [line.split()[0] for line in done.out.splitlines()] == ["process", "p1", "p2", "p3"]
+    result = maxwell("receipt", "show", str(folder))
+    assert [line.split()[0] for line in result.out.splitlines()] == ["process", "p1", "p2", "p3"]
     last = json.loads(maxwell("receipt", "show", str(folder), "--json").out)["last"]
     assert [receipt["number"] for receipt in last] == [3, 3, 1]
-    done = maxwell("receipt", "show", str(folder), "p3")
-    assert "bankrupt" in done.out
-    done = maxwell("receipt", "show", str(folder), "p2", "--number", "1", "--json")
-    shown = json.loads(done.out)
+    result = maxwell("receipt", "show", str(folder), "p3")
+    assert "bankrupt" in result.out
+    result = maxwell("receipt", "show", str(folder), "p2", "--number", "1", "--json")
+    shown = json.loads(result.out)
     assert (shown["process"], shown["number"], shown["from_ns"]) == ("p2", 1, "1000000000")
     assert isinstance(shown["credits"]["burned"], str)
     assert maxwell("receipt", "show", str(folder), "p2", "--out", "one.receipt").code == 0
-    done = maxwell("receipt", "show", "one.receipt")
-    assert done.code == 0
-    assert "p2" in done.out
-    done = maxwell("receipt", "verify", "one.receipt", "--key", KEY)
-    assert (done.code, done.out) == (0, "receipt 3 of 'p2' verifies\n")
+    result = maxwell("receipt", "show", "one.receipt")
+    assert result.code == 0
+    assert "p2" in result.out
+    result = maxwell("receipt", "verify", "one.receipt", "--key", KEY)
+    assert (result.code, result.out) == (0, "receipt 3 of 'p2' verifies\n")
     data = bytearray(Path("one.receipt").read_bytes())
     data[-1] ^= 1
     Path("one.receipt").write_bytes(data)
-    done = maxwell("receipt", "verify", "one.receipt")
-    assert done.code == 1
-    assert "[MX1606]" in done.err
-    assert "Traceback" not in done.err
+    result = maxwell("receipt", "verify", "one.receipt")
+    assert result.code == 1
+    assert "[MX1606]" in result.err
+    assert "Traceback" not in result.err
 
 
 @pytest.mark.parametrize(
@@ -91,28 +93,30 @@ def test_failures(
     Path("text").write_text("{}")
     Path("empty").write_bytes(b"")
     Path("bomb").write_bytes(b"\x82" * 100_000)
-    done = maxwell(*arguments)
-    assert done.code == code, done.err
-    assert says in done.err.lower() or says in done.err
-    assert done.err.count("error: ") == 1
-    assert "hint: " in done.err or code == 1
-    assert "BUG" not in done.err
+    result = maxwell(*arguments)
+    assert result.code == code, result.err
+    assert says in result.err.lower() or says in result.err
+    assert result.err.count("error: ") == 1
+    assert "hint: " in result.err or code == 1
+    assert "BUG" not in result.err
     assert folder.exists()
 
 
-def test_a_failed_audit_shows_what_holds(maxwell: Maxwell, folder: Path) -> None:
-    done = maxwell("audit", str(folder))
-    assert [line.split()[:2] for line in done.out.splitlines() if "ok" in line] == [
+def test_failed_audit_lists_passed_checks(maxwell: Maxwell, folder: Path) -> None:
+    result = maxwell("audit", str(folder))
+    assert [line.split()[:2] for line in result.out.splitlines() if "ok" in line] == [
         ["key", "ok"], ["receipts", "ok"], ["summary", "ok"],
     ]  # fmt: skip
-    assert done.err.startswith(f"error: {folder} does not verify: report.json is missing [MX1613]")
-    assert "hint: `maxwell explain MX1613`" in done.err
+    assert result.err.startswith(
+        f"error: {folder} does not verify: report.json is missing [MX1613]"
+    )
+    assert "hint: `maxwell explain MX1613`" in result.err
     found = json.loads(maxwell("audit", str(folder), "--json").out)
     assert (found["schema"], found["ok"]) == ("maxwell.audit/1", False)
     assert found["violation"] == {"code": "MX1613", "message": "report.json is missing"}
 
 
-def test_the_key_is_made_and_printed(maxwell: Maxwell, here: Path) -> None:
+def test_key_is_generated_and_printed(maxwell: Maxwell, here: Path) -> None:
     first = maxwell("key")
     assert first.code == 0
     assert first.out.startswith("ed25519:")
@@ -120,25 +124,27 @@ def test_the_key_is_made_and_printed(maxwell: Maxwell, here: Path) -> None:
     found = json.loads(maxwell("key", "--json").out)
     assert (found["public_key"], found["path"]) == (first.out.strip(), str(here / "data/node.key"))
     (here / "data/node.key").chmod(0o644)
-    done = maxwell("key")
-    assert (done.code, done.out) == (2, "")
-    assert "[MX1601]" in done.err
-    assert "hint: chmod 600 " in done.err
+    result = maxwell("key")
+    assert (result.code, result.out) == (2, "")
+    assert "[MX1601]" in result.err
+    assert "hint: chmod 600 " in result.err
 
 
 @pytest.mark.native
 def test_a_run_without_a_usable_key_does_not_start(tmp_path: Path) -> None:
     env = {"MAXWELL_DATA_DIR": "/proc/nowhere"}
-    done = subprocess_maxwell("run", "samples:hello.wasm", "--out", "run", cwd=tmp_path, env=env)
-    assert done.returncode == 2
-    assert "[MX1601]" in done.stderr
-    assert "hint: set MAXWELL_DATA_DIR" in done.stderr
-    assert done.stdout == ""
-    done = subprocess_maxwell("run", "samples:hello.wasm", "--deterministic", cwd=tmp_path, env=env)
-    assert done.returncode == 0, "without a folder nothing is signed"
+    result = subprocess_maxwell("run", "samples:hello.wasm", "--out", "run", cwd=tmp_path, env=env)
+    assert result.returncode == 2
+    assert "[MX1601]" in result.stderr
+    assert "hint: set MAXWELL_DATA_DIR" in result.stderr
+    assert result.stdout == ""
+    result = subprocess_maxwell(
+        "run", "samples:hello.wasm", "--deterministic", cwd=tmp_path, env=env
+    )
+    assert result.returncode == 0, "without a folder nothing is signed"
 
 
-def test_a_node_is_asked_by_its_folder(maxwell: Maxwell, here: Path) -> None:
+def test_audit_why_and_receipt_accept_state_directory(maxwell: Maxwell, here: Path) -> None:
     node = SimulatedNode(here / "node")
     node.run_random_workload(random.Random(4), 40)
     node.spawn(70_000)
@@ -147,15 +153,15 @@ def test_a_node_is_asked_by_its_folder(maxwell: Maxwell, here: Path) -> None:
     name = node.entries[node.last_pid].name
     node.kill()
     node.run_epoch()
-    done = maxwell("audit", "node", "--key", KEY)
-    assert (done.code, done.err) == (0, "")
-    assert "credits minted are conserved" in done.out
-    done = maxwell("why", name, "--run", "node")
-    assert f"{name}: lost at 90.0 s (it was killed)" in done.out, done
-    assert "burned 4.50 mJ" in done.out
+    result = maxwell("audit", "node", "--key", KEY)
+    assert (result.code, result.err) == (0, "")
+    assert "credits minted are conserved" in result.out
+    result = maxwell("why", name, "--run", "node")
+    assert f"{name}: lost at 90.0 s (it was killed)" in result.out, result
+    assert "burned 4.50 mJ" in result.out
     shown = maxwell("receipt", "show", "node", name, "--json", "--out", "one.receipt")
     assert json.loads(shown.out)["ending"] == "lost"
     verified = maxwell("receipt", "verify", "one.receipt", "--key", KEY, "-q")
     assert verified.out == f"receipt 1 of {name!r} verifies\n", verified.err
-    done = maxwell("why", "nobody", "--run", "node")
-    assert (done.code, "[MX1001]" in done.err) == (2, True)
+    result = maxwell("why", "nobody", "--run", "node")
+    assert (result.code, "[MX1001]" in result.err) == (2, True)

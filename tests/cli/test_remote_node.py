@@ -46,9 +46,9 @@ SHOW: Final = """
 
 @pytest.fixture(scope="module")
 def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, str]]:
-    doors = Listeners(None, BindAddress("127.0.0.1", 0))
-    with serving(tmp_path_factory.mktemp("node"), doors) as served:
-        address = doors.address(TOKEN)
+    listeners = Listeners(None, BindAddress("127.0.0.1", 0))
+    with serving(tmp_path_factory.mktemp("node"), listeners) as served:
+        address = listeners.address(TOKEN)
         assert address is not None
         yield served, address._replace(port=served.port).full_url
 
@@ -63,8 +63,8 @@ def node(
     served.reset()
 
 
-def submitted(node: ApiFixture) -> messages.Submit:
-    found = [verb for verb in node.engine.requests if isinstance(verb, messages.Submit)]
+def last_submission(node: ApiFixture) -> messages.Submit:
+    found = [request for request in node.engine.requests if isinstance(request, messages.Submit)]
     return found[-1]
 
 
@@ -79,7 +79,7 @@ def test_a_module_and_its_input_are_sent_once(
     (here / "data.txt").write_text("1 2 3")
     line = ("submit", "agent.wasm", "--input", "data.txt", "--funds", "5J", "--", "-v")
     assert maxwell(*line).out == "agent\n"
-    (config,) = submitted(node).processes
+    (config,) = last_submission(node).processes
     assert config.args == ("-v",)
     assert Path(config.module).read_bytes() == b"\0asm"
     assert config.stdin is not None
@@ -89,13 +89,15 @@ def test_a_module_and_its_input_are_sent_once(
     assert {path: path.stat().st_mtime_ns for path in before} == before
 
 
-def test_files_are_found_at_their_paths(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+def test_input_files_are_mounted_at_requested_paths(
+    node: ApiFixture, maxwell: Maxwell, here: Path
+) -> None:
     (here / "a.wasm").write_bytes(b"\0asm")
     for name in "xyz":
         (here / name).write_text(name)
     files = [word for path in ("x:/in/1", "y:/in/2", "z:/3") for word in ("--input", path)]
     assert maxwell("submit", "a.wasm", *files).code == 0
-    (config,) = submitted(node).processes
+    (config,) = last_submission(node).processes
     found = {
         f"{entry.guest}/{file.name}": file.read_text()
         for entry in config.dirs
@@ -114,7 +116,7 @@ def test_files_are_found_at_their_paths(node: ApiFixture, maxwell: Maxwell, here
         assert words in maxwell("submit", "a.wasm", *line).err
 
 
-def test_all_verbs_work(node: ApiFixture, maxwell: Maxwell) -> None:
+def test_subcommands_work_remotely(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.write("a", b"hello\n")
     assert maxwell("ps", "-q").out == "a\n"
@@ -127,7 +129,7 @@ def test_all_verbs_work(node: ApiFixture, maxwell: Maxwell) -> None:
     assert maxwell("wait", "a").code == 137
 
 
-def test_a_fleet_file_brings_its_modules(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
+def test_fleet_file_modules_are_uploaded(node: ApiFixture, maxwell: Maxwell, here: Path) -> None:
     (here / "bin").mkdir()
     (here / "bin/a.wasm").write_bytes(b"\0asm2")
     (here / "in.txt").write_text("in")
@@ -137,7 +139,7 @@ def test_a_fleet_file_brings_its_modules(node: ApiFixture, maxwell: Maxwell, her
         '[[process]]\nname = "b"\nmodule = "samples:hello.wasm"\n'
     )
     assert maxwell("submit", "fleet.toml").out == "a\nb\n"
-    one, other = submitted(node).processes
+    one, other = last_submission(node).processes
     assert Path(one.module).read_bytes() == b"\0asm2"
     assert other.module == "samples:hello.wasm"
     fleet.write_text('[[process]]\nname = "a"\nmodule = "bin/a.wasm"\ndirs = {"/d" = "bin"}\n')
@@ -147,7 +149,7 @@ def test_a_fleet_file_brings_its_modules(node: ApiFixture, maxwell: Maxwell, her
     assert "fleet.toml:3" in maxwell("submit", "fleet.toml").err
 
 
-def test_what_belongs_to_this_machine_is_refused_by_name(
+def test_local_directories_and_missing_files_are_rejected(
     node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:
     (here / "a.wasm").write_bytes(b"\0asm")
@@ -161,69 +163,75 @@ def test_what_belongs_to_this_machine_is_refused_by_name(
         (("none.wasm",), "no such module"),
         (("a.wasm", "--input", "none.txt"), "no such file"),
     ):
-        done = maxwell("submit", *line)
-        assert done.code != 0
-        assert words in done.err, done.err
-        assert "hint: " in done.err
+        result = maxwell("submit", *line)
+        assert result.code != 0
+        assert words in result.err, result.err
+        assert "hint: " in result.err
     assert not node.engine.requests
     after = uploads(node) if (node.path.parent / "uploads").exists() else set()
     assert after == before
 
 
-def test_a_command_has_the_folder_and_environment_of_the_node(
+def test_remote_command_uses_daemon_directory_and_environment(
     node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MINE", "1")
     monkeypatch.setenv("WANTED", "2")
     line = ("--folder", "/tmp", "--env", "WANTED", "--env", "X=3", "--", "no-such-program", "-x")
     assert maxwell("submit", *line).out == "no-such-program\n"
-    (config,) = submitted(node).processes
+    (config,) = last_submission(node).processes
     assert (config.command, str(config.folder)) == (("no-such-program", "-x"), "/tmp")
     assert dict(config.env) == {"WANTED": "2", "X": "3"}
     assert not config.env_only
 
 
-def agent_lives(folder: Path, env: dict[str, str]) -> bool:
-    return b"agent.wasm" in program("ps", cwd=folder, env=env).out
+def agent_is_running(directory: Path, env: dict[str, str]) -> bool:
+    return b"agent.wasm" in program("ps", cwd=directory, env=env).out
 
 
 @pytest.mark.native
-def test_a_whole_node_keeps_its_address_when_it_starts_again(tmp_path: Path) -> None:
+def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> None:
     state = tmp_path / "node"
     (tmp_path / "data.txt").write_text("3 1 2\n")
     write(tmp_path, "show", wasm(SHOW))
-    known: set[str] = set()
-    told, log = re.compile(r"MAXWELL_NODE='(.*)'"), tmp_path / "stderr"
+    addresses: set[str] = set()
+    address_pattern, log = re.compile(r"MAXWELL_NODE='(.*)'"), tmp_path / "stderr"
     for number in range(2):
         options = ("--state", str(state), "--no-page", "--cells", "1", "--http", "127.0.0.1:0")
         with started("up", *options, cwd=tmp_path) as up:
             await_true("a node", lambda: read_connection_info(state), while_runs=up)
-            await_true("its address", lambda: told.search(log.read_text()), while_runs=up)
-            found = told.search(log.read_text())
+            await_true(
+                "its address", lambda: address_pattern.search(log.read_text()), while_runs=up
+            )
+            found = address_pattern.search(log.read_text())
             assert found is not None
-            known.add(re.sub(r":\d+/", "/", found[1]))
+            addresses.add(re.sub(r":\d+/", "/", found[1]))
             env = {"MAXWELL_NODE": found[1]}
             hello = ("submit", "--wait", "--name", f"hello-{number}", "samples:hello.wasm")
-            done = program(*hello, cwd=tmp_path, env=env)
-            assert (done.code, done.out) == (0, b"hello, world\n"), done.err
-            seen = ("--input", "data.txt:/in/x.txt")
-            done = program("submit", "--wait", "show.wasm", *seen, cwd=tmp_path, env=env)
-            assert (done.code, done.out) == (0, b"3 1 2\n"), done.err
-            there = ("--folder", str(tmp_path), "--input", "data.txt")
-            done = program("submit", "--wait", *there, "--", "cat", cwd=tmp_path, env=env)
-            assert (done.code, done.out) == (0, b"3 1 2\n"), done.err
-            cut = {"MAXWELL_NODE": found[1][:-9]}
-            assert_refused(program("ps", cwd=tmp_path, env=cut), 2, "not a fingerprint")
+            result = program(*hello, cwd=tmp_path, env=env)
+            assert (result.code, result.out) == (0, b"hello, world\n"), result.err
+            input_options = ("--input", "data.txt:/in/x.txt")
+            result = program("submit", "--wait", "show.wasm", *input_options, cwd=tmp_path, env=env)
+            assert (result.code, result.out) == (0, b"3 1 2\n"), result.err
+            remote_options = ("--folder", str(tmp_path), "--input", "data.txt")
+            result = program(
+                "submit", "--wait", *remote_options, "--", "cat", cwd=tmp_path, env=env
+            )
+            assert (result.code, result.out) == (0, b"3 1 2\n"), result.err
+            truncated = {"MAXWELL_NODE": found[1][:-9]}
+            assert_refused(program("ps", cwd=tmp_path, env=truncated), 2, "not a fingerprint")
             if number == 0:
                 # An uploaded module must still be available after the daemon restarts.
                 spin = write(tmp_path, "agent", guest(SLEEP_FOREVER))
-                done = program("submit", spin, "--restart", "lost", cwd=tmp_path, env=env)
-                assert (done.code, done.out) == (0, b"agent\n"), done.err
+                result = program("submit", spin, "--restart", "lost", cwd=tmp_path, env=env)
+                assert (result.code, result.out) == (0, b"agent\n"), result.err
                 Path(spin).unlink()
                 up.kill()
                 up.wait(HANG_S)
             else:
-                await_true("it lives again", partial(agent_lives, tmp_path, env), while_runs=up)
+                await_true(
+                    "it lives again", partial(agent_is_running, tmp_path, env), while_runs=up
+                )
                 up.send_signal(signal.SIGTERM)
                 assert up.wait(HANG_S) == 0
-    assert len(known) == 1
+    assert len(addresses) == 1

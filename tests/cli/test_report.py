@@ -19,8 +19,8 @@ from maxwell.daemon.storage.database import Store
 __all__ = ["child", "served"]
 
 
-def write(folder: Path) -> None:
-    store = Store(folder / DATABASE_FILE)
+def write(directory: Path) -> None:
+    store = Store(directory / DATABASE_FILE)
     days = store.table(TABLE, Used)
     days[usage_key(time.strftime("%Y-%m-%d", time.gmtime()), "alice")] = Used(energy_uj=3_000_000)
     days[usage_key("2020-02-29", "bob")] = Used(energy_uj=1)
@@ -32,19 +32,19 @@ def write(folder: Path) -> None:
 def node(
     request: pytest.FixtureRequest, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, here: Path
 ) -> Iterator[Path]:
-    folder = here
+    directory = here
     if request.param == "running":
         served: ApiFixture = request.getfixturevalue("served")
-        folder = served.path.parent
-    write(folder)
-    monkeypatch.setenv("MAXWELL_NODE", str(folder))
-    yield folder
-    for file in folder.glob(f"{DATABASE_FILE}*"):
+        directory = served.path.parent
+    write(directory)
+    monkeypatch.setenv("MAXWELL_NODE", str(directory))
+    yield directory
+    for file in directory.glob(f"{DATABASE_FILE}*"):
         file.unlink()
 
 
 @pytest.mark.usefixtures("node")
-def test_days_are_told_as_people_and_programs_want_them(maxwell: Maxwell) -> None:
+def test_usage_is_printed_as_table_json_and_csv(maxwell: Maxwell) -> None:
     table = maxwell("report").out.splitlines()
     assert [line.split()[1] for line in table] == ["account", "alice"]
     assert "3.00 J" in table[1]
@@ -58,10 +58,10 @@ def test_days_are_told_as_people_and_programs_want_them(maxwell: Maxwell) -> Non
 
 
 @pytest.mark.usefixtures("node")
-def test_no_days(maxwell: Maxwell) -> None:
-    done = maxwell("report", "--since", "2019", "--until", "2019")
-    assert (done.code, done.out) == (0, "")
-    assert "2019-12-31" in done.err
+def test_date_range_without_usage(maxwell: Maxwell) -> None:
+    result = maxwell("report", "--since", "2019", "--until", "2019")
+    assert (result.code, result.out) == (0, "")
+    assert "2019-12-31" in result.err
     assert maxwell("report", "--since", "2019", "--until", "2019", "--json").out == "[]\n"
 
 
@@ -74,8 +74,10 @@ def test_no_days(maxwell: Maxwell) -> None:
         ((), "no node runs"),
     ],
 )
-def test_refusals(maxwell: Maxwell, options: tuple[str, ...], word: str) -> None:
-    done = maxwell("report", *options)
-    assert done.code != 0
-    assert word in done.err
-    assert "\nhint: " in done.err
+def test_invalid_request_prints_error_and_hint(
+    maxwell: Maxwell, options: tuple[str, ...], word: str
+) -> None:
+    result = maxwell("report", *options)
+    assert result.code != 0
+    assert word in result.err
+    assert "\nhint: " in result.err

@@ -24,7 +24,7 @@ def pins() -> dict[str, str]:
     return dict(re.findall(r"^([A-Za-z0-9-]+)(?:\[[a-z]+\])?==(\S+)$", text, re.MULTILINE))
 
 
-def test_there_is_one_version() -> None:
+def test_versions_match() -> None:
     cargo = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())
     assert pyproject()["project"]["version"] == __version__
     assert cargo["workspace"]["package"]["version"] == __version__
@@ -35,9 +35,9 @@ def test_every_run_time_dependency_is_pinned_within_its_range() -> None:
     for requirement in pyproject()["project"]["dependencies"]:
         match = re.fullmatch(r"([a-z][a-z0-9-]*)>=([0-9.]+)(?:,<([0-9.]+))?", requirement)
         assert match is not None, requirement
-        name, least, below = match.groups()
+        name, minimum, below = match.groups()
         pinned = [int(part) for part in pins()[name].split(".")]
-        assert pinned >= [int(part) for part in least.split(".")]
+        assert pinned >= [int(part) for part in minimum.split(".")]
         assert below is None or pinned < [int(part) for part in below.split(".")]
 
 
@@ -48,7 +48,7 @@ def test_pins_are_exact(name: str) -> None:
         assert not text or re.fullmatch(r"[A-Za-z0-9-]+(\[[a-z]+\])?==[0-9][0-9A-Za-z.]*", text)
 
 
-def test_every_dependency_has_its_reason() -> None:
+def test_every_dependency_is_documented() -> None:
     page = (REPOSITORY / "docs/operations/dependencies.md").read_text()
     missing = [name for name in pins() if f"`{name}`" not in page]
     guests = (REPOSITORY / "requirements/guests.txt").read_text()
@@ -64,14 +64,14 @@ def test_every_dependency_has_its_reason() -> None:
     assert sorted(set(missing)) == []
 
 
-def test_the_makefile_offers_what_the_readme_names() -> None:
+def test_documented_make_targets_exist() -> None:
     makefile = (REPOSITORY / "Makefile").read_text()
     for document in ("README.md", "CONTRIBUTING.md", "SPECIFICATION.md"):
         for target in re.findall(r"`make ([a-z-]+)", (REPOSITORY / document).read_text()):
             assert re.search(rf"^{target}:", makefile, re.MULTILINE), (document, target)
 
 
-def test_what_the_specification_names_exists() -> None:
+def test_paths_in_specification_exist() -> None:
     """Every path in SPECIFICATION.md exists unless it is marked as pending."""
     text = (REPOSITORY / "SPECIFICATION.md").read_text()
     named = re.findall(r"`((?:tests|crates|docs|\.ci)[^` ]*)`(?: \(slow\))?( \*pending\*)?", text)

@@ -37,26 +37,26 @@ def fleet(here: Path) -> str:
 
 def test_a_fleet_run(maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str) -> None:
     hypervisor.stdout = b"found it\n"
-    done = maxwell("run", fleet)
-    assert done.code == 0
-    lines = done.out.splitlines()
+    result = maxwell("run", fleet)
+    assert result.code == 0
+    lines = result.out.splitlines()
     assert lines[0].startswith("2 processes in ")
     assert lines[2].split()[:2] == ["process", "outcome"]
     assert any(line.startswith("leech    bankrupt") for line in lines)
     assert "conservation: ok" in lines
-    assert "found it" not in done.out
-    folder = here / "runs/fleet-1"
-    assert sorted(path.name for path in folder.iterdir()) == [
+    assert "found it" not in result.out
+    directory = here / "runs/fleet-1"
+    assert sorted(path.name for path in directory.iterdir()) == [
         "events.jsonl", "output", "prices.svg", "processes.csv", "report.json",
     ]  # fmt: skip
-    assert (folder / "output/worker.stdout").read_bytes() == b"found it\n"
-    assert "run folder: runs/fleet-1" in done.err
-    assert "hint: `maxwell why leech --run runs/fleet-1`" in done.err
+    assert (directory / "output/worker.stdout").read_bytes() == b"found it\n"
+    assert "run folder: runs/fleet-1" in result.err
+    assert "hint: `maxwell why leech --run runs/fleet-1`" in result.err
     assert maxwell("run", fleet).code == 0
     assert (here / "runs/fleet-2/report.json").exists()
 
 
-def test_without_a_terminal_deaths_and_seconds_are_lines(
+def test_progress_is_plain_lines_without_a_terminal(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
     del hypervisor
@@ -72,19 +72,19 @@ def test_progress_can_be_turned_off(
 ) -> None:
     del hypervisor
     for arguments in (("run", fleet, flag), (flag, "run", fleet)):
-        done = maxwell(*arguments)
-        assert " s  price " not in done.err
-        assert "conservation: ok" in done.out
+        result = maxwell(*arguments)
+        assert " s  price " not in result.err
+        assert "conservation: ok" in result.out
     if flag == "--quiet":
-        assert done.err == ""
+        assert result.err == ""
 
 
 def test_json_is_the_report_and_nothing_else(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str
 ) -> None:
     del hypervisor
-    done = maxwell("run", fleet, "--json", "--out", "out")
-    assert json.loads(done.out) == json.loads((here / "out/report.json").read_text())
+    result = maxwell("run", fleet, "--json", "--out", "out")
+    assert json.loads(result.out) == json.loads((here / "out/report.json").read_text())
 
 
 def test_options_override_the_file(
@@ -101,9 +101,9 @@ def test_options_override_the_file(
 
 def test_options_of_a_module_are_refused_for_a_fleet(maxwell: Maxwell, fleet: str) -> None:
     for arguments in (("--env", "A=b"), ("--memory-max", "1MiB"), ("--", "x")):
-        done = maxwell("run", fleet, *arguments)
-        assert done.code == 2
-        assert "are for a module" in done.err
+        result = maxwell("run", fleet, *arguments)
+        assert result.code == 2
+        assert "are for a module" in result.err
 
 
 @pytest.mark.parametrize(
@@ -119,10 +119,10 @@ def test_exit_codes_of_a_fleet(
 ) -> None:
     for name, value in change.items():
         setattr(hypervisor, name, value)
-    done = maxwell("run", fleet)
-    assert done.code == code
+    result = maxwell("run", fleet)
+    assert result.code == code
     if code == 125:
-        assert "FAILED: do not trust any figure of this run" in done.out
+        assert "FAILED: do not trust any figure of this run" in result.out
 
 
 def test_a_failed_conservation_wins_over_an_interrupt(
@@ -133,17 +133,17 @@ def test_a_failed_conservation_wins_over_an_interrupt(
     assert maxwell("run", fleet).code == 125
 
 
-def test_an_interrupted_run_says_so_and_asks_about_no_one_it_stopped(
+def test_interrupted_run_is_reported_without_hints_for_killed_processes(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path
 ) -> None:
     fleet = FLEET.replace('"worker"', '"killed-1"')
     (here / "fleet.toml").write_text(fleet)
     hypervisor.interrupted = True
-    done = maxwell("run", "fleet.toml")
-    assert ", interrupted by Ctrl-C or SIGTERM: " in done.out.splitlines()[0]
-    assert "1 killed" in done.out.splitlines()[0]
-    assert "why leech" in done.err
-    assert "why killed-1" not in done.err
+    result = maxwell("run", "fleet.toml")
+    assert ", interrupted by Ctrl-C or SIGTERM: " in result.out.splitlines()[0]
+    assert "1 killed" in result.out.splitlines()[0]
+    assert "why leech" in result.err
+    assert "why killed-1" not in result.err
 
 
 def test_a_run_that_replaces_another_says_so(
@@ -156,7 +156,7 @@ def test_a_run_that_replaces_another_says_so(
     assert maxwell("run", fleet, "--out", "out", "--quiet").err == ""
 
 
-def test_what_a_power_cap_minted_is_shown(
+def test_report_shows_credits_minted_under_power_cap(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
     del hypervisor
@@ -165,7 +165,7 @@ def test_what_a_power_cap_minted_is_shown(
     assert not re.search(r"^power ", maxwell("run", fleet).out, re.MULTILINE)
 
 
-def test_a_compilation_that_is_waited_for_is_a_line(
+def test_slow_compilation_prints_progress_line(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str
 ) -> None:
     """The start message follows compilation, which can still reject the fleet."""
@@ -177,7 +177,7 @@ def test_a_compilation_that_is_waited_for_is_a_line(
     assert "compiling" not in maxwell("run", "samples:hello.wasm").err
 
 
-def test_a_name_with_a_blank_gives_a_plain_folder(
+def test_spaces_in_fleet_name_are_replaced_in_run_directory(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path
 ) -> None:
     del hypervisor
@@ -186,29 +186,29 @@ def test_a_name_with_a_blank_gives_a_plain_folder(
     assert (here / "runs/my-fleet-1/report.json").exists()
 
 
-def test_warnings_are_shown_and_kept(
+def test_warnings_are_printed_and_saved(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str
 ) -> None:
     hypervisor.warnings = ("the meter was blind for 3 s",)
-    done = maxwell("run", fleet, "--quiet", "--out", "out")
-    assert done.err == "warning: the meter was blind for 3 s\n"
+    result = maxwell("run", fleet, "--quiet", "--out", "out")
+    assert result.err == "warning: the meter was blind for 3 s\n"
     assert json.loads((here / "out/report.json").read_text())["warnings"] == [
         "the meter was blind for 3 s"
     ]
 
 
-def test_a_folder_with_other_files_is_refused_before_the_run(
+def test_output_directory_with_unrelated_files_is_rejected(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str
 ) -> None:
     (here / "thesis.tex").write_text("precious")
-    done = maxwell("run", fleet, "--out", ".")
-    assert done.code == 2
-    assert "not a run folder" in done.err
+    result = maxwell("run", fleet, "--out", ".")
+    assert result.code == 2
+    assert "not a run folder" in result.err
     assert hypervisor.seen is None
 
 
 @pytest.mark.parametrize("target", ["fleet.toml", "samples:hello.wasm"])
-def test_who_interrupts_before_the_start_finds_no_empty_folder(
+def test_interrupt_before_start_leaves_no_directory(
     maxwell: Maxwell,
     hypervisor: FakeHypervisor,
     here: Path,
@@ -226,14 +226,14 @@ def test_who_interrupts_before_the_start_finds_no_empty_folder(
     assert not (here / "out").exists()
 
 
-def test_a_module_has_the_terminal_to_itself(
+def test_single_module_output_goes_to_stdout(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path
 ) -> None:
     hypervisor.stdout = b"hello, world\n"
-    done = maxwell("run", "samples:hello.wasm", "--budget", "2J", "--", "--name", "x")
-    assert done.code == 0
-    assert done.out == "hello, world\n"
-    receipt = done.err.splitlines()
+    result = maxwell("run", "samples:hello.wasm", "--budget", "2J", "--", "--name", "x")
+    assert result.code == 0
+    assert result.out == "hello, world\n"
+    receipt = result.err.splitlines()
     assert len(receipt) == 3
     assert all(line.startswith("maxwell: ") for line in receipt)
     assert receipt[0].startswith("maxwell: hello finished (exit code 0) after ")
@@ -249,18 +249,18 @@ def test_a_modules_json_moves_its_output_to_standard_error(
     maxwell: Maxwell, hypervisor: FakeHypervisor
 ) -> None:
     hypervisor.stdout = b"hello, world\n"
-    done = maxwell("run", "samples:hello.wasm", "--json")
-    assert json.loads(done.out)["processes"][0]["name"] == "hello"
-    assert done.err.startswith("hello, world\n")
+    result = maxwell("run", "samples:hello.wasm", "--json")
+    assert json.loads(result.out)["processes"][0]["name"] == "hello"
+    assert result.err.startswith("hello, world\n")
 
 
-def test_a_module_with_a_run_folder_can_be_asked_why(
+def test_why_works_for_module_run_with_output_directory(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path
 ) -> None:
     del hypervisor
-    done = maxwell("run", "samples:leech.wasm", "--budget", "2J", "--out", "out")
-    assert done.code == 120
-    assert done.err.splitlines()[-1] == "maxwell: `maxwell why leech --run out`"
+    result = maxwell("run", "samples:leech.wasm", "--budget", "2J", "--out", "out")
+    assert result.code == 120
+    assert result.err.splitlines()[-1] == "maxwell: `maxwell why leech --run out`"
     assert (here / "out/report.json").exists()
     assert maxwell("why", "leech", "--run", "out").code == 0
 
@@ -301,18 +301,18 @@ def test_exit_codes_of_a_module(
         (("../x/../nope.wasm",), 127, "/nope.wasm"),
     ],
 )
-def test_what_cannot_run_says_why(
+def test_startup_failure_prints_error_and_hint(
     maxwell: Maxwell, hypervisor: FakeHypervisor, arguments: tuple[str, ...], code: int, error: str
 ) -> None:
-    done = maxwell("run", *arguments)
-    assert done.code == code
-    assert done.err.startswith("error: ")
-    assert error in done.err
-    assert "\n\nhint: " in done.err
+    result = maxwell("run", *arguments)
+    assert result.code == code
+    assert result.err.startswith("error: ")
+    assert error in result.err
+    assert "\n\nhint: " in result.err
     assert hypervisor.seen is None
 
 
-def test_a_module_without_a_telling_name_is_known_by_its_first_bytes(
+def test_module_without_extension_is_detected_by_magic_bytes(
     maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path
 ) -> None:
     (here / "agent").write_bytes(b"\0asm\x01\0\0\0")
@@ -322,15 +322,15 @@ def test_a_module_without_a_telling_name_is_known_by_its_first_bytes(
 
 
 def test_the_demo(maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path) -> None:
-    done = maxwell("demo", "--seed", "3")
-    assert done.code == 0
+    result = maxwell("demo", "--seed", "3")
+    assert result.code == 0
     assert hypervisor.seen is not None
     assert hypervisor.seen.node.seed == 3
     assert {process.name for process in hypervisor.seen.processes} >= {"scientist", "leech", "hog"}
     assert (here / "runs/demo-1/report.json").exists()
 
 
-def test_the_demo_is_the_example(maxwell: Maxwell) -> None:
+def test_demo_fleet_matches_example(maxwell: Maxwell) -> None:
     """The demo fleet bundled in the wheel must match the example it was copied from."""
     assert demo_text() == (REPOSITORY / "examples/scientist.toml").read_text()
     assert maxwell("demo", "--print-fleet").out == demo_text()

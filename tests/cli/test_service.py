@@ -13,21 +13,21 @@ def command_of(unit: str) -> str:
     return line
 
 
-def test_a_unit_has_the_options_that_are_given(maxwell: Maxwell, here: Path) -> None:
+def test_unit_includes_given_options(maxwell: Maxwell, here: Path) -> None:
     options = ["--unit", "node.toml", "--power", "12W", "--no-page", "--state", "a folder", "-v"]
-    done = maxwell("up", *options)
-    assert (done.code, done.err) == (0, "")
+    result = maxwell("up", *options)
+    assert (result.code, result.err) == (0, "")
     words = f'{here}/node.toml --power 12W --state "{here}/a folder" --no-page'
-    assert command_of(done.out).endswith(f" up -v {words}")
+    assert command_of(result.out).endswith(f" up -v {words}")
     assert not (here / "a folder").exists()
 
 
-def test_a_unit_of_the_machine(maxwell: Maxwell) -> None:
+def test_system_unit(maxwell: Maxwell) -> None:
     assert "\nStateDirectory=maxwell\n" in maxwell("up", "--system", "--unit").out
     refused = maxwell("up", "--system")
     assert (refused.code, refused.out) == (2, "")
     assert "--unit" in refused.err
 
 
-def test_a_board(maxwell: Maxwell) -> None:
+def test_dashboard_is_printed(maxwell: Maxwell) -> None:
     assert json.loads(maxwell("up", "--board").out)["title"] == "Maxwell"

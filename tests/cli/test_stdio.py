@@ -24,12 +24,12 @@ HELLO = ("run", "samples:hello.wasm")
 
 
 def shell(
-    folder: Path, arguments: tuple[str, ...], redirection: str, **variables: str
+    directory: Path, arguments: tuple[str, ...], redirection: str, **variables: str
 ) -> subprocess.CompletedProcess[bytes]:
     words = " ".join(f"'{word}'" for word in (sys.executable, "-c", CODE, *arguments))
     return subprocess.run(
         ["/bin/sh", "-c", f"{words} {redirection}"],
-        cwd=folder,
+        cwd=directory,
         env=environment(variables),
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -48,52 +48,52 @@ def shell(
         ("2>/dev/full", b"hello, world\n"),
     ],
 )
-def test_a_stream_that_is_closed_or_full_is_no_failure(
+def test_run_tolerates_closed_stdio_and_full_stderr(
     tmp_path: Path, redirection: str, printed: bytes, unbuffered: str
 ) -> None:
-    done = shell(tmp_path, HELLO, redirection, PYTHONUNBUFFERED=unbuffered)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == printed
-    assert_no_traceback(done.stderr.decode())
+    result = shell(tmp_path, HELLO, redirection, PYTHONUNBUFFERED=unbuffered)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == printed
+    assert_no_traceback(result.stderr.decode())
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("arguments", [("--version",), ("docs", "fleet-file"), (*HELLO, "--json")])
-def test_what_cannot_be_printed_is_an_answer(
+def test_stdout_write_failure_is_reported(
     tmp_path: Path, arguments: tuple[str, ...], unbuffered: str
 ) -> None:
-    done = shell(tmp_path, arguments, ">/dev/full", PYTHONUNBUFFERED=unbuffered)
-    assert done.returncode == 125
-    error = done.stderr.decode()
+    result = shell(tmp_path, arguments, ">/dev/full", PYTHONUNBUFFERED=unbuffered)
+    assert result.returncode == 125
+    error = result.stderr.decode()
     assert "error: cannot write to standard output: No space left on device [MX1903]" in error
     assert_no_traceback(error)
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
-def test_a_locale_that_lacks_a_character_gets_another(tmp_path: Path, encoding: str) -> None:
+def test_unencodable_characters_are_transliterated(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
-    done = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONIOENCODING=encoding)
-    assert done.returncode == 0, done.stdout
-    text = done.stdout.decode(encoding)
+    result = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONIOENCODING=encoding)
+    assert result.returncode == 0, result.stdout
+    text = result.stdout.decode(encoding)
     assert {"ascii": "modelled, +-40 %", "latin-1": "modelled, ±40 %"}[encoding] in text
     assert "\\x" not in text
 
 
-def test_a_name_that_is_no_text_is_printed_as_it_is(tmp_path: Path) -> None:
+def test_non_utf8_path_is_printed_verbatim(tmp_path: Path) -> None:
     package = tmp_path / os.fsdecode(b"a\xff")
     package.symlink_to(REPOSITORY / "python")
-    done = shell(tmp_path, ("docs", "--path"), "", PYTHONPATH=str(package))
-    assert done.stdout == os.fsencode(package / "maxwell/docs") + b"\n", done.stderr
+    result = shell(tmp_path, ("docs", "--path"), "", PYTHONPATH=str(package))
+    assert result.stdout == os.fsencode(package / "maxwell/docs") + b"\n", result.stderr
 
 
-def test_the_report_stands_before_its_hints_in_one_file(tmp_path: Path) -> None:
+def test_report_precedes_hints_in_merged_output(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
-    done = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONUNBUFFERED="")
-    assert done.stdout.decode().splitlines()[-1] == "run folder: runs/fleet-1"
+    result = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONUNBUFFERED="")
+    assert result.stdout.decode().splitlines()[-1] == "run folder: runs/fleet-1"
 
 
 @pytest.mark.parametrize("size", [6, 1_000_000])
-def test_streams_that_do_not_block_lose_nothing(tmp_path: Path, size: int) -> None:
+def test_nonblocking_stdio_loses_no_data(tmp_path: Path, size: int) -> None:
     """Another program that shares a pipe or terminal may have set `O_NONBLOCK` on it."""
     data = os.urandom(size)
     (input_end, to_child), (from_child, output_end) = os.pipe(), os.pipe()
@@ -130,12 +130,12 @@ def test_streams_that_do_not_block_lose_nothing(tmp_path: Path, size: int) -> No
         writer.join()
 
 
-def on_a_terminal(folder: Path, *arguments: str) -> tuple[int, bytes]:
+def on_a_terminal(directory: Path, *arguments: str) -> tuple[int, bytes]:
     """Runs the CLI on a new pseudo-terminal and returns its exit code and output."""
     screen, terminal = os.openpty()
     child = subprocess.Popen(
         [sys.executable, "-c", CODE, *arguments],
-        cwd=folder,
+        cwd=directory,
         env=environment(),
         stdin=terminal,
         stdout=terminal,
@@ -150,7 +150,7 @@ def on_a_terminal(folder: Path, *arguments: str) -> tuple[int, bytes]:
     return child.wait(HANG_S), b"".join(shown)
 
 
-def test_logs_on_a_terminal_keep_characters_whole(tmp_path: Path) -> None:
+def test_logs_do_not_split_multibyte_characters(tmp_path: Path) -> None:
     """Multibyte characters survive when the log file is read in chunks."""
     text = "a" + "é" * 600_000
     (tmp_path / "in").write_text(text, encoding="utf-8")
@@ -161,7 +161,7 @@ def test_logs_on_a_terminal_keep_characters_whole(tmp_path: Path) -> None:
     assert on_a_terminal(tmp_path, "logs", "p", "--run", "run") == (0, text.encode())
 
 
-def test_the_receipt_begins_a_line_of_the_terminal(tmp_path: Path) -> None:
+def test_receipt_starts_on_new_terminal_line(tmp_path: Path) -> None:
     """A newline is added after the guest's unterminated output, but only on a terminal."""
     code, shown = on_a_terminal(tmp_path, "run", STREAMER, "--", "turns", "2")
     assert code == 0

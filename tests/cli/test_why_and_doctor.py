@@ -24,17 +24,17 @@ from maxwell.energy import HostPaths
 
 
 def test_why(maxwell: Maxwell, run_dir: Path) -> None:
-    done = maxwell("why", "leech", "--run", str(run_dir))
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out.startswith("leech: bankrupt at 9.6 s (")
+    result = maxwell("why", "leech", "--run", str(run_dir))
+    assert result.code == 0
+    assert result.err == ""
+    assert result.out.startswith("leech: bankrupt at 9.6 s (")
     for section in ("rule", "what happened", "purse over its life", "where the credits went",
                     "last bids and prices", "what would have changed it"):  # fmt: skip
-        assert f"\n{section}\n" in done.out
-    assert all(line == line.rstrip() for line in done.out.splitlines())
+        assert f"\n{section}\n" in result.out
+    assert all(line == line.rstrip() for line in result.out.splitlines())
 
 
-def test_why_takes_the_report_itself(maxwell: Maxwell, run_dir: Path) -> None:
+def test_why_accepts_report_file_path(maxwell: Maxwell, run_dir: Path) -> None:
     assert maxwell("why", "hog", "--run", str(run_dir / "report.json")).code == 0
 
 
@@ -44,24 +44,24 @@ def test_why_as_json(maxwell: Maxwell, run_dir: Path) -> None:
     assert data["outcome"] == "bankrupt"
 
 
-def test_why_takes_the_newest_run_and_names_it(
+def test_why_defaults_to_newest_run(
     maxwell: Maxwell, run_dir: Path, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The run is found from the parent of `runs`, from `runs` and from the run directory."""
     for number, t in ((1, 2_000_000_000), (2, 1_000_000_000)):
         shutil.copytree(run_dir, here / f"runs/fleet-{number}")
         os.utime(here / f"runs/fleet-{number}/report.json", (t, t))
-    for folder, name in ((".", "runs/fleet-1"), ("runs", "fleet-1"), ("fleet-2", ".")):
-        monkeypatch.chdir(folder)
-        done = maxwell("why", "hog")
-        assert done.code == 0
-        assert done.err.startswith(f"run: {name} (20")
-        assert done.out.startswith("hog: bankrupt at ")
+    for directory, name in ((".", "runs/fleet-1"), ("runs", "fleet-1"), ("fleet-2", ".")):
+        monkeypatch.chdir(directory)
+        result = maxwell("why", "hog")
+        assert result.code == 0
+        assert result.err.startswith(f"run: {name} (20")
+        assert result.out.startswith("hog: bankrupt at ")
         assert maxwell("why", "hog", "--quiet").err == ""
     assert maxwell("why", "hog", "--run", ".").code == 0
 
 
-def test_why_tells_times_and_energies_in_one_form(maxwell: Maxwell, run_dir: Path) -> None:
+def test_why_formats_times_and_energies_consistently(maxwell: Maxwell, run_dir: Path) -> None:
     """The exit time is formatted identically throughout; energies have three digits."""
     text = maxwell("why", "leech", "--run", str(run_dir)).out
     end = re.match(r"leech: bankrupt at ([0-9.]+ s) ", text)
@@ -73,47 +73,49 @@ def test_why_tells_times_and_energies_in_one_form(maxwell: Maxwell, run_dir: Pat
 
 
 def test_logs_print_what_a_process_wrote(run_dir: Path, here: Path) -> None:
-    folder = here / "runs/fleet-1"
-    shutil.copytree(run_dir, folder)
-    (folder / "output").mkdir(exist_ok=True)
-    (folder / "output/leech.stdout").write_bytes(b"nonce 1\n\xff")
-    (folder / "output/leech.stderr").write_bytes(b"warm\n")
-    command = ("logs", "leech", "--run", str(folder))
-    done = subprocess_maxwell(*command, cwd=here, env={"PYTHONUTF8": "1"}, errors="surrogateescape")
-    assert (done.returncode, done.stderr) == (0, "warm\n")
-    assert done.stdout == "nonce 1\n\udcff"
+    directory = here / "runs/fleet-1"
+    shutil.copytree(run_dir, directory)
+    (directory / "output").mkdir(exist_ok=True)
+    (directory / "output/leech.stdout").write_bytes(b"nonce 1\n\xff")
+    (directory / "output/leech.stderr").write_bytes(b"warm\n")
+    command = ("logs", "leech", "--run", str(directory))
+    result = subprocess_maxwell(
+        *command, cwd=here, env={"PYTHONUTF8": "1"}, errors="surrogateescape"
+    )
+    assert (result.returncode, result.stderr) == (0, "warm\n")
+    assert result.stdout == "nonce 1\n\udcff"
 
 
-def test_logs_of_nothing(maxwell: Maxwell, run_dir: Path) -> None:
-    done = maxwell("logs", "lech", "--run", str(run_dir))
-    assert done.code == 2
-    assert "did you mean 'leech'" in done.err
-    done = maxwell("logs", "leech", "--run", str(run_dir))
-    assert done.code == 2
-    assert "error: no output of 'leech' in " in done.err
+def test_logs_reports_unknown_process_or_missing_output(maxwell: Maxwell, run_dir: Path) -> None:
+    result = maxwell("logs", "lech", "--run", str(run_dir))
+    assert result.code == 2
+    assert "did you mean 'leech'" in result.err
+    result = maxwell("logs", "leech", "--run", str(run_dir))
+    assert result.code == 2
+    assert "error: no output of 'leech' in " in result.err
 
 
-def test_a_run_that_was_killed_is_told_as_one(maxwell: Maxwell, run_dir: Path, here: Path) -> None:
+def test_why_recognises_killed_run(maxwell: Maxwell, run_dir: Path, here: Path) -> None:
     """With a truncated event log, `why` neither blames a cell nor invents totals."""
-    folder = here / "run"
-    folder.mkdir()
+    directory = here / "run"
+    directory.mkdir()
     lines = (run_dir / "events.jsonl").read_text().splitlines(keepends=True)
-    (folder / "events.jsonl").write_text("".join(lines[: len(lines) // 4]))
-    done = maxwell("why", "primes", "--run", "run")
-    assert done.code == 0
-    assert "primes: lost at " in done.out
-    assert "The run itself was killed" in done.out
-    assert "cell" not in done.out
-    assert " 0 slices" not in done.out
-    assert "back" not in done.out
-    (folder / "events.jsonl").write_text("")
-    done = maxwell("why", "primes", "--run", "run")
-    assert done.code == 2
-    assert "the run was killed, or is looked at, before it had started" in done.err
+    (directory / "events.jsonl").write_text("".join(lines[: len(lines) // 4]))
+    result = maxwell("why", "primes", "--run", "run")
+    assert result.code == 0
+    assert "primes: lost at " in result.out
+    assert "The run itself was killed" in result.out
+    assert "cell" not in result.out
+    assert " 0 slices" not in result.out
+    assert "back" not in result.out
+    (directory / "events.jsonl").write_text("")
+    result = maxwell("why", "primes", "--run", "run")
+    assert result.code == 2
+    assert "the run was killed, or is looked at, before it had started" in result.err
 
 
 @pytest.mark.parametrize("verb", ["why", "logs"])
-def test_a_folder_without_a_run_is_named(
+def test_invalid_run_directory_is_reported(
     maxwell: Maxwell, run_dir: Path, here: Path, verb: str
 ) -> None:
     shutil.copytree(run_dir, here / "first")
@@ -125,11 +127,11 @@ def test_a_folder_without_a_run_is_named(
         ("empty", "no run in empty", "known here: first"),
         ("text", "not a file of a run: text", "known here: first"),
     ):
-        done = maxwell(verb, "leech", "--run", named)
-        assert done.code == 2
-        assert f"error: {error}" in done.err
-        assert "MX1002" in done.err
-        assert hint in done.err
+        result = maxwell(verb, "leech", "--run", named)
+        assert result.code == 2
+        assert f"error: {error}" in result.err
+        assert "MX1002" in result.err
+        assert hint in result.err
     assert maxwell("why", "leech", "--run", "first/events.jsonl").code == 0
 
 
@@ -141,34 +143,34 @@ def test_a_folder_without_a_run_is_named(
         (("leech",), "no run: ", "--run DIR"),
     ],
 )
-def test_why_of_nothing(
+def test_why_reports_unknown_process_or_run(
     maxwell: Maxwell, run_dir: Path, arguments: tuple[str, ...], error: str, hint: str
 ) -> None:
-    done = maxwell("why", *(word.format(run=run_dir) for word in arguments))
-    assert done.code == 2
-    assert f"error: {error}" in done.err
-    assert hint in done.err
+    result = maxwell("why", *(word.format(run=run_dir) for word in arguments))
+    assert result.code == 2
+    assert f"error: {error}" in result.err
+    assert hint in result.err
 
 
 def test_why_survives_a_run_without_events(maxwell: Maxwell, run_dir: Path, here: Path) -> None:
     shutil.copy(run_dir / "report.json", here / "report.json")
-    done = maxwell("why", "leech", "--run", ".")
-    assert done.code == 0
-    assert "purse over its life" not in done.out
+    result = maxwell("why", "leech", "--run", ".")
+    assert result.code == 0
+    assert "purse over its life" not in result.out
 
 
 def test_doctor(maxwell: Maxwell) -> None:
-    done = maxwell("doctor")
-    assert done.code in {0, 125}
+    result = maxwell("doctor")
+    assert result.code in {0, 125}
     for name in ("engine", "cores", "RAPL", "hwmon", "temperature", "energy model", "KVM", "clock",
                  "open files", "shared memory", "cgroup", "--confine", "samples",
                  "cache"):  # fmt: skip
-        assert f"\n{name} " in f"\n{done.out}"
+        assert f"\n{name} " in f"\n{result.out}"
     data = json.loads(maxwell("doctor", "--json").out)
     assert data["schema"] == "maxwell.doctor/1"
     assert {check["status"] for check in data["checks"]} <= {"ok", "note", "warning", "failed"}
     failed = any(check["status"] == "failed" for check in data["checks"])
-    assert done.code == (125 if failed else 0)
+    assert result.code == (125 if failed else 0)
 
 
 def test_doctor_finds_sensors(tmp_path: Path) -> None:
@@ -194,10 +196,10 @@ def test_doctor_finds_sensors(tmp_path: Path) -> None:
 def test_doctor_reads_limits(tmp_path: Path) -> None:
     host = HostPaths(sysfs=tmp_path, procfs=tmp_path)
     assert check_cgroup(host).status == "ok"
-    folder = tmp_path / "fs/cgroup"
-    folder.mkdir(parents=True)
-    (folder / "memory.max").write_text("1073741824\n")
-    (folder / "cpu.max").write_text("150000 100000\n")
+    directory = tmp_path / "fs/cgroup"
+    directory.mkdir(parents=True)
+    (directory / "memory.max").write_text("1073741824\n")
+    (directory / "cpu.max").write_text("150000 100000\n")
     assert check_cgroup(host).detail == "limited to memory 1 GiB and 1.50 cores"
 
 
@@ -218,7 +220,7 @@ def test_doctor_says_whether_commands_can_be_confined(
     assert check_confine().status == "ok"
 
 
-def test_doctor_says_what_is_absent(tmp_path: Path) -> None:
+def test_doctor_reports_missing_devices(tmp_path: Path) -> None:
     assert "absent" in check_kvm(tmp_path / "kvm").detail
     (tmp_path / "kvm").touch()
     assert "no guest was tried" in check_kvm(tmp_path / "kvm").detail
@@ -226,6 +228,6 @@ def test_doctor_says_what_is_absent(tmp_path: Path) -> None:
     assert check_shared_memory(tmp_path).status in {"ok", "warning"}
 
 
-def test_every_check_has_a_name_of_its_own() -> None:
+def test_check_names_are_unique() -> None:
     names = [check.name for check in run_checks()]
     assert len(names) == len(set(names))

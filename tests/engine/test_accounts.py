@@ -56,7 +56,7 @@ def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
     assert max(many) - min(many) <= 0.05 * max(many)
 
 
-def test_urgency_orders() -> None:
+def test_higher_urgency_gets_more_energy() -> None:
     result = run(
         [
             process("calm", SPIN, funds="20 J", horizon="5 J", urgency=0.3),
@@ -70,7 +70,7 @@ def test_urgency_orders() -> None:
     assert eager.last_bid_ppm > calm.last_bid_ppm
 
 
-def test_money_orders() -> None:
+def test_more_funds_get_more_energy() -> None:
     result = run(
         [
             process("poor", SPIN, funds="10 J", horizon="5 J"),
@@ -81,7 +81,7 @@ def test_money_orders() -> None:
     assert result["rich"].energy_uj > 2 * result["poor"].energy_uj
 
 
-def test_nobody_is_shut_out_by_a_higher_bid() -> None:
+def test_low_bidder_is_not_starved() -> None:
     """The auction is randomised, so a bidder still wins some slices against twice its bid."""
     result = run(
         [
@@ -94,7 +94,7 @@ def test_nobody_is_shut_out_by_a_higher_bid() -> None:
     assert result["high"].slices > 5 * result["low"].slices
 
 
-def test_a_bid_below_the_reserve_waits_and_dies_of_rent() -> None:
+def test_bid_below_reserve_never_runs_and_goes_bankrupt_on_rent() -> None:
     result = run(
         [
             process("miser", SPIN, funds="4 mJ", bid_ppm=999_999),
@@ -129,12 +129,12 @@ def test_price_never_exceeds_the_bid() -> None:
     for number, record in enumerate(result.report.record.processes):
         bid_ppm = 1_000_000 + 300_000 * number
         # Charges are rounded up, which adds at most one credit per slice.
-        most = (record.energy_uj * bid_ppm) // 1_000_000 + record.slices
-        assert record.energy_uj + record.premium_credits <= most
+        maximum = (record.energy_uj * bid_ppm) // 1_000_000 + record.slices
+        assert record.energy_uj + record.premium_credits <= maximum
         assert record.last_price_ppm <= bid_ppm
 
 
-def test_a_deadline_ends_a_process_after_its_start() -> None:
+def test_deadline_is_relative_to_process_start() -> None:
     result = run(
         [
             process("late", SPIN, funds="9 J", start_after="300 ms", deadline="500 ms"),
@@ -159,13 +159,13 @@ def test_a_process_that_never_started_is_accounted_for() -> None:
     assert "not started" in never.reason
 
 
-def test_a_run_ends_when_everything_has_ended() -> None:
+def test_run_ends_when_all_processes_exit() -> None:
     result = run([process("hello", "samples:hello.wasm")], duration="1000 s")
     assert result["hello"].outcome == "finished"
     assert result.report.record.wall_ns < 1_000_000_000
 
 
-def test_the_purse_goes_back_to_the_account_and_on_to_the_next() -> None:
+def test_unspent_credits_return_to_account() -> None:
     """Unspent credits of two consecutive processes return to their shared account."""
     result = run(
         [
@@ -203,7 +203,7 @@ def test_basic_income_is_paid_in_equal_parts(tmp_path: Path) -> None:
     assert result.report.credits.commons == inflow - sum(incomes.values())
 
 
-def test_income_tops_up_only_who_asked() -> None:
+def test_income_refills_only_processes_with_top_up() -> None:
     fleet = [
         process("topped", SPIN, funds="200 mJ", horizon="20 mJ", top_up=True),
         process("plain", SPIN, funds="200 mJ", horizon="20 mJ"),
@@ -216,7 +216,7 @@ def test_income_tops_up_only_who_asked() -> None:
     assert topped.died_ns > plain.died_ns
 
 
-def test_power_mints_what_the_cap_leaves() -> None:
+def test_power_cap_mints_energy_above_idle() -> None:
     """A deterministic run mints exactly (cap − idle power) × time × claimed shares."""
     result = run(
         [
@@ -240,7 +240,7 @@ def test_power_mints_what_the_cap_leaves() -> None:
     assert worker.paid_credits > 100_000
 
 
-def test_power_mints_no_more_on_the_real_clock() -> None:
+def test_minting_stays_within_power_cap_in_real_time() -> None:
     result = run(
         [process("worker", SPIN, account="a", funds="500 mJ", top_up=True)],
         accounts=[{"name": "a", "funds": "500 mJ", "income_share": 1.0}],
@@ -277,7 +277,7 @@ def test_an_empty_escrow_refuses_reports() -> None:
     assert b"escrow empty" in result.output["scientist", "stdout"]
 
 
-def test_nobody_listens_is_an_answer(tmp_path: Path) -> None:
+def test_report_without_reward_returns_edquot(tmp_path: Path) -> None:
     """Without a reward `report` returns -EDQUOT: the process exits with 19."""
     code = "(call $exit (i32.sub (i32.const 0) (call $report (i32.const 0) (i32.const 1))))"
     module = write(tmp_path, "asker", program(code))
@@ -289,21 +289,21 @@ def test_a_prime_is_paid_once(tmp_path: Path) -> None:
         (i32.lt_s (local.tee $i (i32.add (local.get $i) (i32.const 1))) (i32.const 50))))
         {SLEEP_FOREVER}"""
     data = '(data (i32.const 0) "101")'
-    folder = tmp_path
-    module = write(folder, "repeater", program(code, data, "(local $i i32)"))
+    directory = tmp_path
+    module = write(directory, "repeater", program(code, data, "(local $i i32)"))
     result = run(
         [process("one", module, rewards=["primes"]), process("two", module, rewards=["primes"])],
         sponsors=[{"name": "academy", "escrow": "1 J"}],
         rewards=[{"name": "primes", "sponsor": "academy", "resolver": "prime", "pays": "10 mJ"}],
         duration="500 ms",
-        out=folder / "run",
+        out=directory / "run",
     )
     assert result["one"].results + result["two"].results == 1
     assert result.report.credits.escrowed == 990_000
     assert len(result.events("refused_result")) > 0
 
 
-def test_an_idle_insolvent_dies_at_its_time(tmp_path: Path) -> None:
+def test_rent_bankrupts_idle_process(tmp_path: Path) -> None:
     """Rent alone bankrupts a sleeping process that holds 16 MiB of untouched memory."""
     code = f"(drop (memory.grow (i32.const 255))) {SLEEP_FOREVER}"
     module = write(tmp_path, "holder", program(code))

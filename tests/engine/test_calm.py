@@ -15,29 +15,29 @@ from support.guests import SPIN_FOREVER, program, write
 
 pytestmark = pytest.mark.native
 
-CALM = "(drop (call $urgency (i32.const 100)))"
-POOR = {"funds": "20 J", "horizon": "40 J"}
+LOWER_URGENCY = "(drop (call $urgency (i32.const 100)))"
+LOW_FUNDS = {"funds": "20 J", "horizon": "40 J"}
 
 
-def shares(folder: Path, *names: str, **terms: object) -> dict[str, int]:
+def energy_by_process(directory: Path, *names: str, **terms: object) -> dict[str, int]:
     """Runs busy loops for 100 ms of virtual time and returns each one's microjoules."""
-    write(folder, "usual", program(SPIN_FOREVER))
-    write(folder, "calm", program(CALM + SPIN_FOREVER))
-    fleet = [process(name, f"{name}.wasm", **POOR, **terms) for name in names]
-    found = run(fleet, base=folder, duration="100 ms")
+    write(directory, "usual", program(SPIN_FOREVER))
+    write(directory, "calm", program(LOWER_URGENCY + SPIN_FOREVER))
+    fleet = [process(name, f"{name}.wasm", **LOW_FUNDS, **terms) for name in names]
+    found = run(fleet, base=directory, duration="100 ms")
     return {name: found[name].energy_uj for name in names}
 
 
-def test_the_calm_leave_contested_slices_to_others(tmp_path: Path) -> None:
-    found = shares(tmp_path, "usual", "calm")
+def test_lowered_urgency_yields_contested_slices(tmp_path: Path) -> None:
+    found = energy_by_process(tmp_path, "usual", "calm")
     assert found["calm"] < found["usual"] / 20
 
 
-def test_the_calm_get_slices_that_nobody_else_wants(tmp_path: Path) -> None:
-    alone = shares(tmp_path, "calm")["calm"]
-    assert alone == pytest.approx(shares(tmp_path, "usual")["usual"], rel=0.01)
+def test_lowered_urgency_still_gets_idle_slices(tmp_path: Path) -> None:
+    alone = energy_by_process(tmp_path, "calm")["calm"]
+    assert alone == pytest.approx(energy_by_process(tmp_path, "usual")["usual"], rel=0.01)
 
 
-def test_who_is_always_so_calm_races_like_others(tmp_path: Path) -> None:
-    found = shares(tmp_path, "usual", "calm", urgency=0.1)
+def test_urgency_equal_to_configured_value_competes_normally(tmp_path: Path) -> None:
+    found = energy_by_process(tmp_path, "usual", "calm", urgency=0.1)
     assert found["calm"] == pytest.approx(found["usual"], rel=0.3)

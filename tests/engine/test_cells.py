@@ -12,7 +12,7 @@ from maxwell.engine.cells.handle import RECEIVE_BYTES_MAX, RESTART_WINDOW_NS, RE
 from maxwell.engine.core.protocol import EpochReport, encode_frame
 
 
-class PipeOnly(Cell):
+class SocketOnlyCell(Cell):
     """A cell with no child process; the test holds the other end of the socket."""
 
     other: socket.socket
@@ -27,10 +27,10 @@ class PipeOnly(Cell):
 
 
 @pytest.fixture
-def cell() -> Iterator[PipeOnly]:
-    made = PipeOnly(0, {}, {})
-    yield made
-    made.close()
+def cell() -> Iterator[SocketOnlyCell]:
+    instance = SocketOnlyCell(0, {}, {})
+    yield instance
+    instance.close()
 
 
 def report(number: int) -> bytes:
@@ -38,13 +38,13 @@ def report(number: int) -> bytes:
     return encode_frame({**fields, "epoch": number, "last": False, "more": False, "events": []})
 
 
-def test_one_turn_reads_a_bounded_part(cell: PipeOnly) -> None:
+def test_receive_reads_bounded_number_of_bytes(cell: SocketOnlyCell) -> None:
     frames = [report(number) for number in range(200_000 // len(report(0)) + 1)]
     stream = b"".join(frames) * (RECEIVE_BYTES_MAX // 100_000)
     assert len(stream) > RECEIVE_BYTES_MAX
     cell.other.setblocking(False)
     sent = 0
-    turns: list[int] = []
+    read_sizes: list[int] = []
     seen = 0
     while seen < len(stream):
         while sent < len(stream):
@@ -53,13 +53,13 @@ def test_one_turn_reads_a_bounded_part(cell: PipeOnly) -> None:
             except BlockingIOError:
                 break
         cell.receive()
-        turns.append(sum(len(report(r.epoch)) for r in cell.take_reports()))
-        seen += turns[-1]
-    assert max(turns) <= RECEIVE_BYTES_MAX + (1 << 20)
+        read_sizes.append(sum(len(report(r.epoch)) for r in cell.take_reports()))
+        seen += read_sizes[-1]
+    assert max(read_sizes) <= RECEIVE_BYTES_MAX + (1 << 20)
     assert cell.is_open
 
 
-def test_room_is_asked_for_only_while_something_waits(cell: PipeOnly) -> None:
+def test_write_interest_only_while_output_is_buffered(cell: SocketOnlyCell) -> None:
     cell.queue({"op": "barrier"})
     cell.flush()
     assert not cell.wants_write
@@ -76,7 +76,7 @@ def test_room_is_asked_for_only_while_something_waits(cell: PipeOnly) -> None:
     assert received > 0
 
 
-def test_the_end_of_the_pipe_is_noticed_after_what_was_said(cell: PipeOnly) -> None:
+def test_reports_before_eof_are_delivered(cell: SocketOnlyCell) -> None:
     cell.other.sendall(report(1) + report(2))
     cell.other.close()
     cell.receive()
@@ -84,7 +84,7 @@ def test_the_end_of_the_pipe_is_noticed_after_what_was_said(cell: PipeOnly) -> N
     assert not cell.is_open
 
 
-def test_a_cell_that_is_killed_now_and_then_lives_again_for_years(cell: PipeOnly) -> None:
+def test_restart_limit_applies_per_time_window(cell: SocketOnlyCell) -> None:
     day_ns = 24 * RESTART_WINDOW_NS
     assert all(cell.may_restart(day * day_ns) for day in range(1_000))
     now_ns = 1_000 * day_ns

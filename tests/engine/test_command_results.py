@@ -16,7 +16,7 @@ pytestmark = pytest.mark.native
 REPORT = f"{sys.executable} -m maxwell guest report"
 
 
-def test_a_command_is_paid_for_results_that_it_hands_in(tmp_path: Path) -> None:
+def test_command_is_paid_for_reported_results(tmp_path: Path) -> None:
     script = f"{REPORT} 2000003 2000004 2000029; printf '2000039\\r\\n2000003\\n' | {REPORT}"
     found = run(
         [{"name": "shell", "command": ["sh", "-c", script], "funds": "40 J", "rewards": ["p"]}],
@@ -29,10 +29,10 @@ def test_a_command_is_paid_for_results_that_it_hands_in(tmp_path: Path) -> None:
     assert found["shell"].outcome == "finished", found["shell"].reason
     assert (found["shell"].results, found["shell"].earned_credits) == (3, 15_000)
     why = maxwell("why", "shell", "--run", str(tmp_path / "run"), cwd=tmp_path)
-    said = " ".join(why.out.decode().split())
-    assert "earned 15.0 mJ with 3 results" in said
-    assert "Its 3 results were worth" in said
-    assert "2 results of it were refused" in said
+    text = " ".join(why.out.decode().split())
+    assert "earned 15.0 mJ with 3 results" in text
+    assert "Its 3 results were worth" in text
+    assert "2 results of it were refused" in text
 
 
 def test_a_command_is_not_run_twice_to_find_a_price(tmp_path: Path) -> None:
@@ -51,5 +51,5 @@ def test_a_command_is_not_run_twice_to_find_a_price(tmp_path: Path) -> None:
     assert not (tmp_path / "log").exists()
 
 
-def test_who_is_no_guest_is_told_so(tmp_path: Path) -> None:
+def test_guest_report_outside_a_job_is_rejected(tmp_path: Path) -> None:
     assert_refused(maxwell("guest", "report", "7", cwd=tmp_path), 1, "nobody here pays")

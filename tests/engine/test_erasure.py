@@ -44,15 +44,15 @@ def test_a_churner_pays_for_what_it_frees_and_a_tidy_program_does_not(tmp_path: 
     batch_bits = 2 * records * 4 * 8
     assert tidy.freed_bits == batch_bits
     assert churner.freed_bits == rounds * batch_bits
-    for one in (tidy, churner):
-        by_tier = erased_bits_by_tier(one)
-        assert sum(by_tier.values()) == one.erased_bits
-        assert by_tier["t1"] == one.freed_bits
-        living = (one.freed_bits + one.discarded_bits) // 2048
-        assert one.tax_credits == living + by_tier["death"] // 2048
+    for record in (tidy, churner):
+        by_tier = erased_bits_by_tier(record)
+        assert sum(by_tier.values()) == record.erased_bits
+        assert by_tier["t1"] == record.freed_bits
+        tax_before_exit = (record.freed_bits + record.discarded_bits) // 2048
+        assert record.tax_credits == tax_before_exit + by_tier["death"] // 2048
     assert churner.tax_credits > 5 * tidy.tax_credits
     # Exclude the auction premium: only energy, rent and tax depend on the program itself.
-    bills = [one.paid_credits - one.premium_credits for one in (tidy, churner)]
+    bills = [record.paid_credits - record.premium_credits for record in (tidy, churner)]
     assert bills[1] > 1.3 * bills[0], bills
     facts = " ".join(explain_process(both.report, "churner").what_happened)
     assert "freed" in facts
@@ -61,36 +61,36 @@ def test_a_churner_pays_for_what_it_frees_and_a_tidy_program_does_not(tmp_path: 
 
 
 @pytest.mark.parametrize(("seconds", "keeping_is_dearer"), [(5, False), (20, True)])
-def test_hoarding_is_dearer_beyond_the_break_even_time(
+def test_keeping_memory_costs_more_beyond_break_even_time(
     seconds: int, keeping_is_dearer: bool
 ) -> None:
     pauses, mib = 3, 4
     bills: dict[str, ProcessRecord] = {}
     for kind in ("keep", "discard"):
         arguments = [kind, str(pauses), str(seconds), str(mib)]
-        alone = run(
+        solo_run = run(
             [process("hoarder", "samples:hoarder.wasm", args=arguments, funds="3 J")],
             budget="3 J",
             duration="120 s",
         )
-        assert alone["hoarder"].outcome == "finished"
-        bills[kind] = alone["hoarder"]
+        assert solo_run["hoarder"].outcome == "finished"
+        bills[kind] = solo_run["hoarder"]
     keep, discard = bills["keep"], bills["discard"]
     assert keep.discarded_bits == 0
     # The cache is discarded once per pause, except for partial pages at its ends.
-    given_back = discard.discarded_bits / 8 / MIB
-    assert pauses * mib * 0.99 < given_back <= pauses * mib
+    discarded_mib = discard.discarded_bits / 8 / MIB
+    assert pauses * mib * 0.99 < discarded_mib <= pauses * mib
     saved_rent = keep.rent_credits - discard.rent_credits
     expected = pauses * seconds * mib * RENT_PER_MIB_S
     assert 0.9 * expected < saved_rent <= 1.01 * expected
     # A retained cache is taxed once, at exit; a discarded one after each use.
     more_tax = discard.tax_credits - keep.tax_credits
     assert more_tax == pytest.approx((pauses - 1) * mib * TAX_PER_MIB, rel=0.02)
-    per_use = (saved_rent / pauses, given_back / pauses * TAX_PER_MIB)
+    per_use = (saved_rent / pauses, discarded_mib / pauses * TAX_PER_MIB)
     assert (per_use[0] > per_use[1]) is keeping_is_dearer
 
 
-def test_a_leak_costs_more_rent_the_longer_it_goes_on() -> None:
+def test_rent_for_leaked_memory_grows_superlinearly() -> None:
     few, many = (
         run(
             [process("leaker", "samples:leaker.wasm", args=[jobs, "2", "512"], funds="3 J")],
@@ -100,8 +100,8 @@ def test_a_leak_costs_more_rent_the_longer_it_goes_on() -> None:
         for jobs in ("10", "20")
     )
     assert many.freed_bits == few.freed_bits == 0
-    of_memory = [one.rent_credits - 2_000 * one.died_ns // 10**9 for one in (few, many)]
-    assert of_memory[1] > 3 * of_memory[0], "twice the jobs, almost four times the rent"
+    memory_rents = [record.rent_credits - 2_000 * record.died_ns // 10**9 for record in (few, many)]
+    assert memory_rents[1] > 3 * memory_rents[0], "twice the jobs, almost four times the rent"
 
 
 GROW = "(drop (memory.grow (i32.const 32)))"
@@ -123,9 +123,9 @@ def test_discarded_pages_count_again_when_they_are_touched(tmp_path: Path) -> No
     rents: list[int] = []
     for name, module in (("away", away), ("back", back), ("kept", kept)):
         path = write(tmp_path, name, module)
-        alone = run([process(name, path, funds="1 J")], budget="1 J", duration="60 s")
-        assert alone[name].outcome == "finished", alone[name].reason
-        rents.append(alone[name].rent_credits)
+        solo_run = run([process(name, path, funds="1 J")], budget="1 J", duration="60 s")
+        assert solo_run[name].outcome == "finished", solo_run[name].reason
+        rents.append(solo_run[name].rent_credits)
     assert rents[2] - rents[0] == pytest.approx(20 * RENT_PER_MIB_S, rel=0.01)
     # Rent resumes at the next residency check, at most one second after the write.
     assert 8.8 * RENT_PER_MIB_S <= rents[1] - rents[0] <= 10.1 * RENT_PER_MIB_S
@@ -136,10 +136,10 @@ def test_a_discard_of_zeros_is_free_and_data_stays_zero(tmp_path: Path) -> None:
     discard = "(drop (call $discard (i32.const 0) (i32.const 65536)))"
     code = f"{discard} {discard} (call $exit (i32.load (i32.const 5000)))"
     path = write(tmp_path, "data", program(code, data='(data (i32.const 5000) "abcd")'))
-    alone = run([process("data", path, funds="1 J")], budget="1 J", duration="5 s")["data"]
-    assert (alone.outcome, alone.exit_code) == ("finished", 0)
-    assert alone.discarded_bits == 4096 * 8, "one page held something, once"
-    assert alone.erased_bits == alone.discarded_bits
+    solo_run = run([process("data", path, funds="1 J")], budget="1 J", duration="5 s")["data"]
+    assert (solo_run.outcome, solo_run.exit_code) == ("finished", 0)
+    assert solo_run.discarded_bits == 4096 * 8, "one page held something, once"
+    assert solo_run.erased_bits == solo_run.discarded_bits
 
 
 FREES = f"""(module {IMPORTS}
@@ -150,16 +150,16 @@ FREES = f"""(module {IMPORTS}
       (br $on))))"""
 
 
-def test_who_cannot_pay_the_tax_is_bankrupt(tmp_path: Path) -> None:
+def test_unpaid_erasure_tax_causes_bankruptcy(tmp_path: Path) -> None:
     path = write(tmp_path, "frees", wasm(FREES))
-    alone = run([process("frees", path, funds="200 mJ")], budget="200 mJ", duration="20 s")
-    frees = alone["frees"]
+    solo_run = run([process("frees", path, funds="200 mJ")], budget="200 mJ", duration="20 s")
+    frees = solo_run["frees"]
     assert frees.outcome == "bankrupt"
     assert "erasure tax" in frees.reason
     assert frees.tax_unpaid > 0
     assert frees.rent_unpaid == 0
     assert frees.tax_credits > frees.energy_uj - frees.uncollected_uj
-    explained = explain_process(alone.report, "frees")
+    explained = explain_process(solo_run.report, "frees")
     assert "erasure tax" in " ".join(explained.what_happened)
 
 
@@ -175,7 +175,7 @@ def test_a_module_may_not_export_the_counter(tmp_path: Path) -> None:
         run([process("cheat", path, funds="1 J")], budget="1 J", duration="1 s")
 
 
-def test_the_example_runs_and_shows_both_sides() -> None:
+def test_erasure_example_shows_tax_and_rent_trade_off() -> None:
     fleet = load_fleet(
         REPOSITORY / "examples" / "erasure.toml", node_overrides={"deterministic": True}
     )
@@ -189,7 +189,7 @@ def test_the_example_runs_and_shows_both_sides() -> None:
 
 
 @pytest.mark.parametrize("wait", ["sleep", "bid"])
-def test_pages_touched_again_are_rent_while_their_guest_waits(tmp_path: Path, wait: str) -> None:
+def test_reused_pages_are_charged_rent_while_guest_waits(tmp_path: Path, wait: str) -> None:
     """A guest cannot avoid rent by discarding pages, writing to them and then sleeping."""
     waiting = {
         "sleep": "(drop (call $sleep (i64.const 8000000000)))",
@@ -200,7 +200,7 @@ def test_pages_touched_again_are_rent_while_their_guest_waits(tmp_path: Path, wa
           (i32.store (local.get $p) (i32.const 7))
           (local.set $p (i32.add (local.get $p) (i32.const 4096)))
           (br_if $on (i32.lt_u (local.get $p) (i32.const {4 * MIB}))))"""
-    give_back = "\n".join(
+    discard_code = "\n".join(
         f"(drop (call $discard (i32.const {65536 + k * MIB}) (i32.const {MIB})))" for k in range(3)
     )
 
@@ -214,7 +214,7 @@ def test_pages_touched_again_are_rent_while_their_guest_waits(tmp_path: Path, wa
     both = run(
         [
             process("honest", write(tmp_path, "honest", guest("")), funds="2 J"),
-            process("cheat", write(tmp_path, "cheat", guest(give_back)), funds="2 J"),
+            process("cheat", write(tmp_path, "cheat", guest(discard_code)), funds="2 J"),
         ],
         duration="12 s",
     )
@@ -247,7 +247,9 @@ def test_both_modes_tax_the_same_pages(tmp_path: Path, data: str, code: str, pag
     module = f'(module (memory (export "memory") 80) {data} (func (export "_start") {code}))'
     path = write(tmp_path, "guest", wasm(module))
     for deterministic in (True, False):
-        alone = run(
+        solo_run = run(
             [process("guest", path, funds="1 J")], budget="1 J", deterministic=deterministic
         )["guest"]
-        assert (alone.outcome, alone.erased_bits) == ("finished", pages * 4096 * 8), deterministic
+        assert (solo_run.outcome, solo_run.erased_bits) == ("finished", pages * 4096 * 8), (
+            deterministic
+        )

@@ -45,7 +45,7 @@ def agent(provider: Provider, name: str, calls: int, **keys: object) -> dict[str
     return {"name": name, "command": command, "env": provider.environ, "funds": "20 J", **keys}
 
 
-def test_an_account_pays_for_joules_and_a_limit_holds_for_one(provider: Provider) -> None:
+def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: Provider) -> None:
     report = run(
         [
             agent(provider, "frugal", 2, account="lab"),

@@ -23,17 +23,17 @@ from support.program import await_true
 pytestmark = pytest.mark.native
 
 FUNDS_UJ = 1_000_000
-WAITS_PPM = 1
+BELOW_RESERVE_PPM = 1
 """A bid below the reserve price, so that the process is never scheduled."""
 
 
-class Small:
+class EngineHarness:
     """A two-cell engine with a minimal event loop that the test steps manually."""
 
-    def __init__(self, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, stack: ExitStack, directory: Path) -> None:
         node = NodeConfig(cells=2, budget_uj=10**9, core_power_mw=5_000, idle_power_mw=1_000)
         account = AccountConfig(name="a", funds_uj=10**9)
-        fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=folder)
+        fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=directory)
         clock = RunClock(is_virtual=False)
         self.engine = Engine(stack, fleet, Journal(None, None, None), clock=clock, places=4)
         self.engine.announce()
@@ -45,7 +45,7 @@ class Small:
             metering=self.engine.config.metering,
         )
         (self._admitted,) = admissions.admit_all(
-            [("hello", resolve_module("samples:hello.wasm", folder))]
+            [("hello", resolve_module("samples:hello.wasm", directory))]
         ).values()
 
     def start(self, name: str, funds_uj: int = FUNDS_UJ) -> ProcessEntry:
@@ -54,17 +54,17 @@ class Small:
             account="a",
             module="samples:hello.wasm",
             funds_uj=funds_uj,
-            bid_ppm=WAITS_PPM,
+            bid_ppm=BELOW_RESERVE_PPM,
         )
         entry = self.engine.add(process, self._admitted)
         self.engine.placement.place(entry)
         return entry
 
-    def turn(self) -> None:
-        crew = self.engine.cell_pool
-        crew.flush()
-        crew.wait(0.05)
-        for cell in crew:
+    def step(self) -> None:
+        cell_pool = self.engine.cell_pool
+        cell_pool.flush()
+        cell_pool.wait(0.05)
+        for cell in cell_pool:
             for report in cell.take_reports():
                 self.engine.handle_report(report)
         self.engine.poll()
@@ -73,14 +73,14 @@ class Small:
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[Small]:
+def small(tmp_path: Path) -> Iterator[EngineHarness]:
     with ExitStack() as stack:
-        small = Small(stack, tmp_path)
+        small = EngineHarness(stack, tmp_path)
         yield small
         small.engine.stop("killed", "the test is over")
 
 
-def test_nothing_is_kept_of_who_has_ended(small: Small) -> None:
+def test_exited_processes_leave_no_state(small: EngineHarness) -> None:
     engine = small.engine
     small.start("too-poor-to-be-admitted", funds_uj=1)
     moved = small.start("moved")
@@ -88,10 +88,10 @@ def test_nothing_is_kept_of_who_has_ended(small: Small) -> None:
         before = moved.pid
         moved.revoking = True
         engine.send(moved, {"op": "revoke", "pid": before})
-        await_true("it is elsewhere", lambda: small.turn() or moved.pid != before)  # noqa: B023
+        await_true("it is elsewhere", lambda: small.step() or moved.pid != before)  # noqa: B023
     engine.placement.kill("moved", "it was wanted no more")
     engine.placement.apply_kills()
-    await_true("all have ended", lambda: small.turn() or not engine.processes.known)
+    await_true("all have ended", lambda: small.step() or not engine.processes.known)
     ledger = engine.economy.ledger
     assert ledger.balance("a") == 10**9 - moved.paid_credits
     for pid in range(1, engine.processes.new_pid()):

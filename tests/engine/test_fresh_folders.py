@@ -30,16 +30,16 @@ pytestmark = pytest.mark.native
 @pytest.fixture
 def shared(tmp_path: Path) -> Path:
     """A host directory with files, a subdirectory and a symlink."""
-    folder = tmp_path / "shared"
-    (folder / "sub").mkdir(parents=True)
+    directory = tmp_path / "shared"
+    (directory / "sub").mkdir(parents=True)
     for name in ("same", "changed", "moved", "removed", "sub/inner"):
-        (folder / name).write_text(f"old {name}")
-    (folder / "link").symlink_to("same")
-    return folder
+        (directory / name).write_text(f"old {name}")
+    (directory / "link").symlink_to("same")
+    return directory
 
 
-def guest(folder: Path, name: str, *steps: tuple[str, ...], **keys: object) -> dict[str, object]:
-    module = write(folder, name, file_guest(*steps))
+def guest(directory: Path, name: str, *steps: tuple[str, ...], **keys: object) -> dict[str, object]:
+    module = write(directory, name, file_guest(*steps))
     return process(name, module, dirs={"/d": "shared"}, **{"funds": "100 mJ", **keys})
 
 
@@ -55,21 +55,21 @@ def once(action: Callable[[], object]) -> Callable[[NodeView], None]:
     return on_view
 
 
-def contents(folder: Path) -> dict[str, str]:
+def contents(directory: Path) -> dict[str, str]:
     return {
-        str(path.relative_to(folder)): f"-> {path.readlink()}"
+        str(path.relative_to(directory)): f"-> {path.readlink()}"
         if path.is_symlink()
         else path.read_text()
-        for path in folder.rglob("*")
+        for path in directory.rglob("*")
         if path.is_symlink() or path.is_file()
     }
 
 
-def warnings(done: Run) -> str:
-    return "\n".join(done.report.warnings)
+def warnings(result: Run) -> str:
+    return "\n".join(result.report.warnings)
 
 
-def test_all_that_a_guest_did_reaches_the_folder(tmp_path: Path, shared: Path) -> None:
+def test_all_guest_changes_are_written_back(tmp_path: Path, shared: Path) -> None:
     (shared / "changed").chmod(0o640)
     os.link(shared / "changed", tmp_path / "other name")
     before = {name: (shared / name).stat() for name in ("same", "changed")}
@@ -80,8 +80,8 @@ def test_all_that_a_guest_did_reaches_the_folder(tmp_path: Path, shared: Path) -
         ("unlink", "link"), ("mkdir", "link"), ("write", "link/file", "no link now"),
         ("unlink", "sub/inner"), ("rmdir", "sub"), ("write", "sub", "no folder now"),
     ]  # fmt: skip
-    done = run([guest(tmp_path, "w", *steps)], base=tmp_path)
-    assert done.report.processes["w"].exit_code == 0
+    result = run([guest(tmp_path, "w", *steps)], base=tmp_path)
+    assert result.report.processes["w"].exit_code == 0
     assert contents(shared) == {
         "same": "old same",
         "changed": "new",
@@ -92,7 +92,7 @@ def test_all_that_a_guest_did_reaches_the_folder(tmp_path: Path, shared: Path) -
         "link/file": "no link now",
         "sub": "no folder now",
     }
-    assert warnings(done) == ""
+    assert warnings(result) == ""
     assert (tmp_path / "other name").read_text() == "new"
     for name, old in before.items():
         now = (shared / name).stat()
@@ -108,15 +108,15 @@ def test_all_that_a_guest_did_reaches_the_folder(tmp_path: Path, shared: Path) -
         ("spin", {"funds": "5 J", "deadline": "200 ms"}, "deadline"),
     ],
 )
-def test_however_it_ends(
+def test_changes_are_written_back_for_every_outcome(
     tmp_path: Path, shared: Path, last: str, keys: dict[str, object], outcome: str
 ) -> None:
-    done = run([guest(tmp_path, "w", ("write", "f", "text"), (last,), **keys)], base=tmp_path)
-    assert done.report.processes["w"].outcome == outcome
+    result = run([guest(tmp_path, "w", ("write", "f", "text"), (last,), **keys)], base=tmp_path)
+    assert result.report.processes["w"].outcome == outcome
     assert (shared / "f").read_text() == "text"
 
 
-def test_an_observer_that_fails_costs_no_file(tmp_path: Path, shared: Path) -> None:
+def test_changes_are_written_back_when_observer_raises(tmp_path: Path, shared: Path) -> None:
     def fail() -> None:
         raise RuntimeError("the observer's own fault")
 
@@ -126,23 +126,23 @@ def test_an_observer_that_fails_costs_no_file(tmp_path: Path, shared: Path) -> N
     assert (shared / "f").read_text() == "text"
 
 
-def test_a_read_only_folder_is_not_touched(tmp_path: Path, shared: Path) -> None:
+def test_read_only_directory_is_unchanged(tmp_path: Path, shared: Path) -> None:
     before = contents(shared)
     table = guest(tmp_path, "w", ("write", "f", "text"))
-    done = run([{**table, "dirs": {"/d": "shared:ro"}}], base=tmp_path)
-    assert done.report.processes["w"].exit_code == 69  # EROFS
+    result = run([{**table, "dirs": {"/d": "shared:ro"}}], base=tmp_path)
+    assert result.report.processes["w"].exit_code == 69  # EROFS
     assert contents(shared) == before
 
 
-def test_who_starts_after_another_ended_finds_its_files(tmp_path: Path, shared: Path) -> None:
+def test_later_guest_sees_files_of_exited_guest(tmp_path: Path, shared: Path) -> None:
     first = guest(tmp_path, "first", ("append", "log", "first\n"))
     second = guest(tmp_path, "second", ("append", "log", "second\n"), start_after="300 ms")
-    done = run([second, first], base=tmp_path)
+    result = run([second, first], base=tmp_path)
     assert (shared / "log").read_text() == "first\nsecond\n"
-    assert warnings(done) == ""
+    assert warnings(result) == ""
 
 
-def test_two_that_write_one_file_both_keep_their_text(tmp_path: Path, shared: Path) -> None:
+def test_conflicting_writes_keep_both_versions(tmp_path: Path, shared: Path) -> None:
     """Changes are written back in exit order; identical contents do not conflict."""
     tables = [
         guest(tmp_path, "late", ("write", "f", "late"), ("write", "g", "=="), ("sleep", "500")),
@@ -152,17 +152,17 @@ def test_two_that_write_one_file_both_keep_their_text(tmp_path: Path, shared: Pa
         guest(tmp_path, "last", ("write", "removed", "used"), ("sleep", "700")),
     ]
     for number in (1, 2):
-        done = run(tables, base=tmp_path)
+        result = run(tables, base=tmp_path)
         assert (shared / "f").read_text() == "soon"
         assert (shared / "f.late").read_text() == "late"
         assert (shared / "g").read_text() == "=="
         assert (shared / "removed").read_text() == "used"
-        assert "f (f.late" in warnings(done)
-        assert "written by 'soon' and by 'late'" in warnings(done)
+        assert "f (f.late" in warnings(result)
+        assert "written by 'soon' and by 'late'" in warnings(result)
         assert (shared / "f.late-2").exists() == (number == 2)
 
 
-def test_what_the_user_changed_meanwhile_stays(tmp_path: Path, shared: Path) -> None:
+def test_concurrent_user_changes_are_preserved(tmp_path: Path, shared: Path) -> None:
     steps = [
         ("write", "changed", "guest's"), ("write", "new", "guest's"), ("unlink", "removed"),
         ("write", "sub/inner", "guest's"), ("sleep", "500"),
@@ -173,7 +173,7 @@ def test_what_the_user_changed_meanwhile_stays(tmp_path: Path, shared: Path) -> 
             (shared / name).write_text("the user's")
         (shared / "same").unlink()
 
-    done = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
+    result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert contents(shared) == {
         "changed": "the user's",
         "changed.w": "guest's",
@@ -185,11 +185,11 @@ def test_what_the_user_changed_meanwhile_stays(tmp_path: Path, shared: Path) -> 
         "link": "-> same",
         "sub/inner": "guest's",
     }
-    assert "shared: changed (changed.w), new (new.w)" in warnings(done)
-    assert "removed: changed during the run, so kept" in warnings(done)
+    assert "shared: changed (changed.w), new (new.w)" in warnings(result)
+    assert "removed: changed during the run, so kept" in warnings(result)
 
 
-def test_no_link_leads_out_of_the_folder(
+def test_write_back_does_not_follow_symlinks(
     tmp_path: Path, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The user replaces a directory with a symlink while a guest writes inside it."""
@@ -204,13 +204,13 @@ def test_no_link_leads_out_of_the_folder(
         (shared / "sub").symlink_to(outside)
 
     steps = [("write", "sub/new", "guest's"), ("unlink", "sub/inner"), ("sleep", "500")]
-    done = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
+    result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert contents(outside) == {"inner": "precious"}
-    kept = Path(warnings(done).split("what 'w' made of it is in ")[1].splitlines()[0])
-    assert (kept / "sub/new").read_text() == "guest's"
+    recovery_dir = Path(warnings(result).split("what 'w' made of it is in ")[1].splitlines()[0])
+    assert (recovery_dir / "sub/new").read_text() == "guest's"
 
 
-def test_a_folder_that_cannot_be_looked_into_costs_nothing(
+def test_inaccessible_directory_loses_no_changes(
     tmp_path: Path, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The user replaces a directory with a symlink loop during the run."""
@@ -222,25 +222,25 @@ def test_a_folder_that_cannot_be_looked_into_costs_nothing(
 
     steps = [("write", "sub/new", "guest's"), ("unlink", "sub/inner"), ("write", "last", "too"),
              ("sleep", "500")]  # fmt: skip
-    done = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
+    result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert (shared / "last").read_text() == "too"
-    kept = Path(warnings(done).split("what 'w' made of it is in ")[1].splitlines()[0])
-    assert (kept / "sub/new").read_text() == "guest's"
+    recovery_dir = Path(warnings(result).split("what 'w' made of it is in ")[1].splitlines()[0])
+    assert (recovery_dir / "sub/new").read_text() == "guest's"
 
 
-def test_what_is_no_file_is_named_and_stays(tmp_path: Path, shared: Path) -> None:
+def test_special_files_are_skipped_with_warning(tmp_path: Path, shared: Path) -> None:
     os.mkfifo(shared / "pipe")
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(str(shared / "socket"))
-        done = run([guest(tmp_path, "w", ("write", "f", "text"))], base=tmp_path)
-    assert "pipe, socket: not seen by guests" in warnings(done)
+        result = run([guest(tmp_path, "w", ("write", "f", "text"))], base=tmp_path)
+    assert "pipe, socket: not seen by guests" in warnings(result)
     assert (shared / "f").read_text() == "text"
     assert (shared / "pipe").is_fifo()
     assert (shared / "socket").is_socket()
 
 
 @contextmanager
-def room(size: int) -> Generator[None]:
+def file_size_limit(size: int) -> Generator[None]:
     """Limits the size of files that this process writes, to simulate a full disk."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
@@ -252,60 +252,58 @@ def room(size: int) -> Generator[None]:
 
 def test_a_full_disk_leaves_both_versions(tmp_path: Path, shared: Path) -> None:
     os.link(shared / "changed", tmp_path / "other name")
-    told: list[str] = []
-    place = tmp_path / "place"
-    place.mkdir()
-    folders = DirectoryCopies(place, tmp_path, told.append)
-    copy = folders.copy_of("w", shared)
+    logged: list[str] = []
+    work_dir = tmp_path / "place"
+    work_dir.mkdir()
+    directories = DirectoryCopies(work_dir, tmp_path, logged.append)
+    copy = directories.copy_of("w", shared)
     for name in ("same", "changed", "new"):
         (copy / name).write_text("x" * 10_000)
     (copy / "small").write_text("fits")
     (copy / "moved").unlink()
-    with room(5_000):
-        folders.write_back("w")
+    with file_size_limit(5_000):
+        directories.write_back("w")
     assert contents(shared) == {
         "same": "old same", "changed": "old changed", "removed": "old removed",
         "sub/inner": "old sub/inner", "link": "-> same", "small": "fits",
     }  # fmt: skip
-    assert len(told) == 1
-    assert "changed, new, same: not written (File too large)" in told[0]
-    kept = Path(told[0].rsplit(" ", 1)[1])
-    assert contents(kept) == dict.fromkeys(("same", "changed", "new"), "x" * 10_000)
+    assert len(logged) == 1
+    assert "changed, new, same: not written (File too large)" in logged[0]
+    recovery_dir = Path(logged[0].rsplit(" ", 1)[1])
+    assert contents(recovery_dir) == dict.fromkeys(("same", "changed", "new"), "x" * 10_000)
 
 
-def test_no_room_for_a_copy_refuses_the_run_before_it_costs_an_earlier_one(
-    tmp_path: Path, shared: Path
-) -> None:
-    with pytest.raises(Exception, match=r"cannot copy .*File too large"), room(5):
+def test_copy_fails_when_disk_is_full(tmp_path: Path, shared: Path) -> None:
+    with pytest.raises(Exception, match=r"cannot copy .*File too large"), file_size_limit(5):
         DirectoryCopies(tmp_path, tmp_path, print).copy_of("w", shared)
 
 
-def test_the_command_line_and_equal_runs(tmp_path: Path, shared: Path) -> None:
+def test_cli_write_back_is_reproducible(tmp_path: Path, shared: Path) -> None:
     """Two runs on identical directories leave identical directories."""
     write(tmp_path, "w", file_guest(("append", "log", "line\n"), ("rename", "moved", "there")))
     found: list[dict[str, str]] = []
     for name in ("a", "b"):
         shutil.copytree(shared, tmp_path / name, symlinks=True)
-        done = maxwell("run", "w.wasm", "--deterministic", "--dir", f"{name}:/d", cwd=tmp_path)
-        assert done.code == 0, done.err
+        result = maxwell("run", "w.wasm", "--deterministic", "--dir", f"{name}:/d", cwd=tmp_path)
+        assert result.code == 0, result.err
         found.append(contents(tmp_path / name))
     assert found[0] == found[1]
     assert found[0]["log"] == "line\n"
     assert found[0]["there"] == "old moved"
 
 
-def test_a_hole_in_a_file_costs_no_room(tmp_path: Path) -> None:
+def test_copy_preserves_sparse_files(tmp_path: Path) -> None:
     """Copies a 4 TiB sparse file, such as a disk image, without allocating its holes."""
-    folder, size = tmp_path / "images", 1 << 42
-    folder.mkdir()
-    with (folder / "disk").open("wb") as file:
+    directory, size = tmp_path / "images", 1 << 42
+    directory.mkdir()
+    with (directory / "disk").open("wb") as file:
         file.write(b"begin")
         file.seek(size // 2)
         file.write(b"middle")
         file.truncate(size)
-    with (folder / "empty").open("wb") as file:
+    with (directory / "empty").open("wb") as file:
         file.truncate(size)
-    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of("w", folder)
+    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of("w", directory)
     for name, blocks_max in (("disk", 64), ("empty", 0)):
         status = (copy / name).stat()
         assert status.st_size == size
@@ -317,29 +315,29 @@ def test_a_hole_in_a_file_costs_no_room(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("names", [1, 2])
-def test_a_hole_stays_one_on_the_way_back(tmp_path: Path, names: int) -> None:
+def test_write_back_preserves_sparse_files(tmp_path: Path, names: int) -> None:
     """A hard-linked file is rewritten in place, so old data in its new holes is cleared."""
-    folder, size = tmp_path / "images", 1 << 28
-    folder.mkdir()
-    with (folder / "disk").open("wb") as file:
+    directory, size = tmp_path / "images", 1 << 28
+    directory.mkdir()
+    with (directory / "disk").open("wb") as file:
         file.write(b"begin")
         file.seek(1 << 26)
         file.write(b"middle")
         file.truncate(size // 2)
     if names == 2:
-        os.link(folder / "disk", folder / "twice")
+        os.link(directory / "disk", directory / "twice")
     copies = DirectoryCopies(tmp_path / "place", tmp_path, print)
-    copy = copies.copy_of("w", folder)
+    copy = copies.copy_of("w", directory)
     (copy / "disk").unlink()
     with (copy / "disk").open("wb") as file:
         file.seek(1 << 20)
         file.write(b"later")
         file.truncate(size)
     copies.write_back("w")
-    status = (folder / "disk").stat()
+    status = (directory / "disk").stat()
     assert (status.st_size, status.st_nlink) == (size, names)
     assert status.st_blocks <= 64
-    with (folder / "disk").open("rb") as file:
+    with (directory / "disk").open("rb") as file:
         assert file.read(6) == bytes(6)
         file.seek(1 << 20)
         assert file.read(6) == b"later\0"
@@ -347,17 +345,17 @@ def test_a_hole_stays_one_on_the_way_back(tmp_path: Path, names: int) -> None:
         assert file.read(6) == bytes(6)
 
 
-def test_who_interrupts_a_copy_does_not_wait_for_its_end(tmp_path: Path) -> None:
-    folder = tmp_path / "large"
-    folder.mkdir()
-    (folder / "file").write_bytes(bytes(3 << 20))
-    asked: list[int] = []
+def test_copy_can_be_interrupted(tmp_path: Path) -> None:
+    directory = tmp_path / "large"
+    directory.mkdir()
+    (directory / "file").write_bytes(bytes(3 << 20))
+    checks: list[int] = []
 
     def give_up() -> bool:
-        asked.append(1)
-        return len(asked) == 2
+        checks.append(1)
+        return len(checks) == 2
 
-    folders = DirectoryCopies(tmp_path / "place", tmp_path, print, give_up=give_up)
+    directories = DirectoryCopies(tmp_path / "place", tmp_path, print, give_up=give_up)
     with pytest.raises(KeyboardInterrupt):
-        folders.copy_of("w", folder)
-    assert len(asked) == 2
+        directories.copy_of("w", directory)
+    assert len(checks) == 2

@@ -154,7 +154,7 @@ FLEETS = (market, income, information, inferences, heat, files)
 
 
 @pytest.mark.parametrize("fleet", FLEETS, ids=[fleet.__name__ for fleet in FLEETS])
-def test_a_deterministic_run_writes_what_it_always_wrote(
+def test_deterministic_output_matches_golden_hashes(
     fleet: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))

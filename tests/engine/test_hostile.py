@@ -30,7 +30,7 @@ PRIMES_BELOW_2_000_000 = "148933"
 
 WARM_ROUNDS = 100
 """Warm-up rounds, during which the instance pool grows to 64 resident memories and heaps."""
-MEMORY_KIB_MORE_MAX = 16 << 10
+MEMORY_GROWTH_KIB_MAX = 16 << 10
 
 
 def resident_kib(pid: int) -> int:
@@ -39,7 +39,7 @@ def resident_kib(pid: int) -> int:
     return int(found)
 
 
-def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) -> None:
+def run_round(node: DaemonProcess, modules: dict[str, str], rng: random.Random) -> None:
     """Runs each hostile module once; checks outcomes and the well-behaved modules' output."""
     submit = node.client.submit
     honest = [
@@ -49,17 +49,17 @@ def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) ->
     attackers = {
         name: submit(
             module,
-            funds=f"{draw.randrange(20, 1_000)} mJ",
-            deadline=f"{draw.randrange(5, 200)} ms",
+            funds=f"{rng.randrange(20, 1_000)} mJ",
+            deadline=f"{rng.randrange(5, 200)} ms",
         )
         for name, module in modules.items()
     }
     for name, attacker in attackers.items():
         ending = attacker.wait()
         assert ending.outcome in hostile_expected(name) | {"deadline", "bankrupt"}, (name, ending)
-    for one in honest:
-        assert one.wait().outcome == "finished", one.ending
-        assert PRIMES_BELOW_2_000_000 in "".join(one.logs())
+    for process in honest:
+        assert process.wait().outcome == "finished", process.ending
+        assert PRIMES_BELOW_2_000_000 in "".join(process.logs())
 
 
 @pytest.mark.parametrize(
@@ -67,24 +67,24 @@ def attack(node: DaemonProcess, modules: dict[str, str], draw: random.Random) ->
     [0, pytest.param(HOUR_S, marks=[pytest.mark.slow, pytest.mark.timeout(HOUR_S + 900)])],
     ids=["a round", "an hour"],
 )
-def test_a_node_outlives_whoever_attacks_it(seconds: int, tmp_path: Path) -> None:
+def test_daemon_survives_hostile_modules(seconds: int, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('[node]\nmetering = "timed"\n')
     modules = {name: write(tmp_path, name, hostile(name)) for name in ATTACKS}
-    draw = random.Random(1)
+    rng = random.Random(1)
     memory: list[int] = []
     end = time.monotonic() + seconds
     with DaemonProcess(tmp_path / "node", str(file), "--budget", "1 MJ") as node:
         cells = cells_of(node.pid)
         while not memory or time.monotonic() < end:
-            attack(node, modules, draw)
+            run_round(node, modules, rng)
             assert cells_of(node.pid) == cells, "no cell was started anew"
             memory.append(sum(map(resident_kib, cells)))
     assert node.returncode == 0
     warm = memory[WARM_ROUNDS:]
     quarter = len(warm) // 4
     if quarter:
-        assert median(warm[-quarter:]) <= median(warm[:quarter]) + MEMORY_KIB_MORE_MAX
+        assert median(warm[-quarter:]) <= median(warm[:quarter]) + MEMORY_GROWTH_KIB_MAX
     audit = audit_folder(node.state)
     assert audit.holds, audit.violation
     (receipts,) = (check.detail for check in audit.checks if check.name == "receipts")

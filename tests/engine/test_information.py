@@ -52,20 +52,20 @@ def stream(name: str = "text", **options: object) -> dict[str, object]:
     return {"name": name, "sponsor": "reader", "resolver": "stream", **keys}
 
 
-def asked(name: str, module: str, **keys: object) -> dict[str, object]:
+def predictor(name: str, module: str, **keys: object) -> dict[str, object]:
     return process(name, module, **{"funds": "2 J", "rewards": ["text"], **keys})
 
 
 @pytest.fixture(scope="module")
 def market(tmp_path_factory: pytest.TempPathFactory) -> Run:
     """A run of the example's four processes on the first 8,000 bytes of the text."""
-    return four(tmp_path_factory.mktemp("market"))
+    return run_example(tmp_path_factory.mktemp("market"))
 
 
-def four(out: Path) -> Run:
+def run_example(out: Path) -> Run:
     names = ("learner", "copier", "noise", "looper")
     return run(
-        [asked(name, f"samples:{name}.wasm") for name in names],
+        [predictor(name, f"samples:{name}.wasm") for name in names],
         sponsors=SPONSORS,
         rewards=[stream(limit=8_000)],
         duration="600 ms",
@@ -104,7 +104,7 @@ def test_the_learner_is_paid_and_ranks_first(market: Run) -> None:
     assert (learner.stake_lost_credits, copier.stake_lost_credits) == (0, 0)
 
 
-def test_the_noise_maker_loses_its_stake_and_nobody_is_in_debt(market: Run) -> None:
+def test_random_predictor_loses_stake_without_going_into_debt(market: Run) -> None:
     noise = market["noise"]
     assert noise.bits_q32 < 0
     assert noise.earned_credits == 0
@@ -117,7 +117,7 @@ def test_the_noise_maker_loses_its_stake_and_nobody_is_in_debt(market: Run) -> N
     assert market.report.credits.escrowed == 4_000_000 - earned + lost
 
 
-def test_recomputing_from_the_events_gives_the_numbers_of_the_report(market: Run) -> None:
+def test_bits_recomputed_from_events_match_report(market: Run) -> None:
     recomputed = recompute_bits(market.events())
     assert set(recomputed) == {"learner", "copier", "noise"}
     for name, found in recomputed.items():
@@ -128,14 +128,14 @@ def test_recomputing_from_the_events_gives_the_numbers_of_the_report(market: Run
         assert found.lost_credits == record.stake_lost_credits
     assert market.report.run_dir is not None
     data = json.loads((market.report.run_dir / "report.json").read_text())
-    for figures in data["processes"]:
-        bits = Decimal(figures["bits_q32"]) / ONE
-        assert abs(Decimal(figures["bits"]) - bits) <= Decimal("0.0000005")
-        rate = float(bits) * 1e6 / int(figures["energy_uj"])
-        assert figures["bits_per_joule"] == pytest.approx(rate)
+    for fields in data["processes"]:
+        bits = Decimal(fields["bits_q32"]) / ONE
+        assert abs(Decimal(fields["bits"]) - bits) <= Decimal("0.0000005")
+        rate = float(bits) * 1e6 / int(fields["energy_uj"])
+        assert fields["bits_per_joule"] == pytest.approx(rate)
 
 
-def test_the_recorded_bits_are_those_of_exact_arithmetic(market: Run) -> None:
+def test_recorded_bits_match_exact_arithmetic(market: Run) -> None:
     """The error per symbol is below 2^-32 bit, and the public beliefs match the text."""
     text = TEXT.read_bytes()[:8_000]
     events = market.events("belief")
@@ -148,8 +148,8 @@ def test_the_recorded_bits_are_those_of_exact_arithmetic(market: Run) -> None:
     assert not check_public(events[-1], text[::-1])
 
 
-def test_equal_runs_give_equal_files(market: Run, tmp_path: Path) -> None:
-    again = four(tmp_path / "again")
+def test_output_files_are_reproducible(market: Run, tmp_path: Path) -> None:
+    again = run_example(tmp_path / "again")
     assert market.report.run_dir is not None
     assert again.report.run_dir is not None
     for name in ("report.json", "events.jsonl"):
@@ -159,16 +159,16 @@ def test_equal_runs_give_equal_files(market: Run, tmp_path: Path) -> None:
 
 def test_a_damaged_event_log_is_refused(market: Run) -> None:
     events = market.events()
-    place = next(
-        place
-        for place, event in enumerate(events)
+    index = next(
+        index
+        for index, event in enumerate(events)
         if event.name == "belief" and event.text("process") == "learner"
     )
-    event = events[place]
+    event = events[index]
 
     def changed(**fields: object) -> list[Event]:
         bad = Event(event.name, event.t_ns, {**event.fields, **fields})
-        return [*events[:place], bad, *events[place + 1 :]]
+        return [*events[:index], bad, *events[index + 1 :]]
 
     for fields in (
         {"question": "other"},
@@ -188,8 +188,8 @@ def test_a_second_learner_is_not_paid_for_the_same_bits() -> None:
     """The sponsor pays for a block once, so a later process with equal bits earns nothing."""
     result = run(
         [
-            asked("first", "samples:learner.wasm"),
-            asked("second", "samples:learner.wasm", start_after="300 ms"),
+            predictor("first", "samples:learner.wasm"),
+            predictor("second", "samples:learner.wasm", start_after="300 ms"),
         ],
         sponsors=SPONSORS,
         rewards=[stream(limit=2_000)],
@@ -201,7 +201,7 @@ def test_a_second_learner_is_not_paid_for_the_same_bits() -> None:
 
 def test_an_empty_escrow_closes_the_question() -> None:
     result = run(
-        [asked("learner", "samples:learner.wasm")],
+        [predictor("learner", "samples:learner.wasm")],
         sponsors=[{"name": "reader", "escrow": "20 mJ"}],
         rewards=[stream()],
     )
@@ -237,7 +237,7 @@ def test_malformed_beliefs_have_their_errnos_and_are_counted(tmp_path: Path) -> 
     (tmp_path / "coins").write_bytes(b"0110")
     module = write(tmp_path, "bad", guest(MALFORMED, HALVES))
     result = run(
-        [asked("bad", module)],
+        [predictor("bad", module)],
         sponsors=SPONSORS,
         rewards=[stream(file=str(tmp_path / "coins"), alphabet="01")],
         out=tmp_path / "out",
@@ -246,9 +246,11 @@ def test_malformed_beliefs_have_their_errnos_and_are_counted(tmp_path: Path) -> 
     assert (bad.outcome, bad.exit_code) == ("finished", 0), f"call {bad.exit_code}"
     assert (bad.beliefs, bad.bits_q32, bad.stake_lost_credits) == (1, 0, 0)
     assert bad.beliefs_refused == 12
-    whys = {event.text("why"): event.integer("count") for event in result.events("refused_belief")}
-    assert whys["the probabilities do not sum to one"] == 2
-    assert sum(whys.values()) == 12 or len(whys) < len(result.events("refused_belief"))
+    reasons = {
+        event.text("why"): event.integer("count") for event in result.events("refused_belief")
+    }
+    assert reasons["the probabilities do not sum to one"] == 2
+    assert sum(reasons.values()) == 12 or len(reasons) < len(result.events("refused_belief"))
 
 
 LATE = """
@@ -268,7 +270,7 @@ def test_beliefs_after_the_deadline_and_after_the_end_are_refused(tmp_path: Path
     (tmp_path / "coins").write_bytes(b"0110")
     module = write(tmp_path, "late", guest(LATE, HALVES))
     result = run(
-        [asked("late", module)],
+        [predictor("late", module)],
         sponsors=SPONSORS,
         rewards=[stream(file=str(tmp_path / "coins"), alphabet="01", deadline="100 ms")],
     )
@@ -285,7 +287,7 @@ def test_a_belief_without_its_stake_is_refused(tmp_path: Path) -> None:
         (call $observe (i32.const 0) (i32.const 32) (i32.const 1)))"""
     module = write(tmp_path, "poor", guest(code, HALVES))
     result = run(
-        [asked("poor", module, funds="20 mJ")],
+        [predictor("poor", module, funds="20 mJ")],
         sponsors=SPONSORS,
         rewards=[stream(file=str(tmp_path / "coins"), alphabet="01", pays="2 mJ")],
     )
@@ -306,7 +308,7 @@ def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
         tmp_path, "oracle", guest(code + "(drop (call $sleep (i64.const 300000000)))", data)
     )
     result = run(
-        [asked("oracle", module, funds="500 mJ", rewards=["primes"])],
+        [predictor("oracle", module, funds="500 mJ", rewards=["primes"])],
         sponsors=SPONSORS,
         rewards=[{"name": "primes", "sponsor": "reader", "resolver": "predicate", "pays": "1 mJ"}],
         out=tmp_path / "out",
@@ -322,14 +324,14 @@ def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
     spent = oracle.paid_credits + oracle.stake_lost_credits + oracle.returned_credits
     assert spent == 500_000 + oracle.earned_credits
     assert recompute_bits(result.events())["oracle"].bits_q32 == oracle.bits_q32
-    whys = [event.text("why") for event in result.events("refused_belief")]
-    assert whys == ["resolved already", "the probability is not finite"]
+    reasons = [event.text("why") for event in result.events("refused_belief")]
+    assert reasons == ["resolved already", "the probability is not finite"]
 
 
-def test_the_example_runs_as_its_page_says(tmp_path: Path) -> None:
+def test_information_example_matches_documentation(tmp_path: Path) -> None:
     """Runs `examples/information.toml` through the CLI."""
     out = tmp_path / "out"
-    done = maxwell(
+    result = maxwell(
         "run",
         str(REPOSITORY / "examples/information.toml"),
         "--deterministic",
@@ -337,8 +339,8 @@ def test_the_example_runs_as_its_page_says(tmp_path: Path) -> None:
         str(out),
         cwd=tmp_path,
     )
-    assert done.code == 0, done.err
-    shown = done.err + done.out.decode()
+    assert result.code == 0, result.err
+    shown = result.err + result.out.decode()
     assert "bits/J" in shown
     assert "52,364" in shown
     why = maxwell("why", "noise", "--run", str(out), cwd=tmp_path)
@@ -351,8 +353,8 @@ def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
     def learnt(node: dict[str, Any], out: Path | None = None) -> Run:
         return run(
             [
-                asked("learner", "samples:learner.wasm", bid_ppm=2_000_000),
-                asked("loop", "samples:spin.wasm", bid_ppm=2_000_000, rewards=[]),
+                predictor("learner", "samples:learner.wasm", bid_ppm=2_000_000),
+                predictor("loop", "samples:spin.wasm", bid_ppm=2_000_000, rewards=[]),
             ],
             sponsors=SPONSORS,
             rewards=[stream(limit=20_000)],

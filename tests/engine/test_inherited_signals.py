@@ -64,8 +64,8 @@ def signal_sets(output):
 
 
 def test_module_is_preempted(tmp_path):
-    done = run(tmp_path, "--budget", "200mJ", module(tmp_path, "loop", LONG_LOOP))
-    assert done.returncode == 120, done.stderr
+    result = run(tmp_path, "--budget", "200mJ", module(tmp_path, "loop", LONG_LOOP))
+    assert result.returncode == 120, result.stderr
 
 
 def test_fleet_survives_traps_and_resets_signals_for_commands(tmp_path):
@@ -77,18 +77,18 @@ def test_fleet_survives_traps_and_resets_signals_for_commands(tmp_path):
         f"[[process]]\nname = '{n}'\nfunds = '1 J'\n{job}\n" for n, job in jobs.items()
     )
     (tmp_path / "fleet.toml").write_text(fleet)
-    done = run(tmp_path, "fleet.toml")
+    result = run(tmp_path, "fleet.toml")
     outcomes = {p["name"]: p["outcome"] for p in report_of(tmp_path / "out")["processes"]}
     assert outcomes == dict.fromkeys(TRAPS, "trapped") | {"show": "finished", "spin": "bankrupt"}, (
-        done.stderr
+        result.stderr
     )
     assert signal_sets((tmp_path / "out/output/show.stdout").read_text()) == [set(), set()]
 
 
 def test_foreground_command_inherits_all_but_sigterm_and_sigchld(tmp_path):
-    done = run(tmp_path, "--budget", "5J", "--", *SHOW_SIGNALS)
-    assert done.returncode == 0, done.stderr
-    blocked, ignored = signal_sets(done.stdout)
+    result = run(tmp_path, "--budget", "5J", "--", *SHOW_SIGNALS)
+    assert result.returncode == 0, result.stderr
+    blocked, ignored = signal_sets(result.stdout)
     assert signal.SIGUSR1 in blocked & ignored
     assert not {signal.SIGTERM, signal.SIGCHLD} & (blocked | ignored)
 

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.native
 FOLLOW, DIRECTORY = 1, 2
 ELOOP, ENOTDIR = 32, 54
 
-WITHOUT = """
+BLOCK_OPENAT2 = """
 import ctypes, struct
 OPENAT2, ERRNO, ALLOW = 437, 0x50000, 0x7fff0000
 filter = b"".join(struct.pack("HBBI", *line) for line in [
@@ -52,11 +52,11 @@ def opener(path: str, lookup: int, oflags: int) -> bytes:
 
 @pytest.mark.parametrize("missing", [None, 38, 1], ids=["there", "ENOSYS", "EPERM"])
 def test_links_are_followed_only_when_asked(tmp_path: Path, missing: int | None) -> None:
-    folder = tmp_path / "d"
-    (folder / "inner").mkdir(parents=True)
-    (folder / "file").write_text("x")
-    (folder / "to-file").symlink_to("file")
-    (folder / "to-folder").symlink_to("inner")
+    directory = tmp_path / "d"
+    (directory / "inner").mkdir(parents=True)
+    (directory / "file").write_text("x")
+    (directory / "to-file").symlink_to("file")
+    (directory / "to-folder").symlink_to("inner")
     cases = {
         ("file", 0, 0): 0,
         ("to-file", FOLLOW, 0): 0,
@@ -66,10 +66,20 @@ def test_links_are_followed_only_when_asked(tmp_path: Path, missing: int | None)
         ("to-folder", FOLLOW, DIRECTORY): 0,
         ("to-folder", 0, DIRECTORY): ENOTDIR,
     }
-    code = RUN if missing is None else WITHOUT.format(errno=missing) + RUN
+    code = RUN if missing is None else BLOCK_OPENAT2.format(errno=missing) + RUN
     found: dict[tuple[str, int, int], int] = {}
     for case in cases:
         guest = write(tmp_path, "guest", opener(*case))
-        line = [sys.executable, "-c", code, "run", guest, "--budget", "1J", "--dir", f"{folder}:/d"]
+        line = [
+            sys.executable,
+            "-c",
+            code,
+            "run",
+            guest,
+            "--budget",
+            "1J",
+            "--dir",
+            f"{directory}:/d",
+        ]
         found[case] = subprocess.run([*line, "--quiet"], timeout=HANG_S, check=False).returncode
     assert found == cases

@@ -30,14 +30,14 @@ from support.program import await_true
 
 __all__ = ["server"]
 pytestmark = pytest.mark.native
-AT_ONCE = 8
-FIRST = 40
+CONCURRENCY = 8
+WARMUP_PROCESSES = 40
 """Number of processes to run before measuring, so that one-time allocations are done."""
-MORE = 160
+MEASURED_PROCESSES = 160
 CONTAINERS = (dict, list, set, deque)
 
 
-def everything(url: str) -> bytes:
+def all_subsystems_guest(url: str) -> bytes:
     """Builds a module that takes an order, runs a model, sends a request and reports."""
     request = f"GET {url}/v1/chat"
     return guest(
@@ -51,13 +51,13 @@ def everything(url: str) -> bytes:
     )
 
 
-class LongLived:
+class EngineHarness:
     """An engine configured as in the daemon, with a manually stepped event loop."""
 
-    def __init__(self, stack: ExitStack, folder: Path, fleet: FleetConfig, module: str) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, fleet: FleetConfig, module: str) -> None:
         clock = RunClock(is_virtual=False)
         journal = Journal(None, None, None)
-        self.engine = Engine(stack, fleet, journal, clock=clock, places=AT_ONCE)
+        self.engine = Engine(stack, fleet, journal, clock=clock, places=CONCURRENCY)
         self.engine.announce()
         environ = child_environment()
         admissions = Admissions(
@@ -69,15 +69,15 @@ class LongLived:
         (self._admitted,) = admissions.admit_all([("all", Path(module))]).values()
         self._started = 0
 
-    def see(self, count: int) -> None:
+    def run_processes(self, count: int) -> None:
         """Starts `count` processes and waits for them to exit."""
         last = self._started + count
-        await_true("all have ended", lambda: self.turn(last))
+        await_true("all have ended", lambda: self.step(last))
 
-    def turn(self, last: int) -> bool:
+    def step(self, last: int) -> bool:
         """Runs one loop iteration; returns whether `last` processes have started and exited."""
         engine = self.engine
-        while self._started < last and len(engine.processes.known) < AT_ONCE:
+        while self._started < last and len(engine.processes.known) < CONCURRENCY:
             self._started += 1
             process = ProcessConfig(
                 name=f"p{self._started}",
@@ -110,22 +110,22 @@ def sizes(root: object) -> Counter[str]:
     seen: set[int] = set()
     waiting: list[tuple[str, object]] = [("engine", root)]
     while waiting:
-        where, one = waiting.pop()
-        if id(one) in seen or len(where) > 200:
+        path, obj = waiting.pop()
+        if id(obj) in seen or len(path) > 200:
             continue
-        seen.add(id(one))
-        if isinstance(one, CONTAINERS):
-            found[where] += len(one)
-            values = list(one.values()) if isinstance(one, dict) else list(one)
-            waiting += [(f"{where}[]", value) for value in values]
-        elif type(one).__module__.startswith("maxwell"):
-            names = [*getattr(one, "__dict__", ()), *getattr(type(one), "__slots__", ())]
-            waiting += [(f"{where}.{n}", getattr(one, n)) for n in names if hasattr(one, n)]
+        seen.add(id(obj))
+        if isinstance(obj, CONTAINERS):
+            found[path] += len(obj)
+            values = list(obj.values()) if isinstance(obj, dict) else list(obj)
+            waiting += [(f"{path}[]", value) for value in values]
+        elif type(obj).__module__.startswith("maxwell"):
+            names = [*getattr(obj, "__dict__", ()), *getattr(type(obj), "__slots__", ())]
+            waiting += [(f"{path}.{n}", getattr(obj, n)) for n in names if hasattr(obj, n)]
     return found
 
 
 @pytest.fixture
-def node(tmp_path: Path, server: Server) -> Iterator[LongLived]:
+def node(tmp_path: Path, server: Server) -> Iterator[EngineHarness]:
     tables = {
         "node": {"cells": 1, "budget": "10 kJ", "core_power": "5 W", "idle_power": "1 W"},
         "request": [{"name": "search", "url": server.url, "local": True}],
@@ -156,25 +156,27 @@ def node(tmp_path: Path, server: Server) -> Iterator[LongLived]:
         **{f: getattr(fleet, f) for f in fleet.__struct_fields__} | {"accounts": (account,)}
     )
     with ExitStack() as stack:
-        yield LongLived(stack, tmp_path, fleet, write(tmp_path, "all", everything(server.url)))
+        yield EngineHarness(
+            stack, tmp_path, fleet, write(tmp_path, "all", all_subsystems_guest(server.url))
+        )
 
 
-def test_nothing_grows_with_the_processes_of_a_node(node: LongLived) -> None:
-    node.see(FIRST)
+def test_engine_state_does_not_grow_with_exited_processes(node: EngineHarness) -> None:
+    node.run_processes(WARMUP_PROCESSES)
     before = sizes(node.engine)
-    node.see(MORE)
+    node.run_processes(MEASURED_PROCESSES)
     gc.collect()
-    grown = {where: size - before[where] for where, size in sizes(node.engine).items()}
-    assert {where: by for where, by in grown.items() if by > MORE // 4} == {}
+    grown = {path: size - before[path] for path, size in sizes(node.engine).items()}
+    assert {path: by for path, by in grown.items() if by > MEASURED_PROCESSES // 4} == {}
     node.engine.stop("killed", "the test is over")
 
 
-def test_a_request_waits_until_its_price_is_on_disk(node: LongLived, server: Server) -> None:
-    looks: list[bool] = []
-    node.engine.commit = lambda: looks.append(False) or False
-    await_true("it waits for a full disk", lambda: node.turn(1) or len(looks) > 5)
+def test_request_waits_until_charge_is_persisted(node: EngineHarness, server: Server) -> None:
+    commit_attempts: list[bool] = []
+    node.engine.commit = lambda: commit_attempts.append(False) or False
+    await_true("it waits for a full disk", lambda: node.step(1) or len(commit_attempts) > 5)
     assert not server.seen
     node.engine.commit = lambda: True
-    await_true("it has its answer", lambda: node.turn(1))
+    await_true("it has its answer", lambda: node.step(1))
     assert len(server.seen) == 1
     node.engine.stop("killed", "the test is over")

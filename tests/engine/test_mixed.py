@@ -16,7 +16,7 @@ from support.guests import REPOSITORY
 pytestmark = pytest.mark.native
 
 
-def test_spinners_die_and_workers_finish_whatever_they_are() -> None:
+def test_busy_loops_go_bankrupt_and_workers_finish() -> None:
     report = run_fleet(load_fleet(REPOSITORY / "examples" / "mixed.toml"))
     outcomes = {name: process.outcome for name, process in report.processes.items()}
     assert outcomes == {
@@ -33,7 +33,7 @@ def test_spinners_die_and_workers_finish_whatever_they_are() -> None:
         assert process.earned_credits > process.paid_credits
 
 
-def test_the_meter_sees_what_commands_use() -> None:
+def test_metered_energy_includes_commands() -> None:
     loop = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"
     command = {"name": "counter", "command": ["sh", "-c", loop], "funds": "40 J"}
     report = run([command], budget="40 J", deterministic=False).report

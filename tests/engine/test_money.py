@@ -36,11 +36,11 @@ GUESTS: dict[str, tuple[str, ...]] = {
     "samples:noise.wasm": ("0",),
     "giver": (),
 }
-ASKED = ("learner.wasm", "noise.wasm")
+PREDICTORS = ("learner.wasm", "noise.wasm")
 
 
-def millijoules(least: int, most: int) -> st.SearchStrategy[str]:
-    return st.integers(least, most).map(lambda n: f"{n} mJ")
+def millijoules(minimum: int, maximum: int) -> st.SearchStrategy[str]:
+    return st.integers(minimum, maximum).map(lambda n: f"{n} mJ")
 
 
 @st.composite
@@ -66,7 +66,7 @@ def processes(draw: st.DrawFn) -> list[dict[str, object]]:
             keys["top_up"] = True
         if module.endswith("scientist.wasm"):
             keys["rewards"] = ["primes"]
-        if module.endswith(ASKED):
+        if module.endswith(PREDICTORS):
             keys["rewards"] = ["text"]
         if draw(st.booleans()):
             keys["account"] = draw(st.sampled_from(["one", "two"]))
@@ -87,7 +87,7 @@ nodes = st.fixed_dictionaries(
 )
 
 
-def assert_everyone_paid(result: Run, fleet: list[dict[str, object]]) -> None:
+def assert_purses_balance(result: Run, fleet: list[dict[str, object]]) -> None:
     givers = any(str(entry["module"]).endswith("giver.wasm") for entry in fleet)
     for entry in fleet:
         record = result[str(entry["name"])]
@@ -107,13 +107,13 @@ def assert_everyone_paid(result: Run, fleet: list[dict[str, object]]) -> None:
 
 @settings(settings.get_profile("runs"), max_examples=25)
 @given(fleet=processes(), node=nodes)
-def test_no_fleet_makes_or_loses_a_credit(
+def test_random_fleets_conserve_credits(
     tmp_path_factory: pytest.TempPathFactory,
     fleet: list[dict[str, object]],
     node: dict[str, Any],
 ) -> None:
-    folder = tmp_path_factory.getbasetemp()
-    giver = write(folder, "giver", program(GIVER))
+    directory = tmp_path_factory.getbasetemp()
+    giver = write(directory, "giver", program(GIVER))
     fleet = [{**p, "module": giver if p["module"] == "giver" else p["module"]} for p in fleet]
     used = {str(p["account"]) for p in fleet if "account" in p}
     result = run(
@@ -133,7 +133,7 @@ def test_no_fleet_makes_or_loses_a_credit(
         ],
         **node,
     )
-    assert_everyone_paid(result, fleet)
+    assert_purses_balance(result, fleet)
     credits = result.report.credits
     inflow = sum(
         p.premium_credits + p.rent_credits + p.tax_credits + p.admission_credits
@@ -178,7 +178,7 @@ def test_power_never_mints_more_than_the_cap(shares: list[int], power_mw: int, s
     assert minted <= sum(shares) * net_uj // 100
 
 
-def test_the_whole_life_of_a_credit(tmp_path: Path) -> None:
+def test_credit_events_sum_to_report_totals(tmp_path: Path) -> None:
     """In a run with every kind of credit flow, the events sum to the report's totals."""
     result = run(
         [

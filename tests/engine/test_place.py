@@ -13,7 +13,7 @@ import pytest
 from maxwell.engine.core.workdir import WorkDir
 
 
-def test_a_folder_of_the_users_with_such_a_name_stays(
+def test_cleanup_keeps_similarly_named_user_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = "import os; from maxwell.engine.core.workdir import WorkDir; WorkDir(); os._exit(0)"
@@ -24,24 +24,24 @@ def test_a_folder_of_the_users_with_such_a_name_stays(
     killed = list(tmp_path.iterdir())
     assert len(killed) == 1
     # This PID cannot exist.
-    own = tmp_path / "maxwell-99999999-thesis_"
-    own.mkdir()
-    (own / "thesis.txt").write_text("precious")
+    user_dir = tmp_path / "maxwell-99999999-thesis_"
+    user_dir.mkdir()
+    (user_dir / "thesis.txt").write_text("precious")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    with WorkDir() as place:
-        assert sorted(tmp_path.iterdir()) == sorted([own, place.folder])
-    assert (own / "thesis.txt").read_text() == "precious"
+    with WorkDir() as work_dir:
+        assert sorted(tmp_path.iterdir()) == sorted([user_dir, work_dir.folder])
+    assert (user_dir / "thesis.txt").read_text() == "precious"
 
 
-def test_a_run_in_another_container_keeps_its_folder(
+def test_cleanup_keeps_directory_of_run_in_another_container(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another container may share the temporary directory but not the PID namespace."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with WorkDir() as one:
         # Its PID does not exist in this namespace.
-        there = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
+        foreign_dir = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
         with WorkDir():
-            assert there.is_dir()
+            assert foreign_dir.is_dir()
     with WorkDir():
-        assert not there.exists()
+        assert not foreign_dir.exists()

@@ -26,7 +26,7 @@ def research(**node: Any) -> Run:
     return run(data["process"], base=EXAMPLES, **tables, **keys)
 
 
-def test_bits_tell_the_agents_apart(tmp_path: Any) -> None:
+def test_methodical_agent_scores_most_bits(tmp_path: Any) -> None:
     found = research(out=tmp_path / "run", duration="1 s")
     bits = {process.name: process.bits_q32 for process in found.report.record.processes}
     rest = {name: count for name, count in bits.items() if name != "methodical"}
@@ -42,7 +42,7 @@ def test_bits_tell_the_agents_apart(tmp_path: Any) -> None:
     }
 
 
-def test_weights_serve_the_agent_that_finds_most() -> None:
-    plain, weighed = research(), research(quality_bits_per_joule=100)
-    assert weighed["methodical"].energy_uj > plain["methodical"].energy_uj
-    assert weighed["copier"].energy_uj < plain["copier"].energy_uj
+def test_quality_weighting_favours_most_informative_agent() -> None:
+    plain, weighted = research(), research(quality_bits_per_joule=100)
+    assert weighted["methodical"].energy_uj > plain["methodical"].energy_uj
+    assert weighted["copier"].energy_uj < plain["copier"].energy_uj

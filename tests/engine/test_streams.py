@@ -87,26 +87,26 @@ def fnv(data: bytes) -> int:
 
 
 @MODES
-def test_what_is_piped_in_arrives_whole(tmp_path: Path, mode: list[str]) -> None:
+def test_piped_input_arrives_intact(tmp_path: Path, mode: list[str]) -> None:
     data = bytes(range(256)) * 3_000 + b"the end"
-    done = piped(data, "count", cwd=tmp_path, options=tuple(mode))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == f"{len(data)} {fnv(data):016x}\n".encode()
+    result = piped(data, "count", cwd=tmp_path, options=tuple(mode))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == f"{len(data)} {fnv(data):016x}\n".encode()
 
 
 @MODES
-def test_megabytes_go_through(tmp_path: Path, mode: list[str]) -> None:
+def test_large_input_round_trips(tmp_path: Path, mode: list[str]) -> None:
     data = b"".join(b"line %d\n" % n for n in range(300_000))
-    done = piped(data, "cat", cwd=tmp_path, options=("--budget", "60J", *mode))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == data
+    result = piped(data, "cat", cwd=tmp_path, options=("--budget", "60J", *mode))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == data
 
 
-def test_a_file_is_read_from_where_it_stands(tmp_path: Path) -> None:
+def test_stdin_file_is_read_from_current_offset(tmp_path: Path) -> None:
     (tmp_path / "input").write_text("c\nb\na\n")
     with (tmp_path / "input").open("rb") as file:
         os.lseek(file.fileno(), 2, os.SEEK_SET)
-        done = subprocess.run(
+        result = subprocess.run(
             command("sorted"),
             cwd=tmp_path,
             env=environment(),
@@ -115,7 +115,7 @@ def test_a_file_is_read_from_where_it_stands(tmp_path: Path) -> None:
             timeout=HANG_S,
             check=False,
         )
-    assert done.stdout == b"a\nb\n", done.stderr
+    assert result.stdout == b"a\nb\n", result.stderr
 
 
 def test_a_guest_that_waits_for_input_sleeps(tmp_path: Path) -> None:
@@ -134,7 +134,7 @@ def test_a_guest_that_waits_for_input_sleeps(tmp_path: Path) -> None:
     assert int(process["slices"]) < 30
 
 
-def test_a_guest_that_has_read_enough_ends(tmp_path: Path) -> None:
+def test_guest_exits_without_waiting_for_eof(tmp_path: Path) -> None:
     """As in `yes | maxwell run first.wasm`, the run exits without waiting for EOF."""
     with running("first", cwd=tmp_path) as child:
         assert child.stdin is not None
@@ -145,9 +145,9 @@ def test_a_guest_that_has_read_enough_ends(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == 0
 
 
-def test_what_is_not_read_is_left_to_others(tmp_path: Path) -> None:
+def test_unread_input_is_not_consumed(tmp_path: Path) -> None:
     run = " ".join(f"'{word}'" for word in command("lines", "1"))
-    done = subprocess.run(
+    result = subprocess.run(
         ["/bin/sh", "-c", f"{run}; cat"],
         cwd=tmp_path,
         env=environment(),
@@ -156,13 +156,13 @@ def test_what_is_not_read_is_left_to_others(tmp_path: Path) -> None:
         timeout=HANG_S,
         check=False,
     )
-    assert done.stdout == b"line 0\nfor the next one\n", done.stderr
+    assert result.stdout == b"line 0\nfor the next one\n", result.stderr
 
 
 @pytest.mark.parametrize("redirection", ["</dev/null", "<&-"])
-def test_without_input_there_is_none(tmp_path: Path, redirection: str) -> None:
+def test_empty_or_closed_stdin_reads_as_eof(tmp_path: Path, redirection: str) -> None:
     run = " ".join(f"'{word}'" for word in command("count"))
-    done = subprocess.run(
+    result = subprocess.run(
         ["/bin/sh", "-c", f"{run} {redirection}"],
         cwd=tmp_path,
         env=environment(),
@@ -170,27 +170,27 @@ def test_without_input_there_is_none(tmp_path: Path, redirection: str) -> None:
         timeout=HANG_S,
         check=False,
     )
-    assert done.stdout == b"0 cbf29ce484222325\n", done.stderr
+    assert result.stdout == b"0 cbf29ce484222325\n", result.stderr
 
 
-def test_a_reader_that_was_told_not_to_wait_waits(tmp_path: Path) -> None:
+def test_nonblocking_pipes_lose_no_data(tmp_path: Path) -> None:
     """A program that shares the pipe or terminal may set `O_NONBLOCK`, as Node.js does."""
-    given, taken = os.pipe(), os.pipe()
-    os.set_blocking(given[0], False)
-    os.set_blocking(taken[1], False)
+    stdin_pipe, captured = os.pipe(), os.pipe()
+    os.set_blocking(stdin_pipe[0], False)
+    os.set_blocking(captured[1], False)
     with subprocess.Popen(
         command("cat", options=("--budget", "60J")),
         cwd=tmp_path,
         env=environment(),
-        stdin=given[0],
-        stdout=taken[1],
+        stdin=stdin_pipe[0],
+        stdout=captured[1],
         stderr=subprocess.PIPE,
     ) as child:
-        os.close(given[0])
-        os.close(taken[1])
+        os.close(stdin_pipe[0])
+        os.close(captured[1])
         data = b"".join(b"line %d\n" % n for n in range(50_000))
-        with os.fdopen(taken[0], "rb") as output:
-            with os.fdopen(given[1], "wb", buffering=0) as source:
+        with os.fdopen(captured[0], "rb") as output:
+            with os.fdopen(stdin_pipe[1], "wb", buffering=0) as source:
                 source.write(b"first\n")
                 # The guest has consumed all available input and is reading again.
                 assert output.readline() == b"first\n"
@@ -207,7 +207,7 @@ def test_a_reader_that_was_told_not_to_wait_waits(tmp_path: Path) -> None:
     ("closed", "what"),
     [("<&-", "module"), (">&-", "module"), ("2>&-", "module"), ("<&- >&- 2>&-", "fleet")],
 )
-def test_a_stream_that_is_closed_is_an_empty_one(tmp_path: Path, closed: str, what: str) -> None:
+def test_closed_stdio_is_treated_as_dev_null(tmp_path: Path, closed: str, what: str) -> None:
     """Daemons may start programs with stdio closed; other files must not get those fds."""
     (tmp_path / "words").touch()
     fleet(tmp_path, '"words"')
@@ -215,7 +215,7 @@ def test_a_stream_that_is_closed_is_an_empty_one(tmp_path: Path, closed: str, wh
     if what == "fleet":
         run = [*run[:4], "fleet.toml", "--out", "run"]
     words = " ".join(f"'{word}'" for word in run)
-    done = subprocess.run(
+    result = subprocess.run(
         ["/bin/sh", "-c", f"{words} {closed}"],
         cwd=tmp_path,
         env=environment(),
@@ -223,7 +223,7 @@ def test_a_stream_that_is_closed_is_an_empty_one(tmp_path: Path, closed: str, wh
         timeout=HANG_S,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     assert {p["outcome"] for p in report_of(tmp_path / "run")["processes"]} == {"finished"}
 
 
@@ -235,7 +235,7 @@ def test_poll_waits_for_input(tmp_path: Path) -> None:
         assert child.stdout.read() == b"nothing came\n"
 
 
-def test_a_deterministic_run_does_not_know_when_bytes_came(tmp_path: Path) -> None:
+def test_deterministic_run_is_independent_of_input_timing(tmp_path: Path) -> None:
     text = b"one line and a half\nand the rest of it"
     reports: list[dict[str, Any]] = []
     for cuts in ([len(text)], [1, 5, 30, len(text)]):
@@ -252,7 +252,7 @@ def test_a_deterministic_run_does_not_know_when_bytes_came(tmp_path: Path) -> No
     assert reports[0] == reports[1]
 
 
-def test_control_c_ends_a_deterministic_guest_that_waits(tmp_path: Path) -> None:
+def test_sigint_stops_deterministic_guest_blocked_on_input(tmp_path: Path) -> None:
     with running("first", cwd=tmp_path, options=("--deterministic", "--out", "run")) as child:
         events = tmp_path / "run/events.jsonl"
         while not (events.is_file() and b"admitted" in events.read_bytes()):
@@ -266,24 +266,24 @@ def test_control_c_ends_a_deterministic_guest_that_waits(tmp_path: Path) -> None
 
 @MODES
 def test_every_line_arrives(tmp_path: Path, mode: list[str]) -> None:
-    done = piped(b"", "lines", "200000", cwd=tmp_path, options=tuple(mode))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == b"".join(b"line %d\n" % n for n in range(200_000))
-    assert b"output" not in done.stderr
+    result = piped(b"", "lines", "200000", cwd=tmp_path, options=tuple(mode))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == b"".join(b"line %d\n" % n for n in range(200_000))
+    assert b"output" not in result.stderr
 
 
-def test_events_keep_characters_whole(tmp_path: Path) -> None:
+def test_output_events_do_not_split_multibyte_characters(tmp_path: Path) -> None:
     """Characters split across writes are joined; a truncated one becomes U+FFFD at exit."""
     text = "a" + "é€" * 60_000
     options = ("--budget", "60J", "--out", "run")
-    done = piped(text.encode() + b"\xe2\x82", "cat", cwd=tmp_path, options=options)
-    assert done.returncode == 0, done.stderr
+    result = piped(text.encode() + b"\xe2\x82", "cat", cwd=tmp_path, options=options)
+    assert result.returncode == 0, result.stderr
     events = [event for event in events_so_far(tmp_path / "run") if event["event"] == "output"]
     assert len(events) > 1
     assert "".join(event["text"] for event in events) == text + "\ufffd"
 
 
-def test_a_reader_that_stands_still_loses_nothing(tmp_path: Path) -> None:
+def test_stalled_reader_loses_no_output(tmp_path: Path) -> None:
     """The guest blocks while the reader stalls, and all of its output is delivered."""
     module = str(REPOSITORY / "build/guests/chatty.wasm")
     size = 20_000_000
@@ -309,7 +309,7 @@ def test_a_reader_that_stands_still_loses_nothing(tmp_path: Path) -> None:
     assert process["outcome"] == "finished"
 
 
-def test_control_c_while_the_reader_stands_still(tmp_path: Path) -> None:
+def test_sigint_while_reader_is_stalled(tmp_path: Path) -> None:
     with running("lines", "100000000", cwd=tmp_path, options=("--budget", "900J")) as child:
         assert child.stdout is not None
         assert child.stderr is not None
@@ -322,9 +322,9 @@ def test_control_c_while_the_reader_stands_still(tmp_path: Path) -> None:
     assert_no_traceback(err)
 
 
-def test_a_disk_that_is_full_is_named(tmp_path: Path) -> None:
+def test_full_disk_on_stdout_is_reported(tmp_path: Path) -> None:
     with Path("/dev/full").open("wb") as full:
-        done = subprocess.run(
+        result = subprocess.run(
             command("lines", "10"),
             cwd=tmp_path,
             env=environment(),
@@ -334,13 +334,13 @@ def test_a_disk_that_is_full_is_named(tmp_path: Path) -> None:
             timeout=HANG_S,
             check=False,
         )
-    assert b"warning: its stdout could not be written: No space left on device" in done.stderr
-    assert done.returncode == 125
+    assert b"warning: its stdout could not be written: No space left on device" in result.stderr
+    assert result.returncode == 125
 
 
 @MODES
-def test_the_order_of_both_streams_is_kept(tmp_path: Path, mode: list[str]) -> None:
-    done = subprocess.run(
+def test_stdout_and_stderr_order_is_preserved(tmp_path: Path, mode: list[str]) -> None:
+    result = subprocess.run(
         command("turns", "500", options=tuple(mode)),
         cwd=tmp_path,
         env=environment(),
@@ -351,52 +351,54 @@ def test_the_order_of_both_streams_is_kept(tmp_path: Path, mode: list[str]) -> N
         check=False,
     )
     expected = b"".join(b"%d\n" % n for n in range(500)) + b"Name: "
-    assert done.stdout[: len(expected)] == expected
+    assert result.stdout[: len(expected)] == expected
 
 
 @pytest.mark.parametrize(
     "options", [("--budget", "0.2J"), ("--duration", "300ms"), ("--deterministic",)]
 )
-def test_lines_outlive_their_guest(tmp_path: Path, options: tuple[str, ...]) -> None:
-    done = piped(b"", "words", cwd=tmp_path, options=options)
-    assert done.stdout == b"one\ntwo\nthree\n", done.stderr
+def test_output_is_delivered_when_guest_is_terminated(
+    tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    result = piped(b"", "words", cwd=tmp_path, options=options)
+    assert result.stdout == b"one\ntwo\nthree\n", result.stderr
 
 
 # Fleet files and the Python API.
 
 
-def fleet(folder: Path, stdin: str) -> None:
-    (folder / "fleet.toml").write_text(
+def fleet(directory: Path, stdin: str) -> None:
+    (directory / "fleet.toml").write_text(
         f'[[process]]\nname = "sorter"\nmodule = "{STREAMER}"\nargs = ["sorted"]\n'
         f"count = 2\nstdin = {stdin}\n"
     )
 
 
-def test_a_fleet_names_a_file(tmp_path: Path) -> None:
-    folder = tmp_path / "fleet"
-    folder.mkdir()
-    (folder / "words").write_text("b\na\nc\n")
-    fleet(folder, '"words"')
-    done = maxwell("run", "fleet/fleet.toml", "--out", "run", cwd=tmp_path)
-    assert done.code == 0, done.err
+def test_fleet_process_reads_stdin_from_file(tmp_path: Path) -> None:
+    directory = tmp_path / "fleet"
+    directory.mkdir()
+    (directory / "words").write_text("b\na\nc\n")
+    fleet(directory, '"words"')
+    result = maxwell("run", "fleet/fleet.toml", "--out", "run", cwd=tmp_path)
+    assert result.code == 0, result.err
     for name in ("sorter-1", "sorter-2"):
         assert (tmp_path / f"run/output/{name}.stdout").read_bytes() == b"a\nb\nc\n"
 
 
 @pytest.mark.parametrize("stdin", ['"missing"', '"."', '""', "7"])
-def test_a_missing_file_is_named_before_the_start(tmp_path: Path, stdin: str) -> None:
+def test_invalid_stdin_file_is_rejected_before_start(tmp_path: Path, stdin: str) -> None:
     fleet(tmp_path, stdin)
-    done = maxwell("run", "fleet.toml", "--out", "run", cwd=tmp_path)
-    assert_refused(done, 2, "stdin", "fleet.toml")
+    result = maxwell("run", "fleet.toml", "--out", "run", cwd=tmp_path)
+    assert_refused(result, 2, "stdin", "fleet.toml")
     assert not (tmp_path / "run").exists()
 
 
-def test_a_program_gives_bytes_or_a_path(tmp_path: Path) -> None:
-    taken: dict[str, bytes] = {}
+def test_python_api_accepts_stdin_as_bytes_or_path(tmp_path: Path) -> None:
+    captured: dict[str, bytes] = {}
 
     def take(process: str, stream: str, data: bytes, lost_bytes: int) -> None:
         assert (stream, lost_bytes) == ("stdout", 0)
-        taken[process] = taken.get(process, b"") + data
+        captured[process] = captured.get(process, b"") + data
 
     (tmp_path / "file").write_bytes(b"2\n1\n")
     with Hypervisor(on_output=take, progress=False, deterministic=True) as hypervisor:
@@ -404,7 +406,7 @@ def test_a_program_gives_bytes_or_a_path(tmp_path: Path) -> None:
         hypervisor.spawn(STREAMER, name="path", args=["sorted"], stdin=tmp_path / "file")
         hypervisor.spawn(STREAMER, name="nothing", args=["count"])
         hypervisor.run()
-    assert taken == {
+    assert captured == {
         "bytes": b"a\nb\n",
         "path": b"1\n2\n",
         "nothing": b"0 cbf29ce484222325\n",

@@ -40,8 +40,8 @@ CORE_MW = 8_000
 ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
 
 
-def test_timed_modules_pay_for_their_time_and_end_as_others(tmp_path: Path) -> None:
-    done = run(
+def test_timed_modules_are_billed_for_cpu_time_and_terminated(tmp_path: Path) -> None:
+    result = run(
         [
             process("hello", "samples:hello.wasm"),
             process("sieve", "samples:sieve.wasm", args=["2000000", "5"]),
@@ -57,16 +57,16 @@ def test_timed_modules_pay_for_their_time_and_end_as_others(tmp_path: Path) -> N
         duration="60 s",
     )
     outcomes = {"hello": "finished", "sieve": "finished", "broke": "bankrupt", "hog": "bankrupt"}
-    assert done.outcomes == {**outcomes, "late": "deadline", "sleeper": "deadline"}
-    assert b"hello" in done.output["hello", "stdout"].lower()
-    model = done.report.record.model
-    for record in done.report.record.processes:
+    assert result.outcomes == {**outcomes, "late": "deadline", "sleeper": "deadline"}
+    assert b"hello" in result.output["hello", "stdout"].lower()
+    model = result.report.record.model
+    for record in result.report.record.processes:
         picojoules = record.cpu_ns * CORE_MW + record.slices * model.switch_pj
         assert record.energy_uj == picojoules // 1_000_000, record.name
         assert (record.fuel, record.uncollected_uj) == (0, 0), record.name
 
 
-def test_the_line_of_the_command_counts_whatever_the_file_says(tmp_path: Path) -> None:
+def test_deterministic_flag_forces_counted_metering(tmp_path: Path) -> None:
     """`--deterministic` overrides `metering = "timed"` in the fleet file."""
     file = tmp_path / "fleet.toml"
     file.write_text(
@@ -77,7 +77,7 @@ def test_the_line_of_the_command_counts_whatever_the_file_says(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("name", ["spin", "sieve", "churner", "hog", "leech", "looper"])
-def test_samples_end_wherever_they_are(name: str) -> None:
+def test_samples_can_be_killed_at_any_point(name: str) -> None:
     from maxwell._native import end_at_random
 
     wasm = (SAMPLES / f"{name}.wasm").read_bytes()
@@ -89,7 +89,7 @@ def test_samples_end_wherever_they_are(name: str) -> None:
 
 
 @pytest.mark.parametrize("kills", [20, pytest.param(2_000, marks=pytest.mark.slow)])
-def test_the_hostile_set_ends_wherever_it_is(kills: int) -> None:
+def test_hostile_modules_can_be_killed_at_any_point(kills: int) -> None:
     from maxwell._native import end_at_random
 
     for name in ATTACKS:
@@ -101,7 +101,7 @@ def test_the_hostile_set_ends_wherever_it_is(kills: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "kills"), [("agent", 3_000), ("route-a", 1_500)])
-def test_real_programs_end_wherever_they_are(name: str, kills: int, tmp_path: Path) -> None:
+def test_real_programs_can_be_killed_at_any_point(name: str, kills: int, tmp_path: Path) -> None:
     """Kills the example fleet's CPython and nextpnr at random points during start-up."""
     from maxwell._native import end_at_random
 
@@ -130,10 +130,10 @@ def chi_square(counts: list[int], weights: list[int]) -> float:
 
 
 @pytest.mark.parametrize("seconds", [1, pytest.param(12, marks=pytest.mark.slow)])
-def test_shares_follow_the_auction(seconds: int) -> None:
+def test_slice_shares_are_proportional_to_bids(seconds: int) -> None:
     """At temperature 1, slices are proportional to bids (false failure rate: 1e-6)."""
     bids = {"one": 1, "two": 2, "four": 4, "eight": 8}
-    done = run(
+    result = run(
         [
             process(name, "samples:spin.wasm", bid_ppm=bid * 1_000_000, funds="900 J")
             for name, bid in bids.items()
@@ -144,8 +144,8 @@ def test_shares_follow_the_auction(seconds: int) -> None:
         temperature_log2=0,
         duration=f"{seconds} s",
     )
-    assert set(done.outcomes.values()) == {"deadline"}
-    assert chi_square([done[name].slices for name in bids], list(bids.values())) < 30.7
+    assert set(result.outcomes.values()) == {"deadline"}
+    assert chi_square([result[name].slices for name in bids], list(bids.values())) < 30.7
 
 
 WAKER = """(module
@@ -160,26 +160,26 @@ WAKER = """(module
             (br 0))))"""
 
 
-def test_slices_are_long_until_somebody_wakes(tmp_path: Path) -> None:
+def test_frequent_wakeups_shorten_slices(tmp_path: Path) -> None:
     """Context switches evict CPU caches, so slices grow unless a guest wakes often."""
     means: list[float] = []
     waker = process("waker", write(tmp_path, "waker", wasm(WAKER)), funds="900 J")
     for others in ([], [waker]):
         spins = [process(name, "samples:spin.wasm", funds="900 J") for name in ("a", "b")]
-        done = run([*spins, *others], deterministic=False, metering="timed", duration="1 s")
-        if not others and done["a"].cpu_ns + done["b"].cpu_ns < 400_000_000:
+        result = run([*spins, *others], deterministic=False, metering="timed", duration="1 s")
+        if not others and result["a"].cpu_ns + result["b"].cpu_ns < 400_000_000:
             pytest.skip("slices grow with recent CPU time, and the host gave the cell too little")
-        means.append(sum(done[name].cpu_ns / done[name].slices for name in ("a", "b")))
+        means.append(sum(result[name].cpu_ns / result[name].slices for name in ("a", "b")))
     assert means[0] > 3 * means[1]
 
 
-def test_who_is_hard_to_interrupt_gains_no_share(tmp_path: Path) -> None:
+def test_guest_that_delays_preemption_gains_no_share(tmp_path: Path) -> None:
     """Wasmtime runs `ref.func` in host code and has no hook for its return."""
     silent = "(drop (ref.func $go))" * 500
     module = wasm(
         f'(module (memory (export "memory") 1) (func $go (export "_start") (loop {silent} (br 0))))'
     )
-    done = run(
+    result = run(
         [
             process("loop", "samples:spin.wasm", funds="900 J"),
             process("silent", write(tmp_path, "silent", module), funds="900 J"),
@@ -188,10 +188,10 @@ def test_who_is_hard_to_interrupt_gains_no_share(tmp_path: Path) -> None:
         metering="timed",
         duration="1 s",
     )
-    assert done["silent"].cpu_ns < 3 * done["loop"].cpu_ns
+    assert result["silent"].cpu_ns < 3 * result["loop"].cpu_ns
 
 
-def test_a_cell_that_was_stopped_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_stopped_cell_resumes_correctly(tmp_path: Path) -> None:
     """SIGSTOP and SIGCONT in the middle of a slice neither lose nor repeat work."""
     stops = 0
 
@@ -204,26 +204,26 @@ def test_a_cell_that_was_stopped_goes_on_where_it_was(tmp_path: Path) -> None:
             stops += 1
 
     keys = {"args": ["20000000", "2"], "funds": "90 J"}
-    done = run(
+    result = run(
         [process(name, "samples:sieve.wasm", **keys) for name in ("a", "b")],
         out=tmp_path / "run",
         on_view=stop,
         deterministic=False,
         metering="timed",
     )
-    assert set(done.outcomes.values()) == {"finished"}
+    assert set(result.outcomes.values()) == {"finished"}
     assert stops > 0
-    assert done.output["a", "stdout"] == done.output["b", "stdout"] != b""
+    assert result.output["a", "stdout"] == result.output["b", "stdout"] != b""
 
 
-def test_a_system_without_timers_ends_a_guest_and_says_why(tmp_path: Path) -> None:
+def test_timer_creation_failure_traps_guest_with_hint(tmp_path: Path) -> None:
     """Timers count toward `RLIMIT_SIGPENDING`, which also applies to root."""
     (tmp_path / "fleet.toml").write_text(
         '[node]\ncells = 1\nmetering = "timed"\n'
         '[[process]]\nname = "a"\nmodule = "samples:hello.wasm"\n'
     )
     limit = "import resource; resource.setrlimit(resource.RLIMIT_SIGPENDING, (0, 0)); "
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", limit + CODE, "run", "fleet.toml", "--json"],
         cwd=tmp_path,
         env=environment(),
@@ -232,14 +232,14 @@ def test_a_system_without_timers_ends_a_guest_and_says_why(tmp_path: Path) -> No
         timeout=HANG_S,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    (record,) = json.loads(done.stdout)["processes"]
+    assert result.returncode == 0, result.stderr
+    (record,) = json.loads(result.stdout)["processes"]
     assert record["outcome"] == "trapped"
     assert "ulimit -i" in record["reason"]
 
 
 @pytest.mark.parametrize("each", [2, pytest.param(150, marks=pytest.mark.slow)])
-def test_honest_modules_compute_beside_hostile_ones(each: int, tmp_path: Path) -> None:
+def test_hostile_modules_do_not_affect_neighbours(each: int, tmp_path: Path) -> None:
     """Killing a guest at an arbitrary point does not affect the others in its cell."""
     attackers = [
         process(
@@ -254,7 +254,7 @@ def test_honest_modules_compute_beside_hostile_ones(each: int, tmp_path: Path) -
     ]
     keys = {"args": ["2000000", str(20 * each)], "funds": "900 J", "bid_ppm": 2_000_000}
     honest = [process(name, "samples:sieve.wasm", **keys) for name in ("a", "b")]
-    done = run([*honest, *attackers], deterministic=False, metering="timed")
-    assert done.outcomes["a"] == done.outcomes["b"] == "finished"
-    assert done.output["a", "stdout"] == done.output["b", "stdout"] != b""
-    assert "lost" not in done.outcomes.values()
+    result = run([*honest, *attackers], deterministic=False, metering="timed")
+    assert result.outcomes["a"] == result.outcomes["b"] == "finished"
+    assert result.output["a", "stdout"] == result.output["b", "stdout"] != b""
+    assert "lost" not in result.outcomes.values()

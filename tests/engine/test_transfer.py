@@ -29,7 +29,7 @@ def sender(to: int, credits: int, *, wait_ms: int = 0, after: str = SLEEP_FOREVE
     )
 
 
-def balance_teller(wait_ms: int) -> bytes:
+def balance_reporter(wait_ms: int) -> bytes:
     """Builds a guest that sleeps, then exits with its balance in thousands of credits."""
     return program(
         f"""(drop (call $sleep (i64.const {wait_ms * MILLISECONDS})))
@@ -37,7 +37,7 @@ def balance_teller(wait_ms: int) -> bytes:
     )
 
 
-def arrived(result: Run, name: str, funds: int) -> int:
+def net_received(result: Run, name: str, funds: int) -> int:
     """Returns the net credits that a process received in addition to its `funds`."""
     record = result[name]
     return record.paid_credits + record.returned_credits - funds
@@ -49,15 +49,15 @@ def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None
     result = run(
         [
             process("giver", write(tmp_path, "giver", sender(2, 40_000)), funds="100 mJ"),
-            process("taker", write(tmp_path, "taker", balance_teller(500)), funds="20 mJ"),
+            process("taker", write(tmp_path, "taker", balance_reporter(500)), funds="20 mJ"),
         ],
         cells=cells,
         deterministic=deterministic,
         duration="200 s",
         until=exited("taker"),
     )
-    assert arrived(result, "taker", 20_000) == 40_000
-    assert arrived(result, "giver", 100_000) == -40_000
+    assert net_received(result, "taker", 20_000) == 40_000
+    assert net_received(result, "giver", 100_000) == -40_000
     # Its own 20 plus the 40 received, minus rent, which grows if a loaded host wakes it late.
     assert 20 < result["taker"].exit_code < 60
     if cells == 2:
@@ -69,7 +69,9 @@ def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None
     [(3, "dead"), (99, "of nobody"), (0, "of nobody"), (4, "not yet started")],
 )
 @pytest.mark.parametrize("cells", [1, 2])
-def test_what_nobody_takes_comes_back(tmp_path: Path, to: int, why: str, cells: int) -> None:
+def test_transfer_to_invalid_recipient_is_refunded(
+    tmp_path: Path, to: int, why: str, cells: int
+) -> None:
     """`why` only labels the kind of invalid recipient."""
     del why
     result = run(
@@ -77,7 +79,7 @@ def test_what_nobody_takes_comes_back(tmp_path: Path, to: int, why: str, cells: 
             process(
                 "giver", write(tmp_path, "giver", sender(to, 40_000, wait_ms=200)), funds="90 mJ"
             ),
-            process("other", write(tmp_path, "other", balance_teller(900)), funds="20 mJ"),
+            process("other", write(tmp_path, "other", balance_reporter(900)), funds="20 mJ"),
             process("dead", "samples:hello.wasm", funds="90 mJ"),
             process("later", "samples:hello.wasm", funds="90 mJ", start_after="600 ms"),
         ],
@@ -86,13 +88,13 @@ def test_what_nobody_takes_comes_back(tmp_path: Path, to: int, why: str, cells: 
     )
     assert result["giver"].outcome == "deadline"
     for name, funds in (("giver", 90_000), ("other", 20_000), ("dead", 90_000), ("later", 90_000)):
-        assert arrived(result, name, funds) == 0, name
+        assert net_received(result, name, funds) == 0, name
 
 
-def test_to_itself(tmp_path: Path) -> None:
+def test_transfer_to_self_changes_nothing(tmp_path: Path) -> None:
     giver = write(tmp_path, "giver", sender(1, 40_000))
     result = run([process("giver", giver, funds="90 mJ")], duration="500 ms")
-    assert arrived(result, "giver", 90_000) == 0
+    assert net_received(result, "giver", 90_000) == 0
     assert result["giver"].outcome == "deadline"
 
 
@@ -108,29 +110,29 @@ def test_overdrafts_and_negative_amounts_are_refused(
     result = run(
         [
             process("giver", giver, funds="90 mJ"),
-            process("taker", write(tmp_path, "taker", balance_teller(300)), funds="20 mJ"),
+            process("taker", write(tmp_path, "taker", balance_reporter(300)), funds="20 mJ"),
         ],
         duration="500 ms",
     )
     assert result["giver"].exit_code == errno
-    assert arrived(result, "taker", 20_000) == (credits if errno == 0 else 0)
+    assert net_received(result, "taker", 20_000) == (credits if errno == 0 else 0)
 
 
-def test_sending_and_dying_in_one_epoch(tmp_path: Path) -> None:
+def test_transfer_is_delivered_after_sender_exits(tmp_path: Path) -> None:
     """A transfer in flight is delivered even if the sender exits."""
     giver = write(tmp_path, "giver", sender(2, 40_000, after="(call $exit (i32.const 7))"))
     result = run(
         [
             process("giver", giver, funds="90 mJ"),
-            process("taker", write(tmp_path, "taker", balance_teller(300)), funds="20 mJ"),
+            process("taker", write(tmp_path, "taker", balance_reporter(300)), funds="20 mJ"),
         ],
         duration="500 ms",
     )
     assert result["giver"].exit_code == 7
-    assert arrived(result, "taker", 20_000) == 40_000
+    assert net_received(result, "taker", 20_000) == 40_000
 
 
-def test_sending_to_who_dies_in_the_same_epoch(tmp_path: Path) -> None:
+def test_transfer_to_exiting_process_conserves_credits(tmp_path: Path) -> None:
     """Credits are conserved when sender and recipient exit simultaneously."""
     giver = write(
         tmp_path, "giver", sender(2, 40_000, wait_ms=50, after="(call $exit (i32.const 7))")
@@ -138,7 +140,7 @@ def test_sending_to_who_dies_in_the_same_epoch(tmp_path: Path) -> None:
     result = run(
         [
             process("giver", giver, funds="90 mJ"),
-            process("taker", write(tmp_path, "taker", balance_teller(50)), funds="20 mJ"),
+            process("taker", write(tmp_path, "taker", balance_reporter(50)), funds="20 mJ"),
         ],
         cells=2,
         duration="500 ms",
@@ -147,7 +149,7 @@ def test_sending_to_who_dies_in_the_same_epoch(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("deterministic", [True, False])
-def test_a_storm_of_transfers_conserves(tmp_path: Path, deterministic: bool) -> None:
+def test_rapid_transfers_conserve_credits(tmp_path: Path, deterministic: bool) -> None:
     """Three processes on two cells transfer credits in a tight loop until one exits."""
     storm = """(loop $on
         (drop (call $transfer (i32.const {a}) (i64.const 1)))
@@ -170,12 +172,12 @@ def test_a_storm_of_transfers_conserves(tmp_path: Path, deterministic: bool) -> 
         for number, a, b in ((1, 2, 3), (2, 3, 1), (3, 1, 77))
     ]
     result = run(fleet, cells=2, deterministic=deterministic, duration="200 s", until=exited("p2"))
-    sent = sum(arrived(result, f"p{number}", 400_000) for number in (1, 2, 3))
+    sent = sum(net_received(result, f"p{number}", 400_000) for number in (1, 2, 3))
     assert sent == 0
     assert result["p2"].outcome == "finished"
 
 
-def test_a_gift_saves_a_life(tmp_path: Path) -> None:
+def test_transfer_delays_bankruptcy(tmp_path: Path) -> None:
     """A process that can no longer afford a slice resumes when it receives credits."""
     giver = write(tmp_path, "giver", sender(2, 90_000, wait_ms=800))
     fleet = [
@@ -189,7 +191,7 @@ def test_a_gift_saves_a_life(tmp_path: Path) -> None:
     assert saved["poor"].died_ns > alone["poor"].died_ns
 
 
-def test_bid_and_urgency_of_a_guest_count(tmp_path: Path) -> None:
+def test_bid_and_urgency_host_calls_change_shares(tmp_path: Path) -> None:
     """Of three equally funded guests, one sets an explicit bid and one lowers its urgency."""
     result = run(
         [
@@ -220,7 +222,7 @@ def test_bid_and_urgency_of_a_guest_count(tmp_path: Path) -> None:
     assert calm.last_bid_ppm == 1_000_000
 
 
-def test_a_guest_may_take_its_bid_back(tmp_path: Path) -> None:
+def test_zero_bid_restores_automatic_bidding(tmp_path: Path) -> None:
     """A bid of zero cancels an explicit bid and restores automatic bidding."""
     code = f"""(drop (call $bid (i64.const 9000000))) (drop (call $sleep (i64.const 1000000)))
         (drop (call $bid (i64.const 0))) {SPIN_FOREVER}"""
@@ -243,7 +245,7 @@ def test_price_is_the_mean_of_the_last_epoch(tmp_path: Path) -> None:
     assert result["asker"].exit_code == 100
 
 
-def test_sleep_sleeps_and_costs_rent_only(tmp_path: Path) -> None:
+def test_sleep_costs_only_rent(tmp_path: Path) -> None:
     code = "(drop (call $sleep (i64.const 700000000)))"
     result = run([process("s", write(tmp_path, "s", program(code)), funds="90 mJ")], duration="5 s")
     record = result["s"]
@@ -265,7 +267,7 @@ def test_discard_zeroes_whole_pages(tmp_path: Path) -> None:
 
 
 @pytest.mark.alone
-def test_a_process_keeps_its_number_when_another_cell_takes_it(tmp_path: Path) -> None:
+def test_transfer_reaches_migrated_process(tmp_path: Path) -> None:
     """A transfer reaches a process that was migrated to another cell.
 
     The recipient bids below the reserve price, so it never starts and can be migrated. The sender's
@@ -286,4 +288,4 @@ def test_a_process_keeps_its_number_when_another_cell_takes_it(tmp_path: Path) -
         duration="1200 ms",
     )
     assert result["taker"].cell == result["giver"].cell, "it was taken, or this shows nothing"
-    assert arrived(result, "taker", 90_000) == 40_000
+    assert net_received(result, "taker", 90_000) == 40_000

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.native
 
 
-def test_a_result_that_nobody_had_time_for_is_told(tmp_path: Path) -> None:
-    done = run(
+def test_resolver_timeout_is_reported(tmp_path: Path) -> None:
+    result = run(
         [
             process("slow", "samples:hello.wasm", args=["a" * 40], funds="1 J", rewards=["r"]),
             process("quick", "samples:hello.wasm", funds="1 J", rewards=["r"]),
@@ -34,9 +34,9 @@ def test_a_result_that_nobody_had_time_for_is_told(tmp_path: Path) -> None:
         out=tmp_path / "run",
         deterministic=False,
     )  # fmt: skip
-    (warning,) = [text for text in done.report.warnings if "no time to judge" in text]
+    (warning,) = [text for text in result.report.warnings if "no time to judge" in text]
     assert "'slow' (1)" in warning
     assert "quick" not in warning
-    facts = " ".join(explain_process(done.report, "slow").what_happened)
+    facts = " ".join(explain_process(result.report, "slow").what_happened)
     assert "1 result of it was refused; the last: the pattern took longer than 0.05 s." in facts
-    assert "refused" not in " ".join(explain_process(done.report, "quick").what_happened)
+    assert "refused" not in " ".join(explain_process(result.report, "quick").what_happened)

@@ -44,7 +44,7 @@ def children() -> set[int]:
     return {int(word) for word in tasks.read_text().split()}
 
 
-def test_waiting_in_a_host_call_is_no_work(tmp_path: Path) -> None:
+def test_blocked_host_call_is_not_billed_as_cpu_time(tmp_path: Path) -> None:
     (tmp_path / "d").mkdir()
     (tmp_path / "d/file").write_bytes(bytes(MIB))
     others = children()

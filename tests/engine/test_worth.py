@@ -46,7 +46,7 @@ def chatter(*, step: int) -> bytes:
           (br $again))))""")
 
 
-def test_bits_of_results_are_those_of_the_events(tmp_path: Path) -> None:
+def test_result_bits_match_event_log(tmp_path: Path) -> None:
     (tmp_path / "checks.py").write_text(
         "def said(line):\n    return 2.5\ndef yes(line):\n    return line[0] == 'y'\n"
     )
@@ -88,7 +88,7 @@ def test_bits_of_results_are_those_of_the_events(tmp_path: Path) -> None:
         recompute_bits([forged])
 
 
-def test_repetition_costs_and_why_says_so(tmp_path: Path) -> None:
+def test_repeated_output_lowers_share_and_is_explained(tmp_path: Path) -> None:
     """Of two unsponsored programs that print equally much, the repetitive one gets less CPU."""
     write(tmp_path, "parrot", chatter(step=0))
     write(tmp_path, "reader", chatter(step=1))
@@ -100,9 +100,9 @@ def test_repetition_costs_and_why_says_so(tmp_path: Path) -> None:
         return {name: energy[name] / sum(energy.values()) for name in NAMES}
 
     plain = served(tmp_path / "plain")
-    weighed = served(tmp_path / "weighed", quality_bits_per_joule=100)
+    weighted = served(tmp_path / "weighed", quality_bits_per_joule=100)
     assert abs(plain["parrot"] - 0.5) < 0.1
-    assert weighed["parrot"] < 0.3
+    assert weighted["parrot"] < 0.3
     events = {e.text("process") for e in read_events(tmp_path / "weighed/events.jsonl")
               if e.name == "repeated"}  # fmt: skip
     assert events == {"parrot"}

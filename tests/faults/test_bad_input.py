@@ -37,7 +37,7 @@ def with_import(module: str, name: str) -> bytes:
     )
 
 
-def main_here(capfd: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
+def run_in_process(capfd: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
     """Runs the CLI in-process, which is faster for input that is rejected before a run."""
     code = main(arguments)
     out, err = capfd.readouterr()
@@ -65,20 +65,20 @@ MODULES: dict[str, tuple[Callable[[], bytes], str]] = {
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_a_module_that_cannot_run(tmp_path: Path, name: str) -> None:
+def test_invalid_module_is_rejected(tmp_path: Path, name: str) -> None:
     make, code = MODULES[name]
     (tmp_path / "x.wasm").write_bytes(make())
-    done = maxwell("run", "x.wasm", cwd=tmp_path)
-    assert_refused(done, 126, code, "'x'")
-    assert done.out == b""
+    result = maxwell("run", "x.wasm", cwd=tmp_path)
+    assert_refused(result, 126, code, "'x'")
+    assert result.out == b""
 
 
 @pytest.mark.parametrize("name", ["truncated", "functions_100000", "unknown_import"])
 def test_a_fleet_with_a_bad_module_runs_nothing(tmp_path: Path, name: str) -> None:
     (tmp_path / "x.wasm").write_bytes(MODULES[name][0]())
     (tmp_path / "f.toml").write_text(f'{HELLO}[[process]]\nname = "bad"\nmodule = "x.wasm"\n')
-    done = maxwell("run", "f.toml", "--out", "run", "--quiet", cwd=tmp_path)
-    assert_refused(done, 126, MODULES[name][1], "process 'bad'", "x.wasm")
+    result = maxwell("run", "f.toml", "--out", "run", "--quiet", cwd=tmp_path)
+    assert_refused(result, 126, MODULES[name][1], "process 'bad'", "x.wasm")
     assert not (tmp_path / "run/report.json").exists()
     assert events_so_far(tmp_path / "run") == []
 
@@ -92,31 +92,31 @@ def test_every_truncation_is_refused(tmp_path: Path, count: int) -> None:
     assert_refused(maxwell("run", "x.wasm", cwd=tmp_path), 126, "MX1204")
 
 
-def test_names_inside_a_module_do_not_reach_the_terminal_raw(tmp_path: Path) -> None:
+def test_control_characters_in_import_names_are_sanitised(tmp_path: Path) -> None:
     """Control characters in import names are not printed raw in error messages."""
     (tmp_path / "x.wasm").write_bytes(with_import("wasi_snapshot_preview1", "a\x1b[2Jb\x07\r\n"))
-    done = maxwell("run", "x.wasm", cwd=tmp_path)
-    assert_refused(done, 126, "MX1205")
-    assert not set(done.err) & {"\x1b", "\x07", "\r", "\x9b"}
+    result = maxwell("run", "x.wasm", cwd=tmp_path)
+    assert_refused(result, 126, "MX1205")
+    assert not set(result.err) & {"\x1b", "\x07", "\r", "\x9b"}
     (tmp_path / "y.wasm").write_bytes(with_import("\x1b]0;x\x07", "f"))
-    done = maxwell("run", "y.wasm", cwd=tmp_path)
-    assert_refused(done, 126, "MX1205")
-    assert not set(done.err) & {"\x1b", "\x07", "\r", "\x9b"}
+    result = maxwell("run", "y.wasm", cwd=tmp_path)
+    assert_refused(result, 126, "MX1205")
+    assert not set(result.err) & {"\x1b", "\x07", "\r", "\x9b"}
 
 
 def test_a_start_function_that_loops(tmp_path: Path) -> None:
     (tmp_path / "x.wasm").write_bytes(hostile("start_loop"))
-    done = maxwell("run", "x.wasm", "--budget", "200mJ", "--deterministic", cwd=tmp_path)
-    assert done.code == 120, done.err
-    assert_no_traceback(done.err)
-    assert "bankrupt" in done.err
+    result = maxwell("run", "x.wasm", "--budget", "200mJ", "--deterministic", cwd=tmp_path)
+    assert result.code == 120, result.err
+    assert_no_traceback(result.err)
+    assert "bankrupt" in result.err
 
 
 def test_a_start_function_that_traps(tmp_path: Path) -> None:
     (tmp_path / "x.wasm").write_bytes(hostile("start_trap"))
-    done = maxwell("run", "x.wasm", "--deterministic", cwd=tmp_path)
-    assert done.code == 134, done.err
-    assert_no_traceback(done.err)
+    result = maxwell("run", "x.wasm", "--deterministic", cwd=tmp_path)
+    assert result.code == 134, result.err
+    assert_no_traceback(result.err)
 
 
 @pytest.mark.parametrize(
@@ -130,9 +130,9 @@ def test_a_start_function_that_traps(tmp_path: Path) -> None:
     ],
 )
 def test_exit_codes_of_a_module(tmp_path: Path, arguments: tuple[str, ...], code: int) -> None:
-    done = maxwell("run", "--deterministic", *arguments, cwd=tmp_path)
-    assert done.code == code, done.err
-    assert_no_traceback(done.err)
+    result = maxwell("run", "--deterministic", *arguments, cwd=tmp_path)
+    assert result.code == code, result.err
+    assert_no_traceback(result.err)
 
 
 def test_out_of_memory_is_137(tmp_path: Path) -> None:
@@ -141,11 +141,11 @@ def test_out_of_memory_is_137(tmp_path: Path) -> None:
     (tmp_path / "x.wasm").write_bytes(
         wasm(f'(module (memory (export "memory") 1) (func (export "_start") {code}))')
     )
-    done = maxwell("run", "x.wasm", "--memory-max", "1MiB", "--deterministic", cwd=tmp_path)
-    assert done.code == 137, done.err
-    assert "out of memory" in done.err
-    done = maxwell("run", "x.wasm", "--memory-max", "16MiB", "--deterministic", cwd=tmp_path)
-    assert done.code == 0, done.err
+    result = maxwell("run", "x.wasm", "--memory-max", "1MiB", "--deterministic", cwd=tmp_path)
+    assert result.code == 137, result.err
+    assert "out of memory" in result.err
+    result = maxwell("run", "x.wasm", "--memory-max", "16MiB", "--deterministic", cwd=tmp_path)
+    assert result.code == 0, result.err
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_out_of_memory_is_137(tmp_path: Path) -> None:
         ("a = [" * 20_000, "MX1002"),
     ],
 )
-def test_a_fleet_file_that_makes_no_sense(
+def test_invalid_fleet_file_is_rejected(
     tmp_path: Path,
     text: str,
     code: str,
@@ -190,17 +190,17 @@ def test_a_fleet_file_that_makes_no_sense(
 ) -> None:
     (tmp_path / "f.toml").write_text(text)
     monkeypatch.chdir(tmp_path)
-    done = main_here(capfd, "run", "f.toml", "--out", "run")
+    result = run_in_process(capfd, "run", "f.toml", "--out", "run")
     expected = 127 if code == "MX1101" else 2
-    assert_refused(done, expected, code)
+    assert_refused(result, expected, code)
     assert not (tmp_path / "run/report.json").exists()
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe[\0n\0", b"\0" * 100, b"x" * (5 << 20)])
-def test_a_fleet_file_that_is_no_text(tmp_path: Path, content: bytes) -> None:
+def test_binary_or_oversized_fleet_file_is_rejected(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "f.toml").write_bytes(content)
-    done = maxwell("run", "f.toml", cwd=tmp_path)
-    assert_refused(done, 2, "MX1002")
+    result = maxwell("run", "f.toml", cwd=tmp_path)
+    assert_refused(result, 2, "MX1002")
 
 
 @pytest.mark.parametrize(
@@ -229,7 +229,7 @@ def test_a_fleet_file_that_is_no_text(tmp_path: Path, content: bytes) -> None:
         (("",), 127),
     ],
 )
-def test_a_command_line_that_makes_no_sense(
+def test_invalid_command_line_is_rejected(
     tmp_path: Path,
     arguments: tuple[str, ...],
     code: int,
@@ -237,11 +237,11 @@ def test_a_command_line_that_makes_no_sense(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert_refused(main_here(capfd, "run", *arguments), code)
+    assert_refused(run_in_process(capfd, "run", *arguments), code)
 
 
 @pytest.mark.parametrize("name", ["x.toml", "x.wasm", "x"])
-def test_what_is_no_regular_file_is_refused(tmp_path: Path, name: str) -> None:
+def test_non_regular_file_is_rejected(tmp_path: Path, name: str) -> None:
     """Neither a FIFO without a writer nor an endless device may cause a hang."""
     os.mkfifo(tmp_path / name)
     assert_refused(maxwell("run", name, cwd=tmp_path), 2 if "toml" in name else 127)
@@ -255,15 +255,15 @@ def test_what_is_no_regular_file_is_refused(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.parametrize("out", ["file", "file/below", "/proc/1/maxwell", "strange", "looped"])
 @pytest.mark.parametrize("target", ["f.toml", "samples:hello.wasm"])
-def test_an_out_folder_that_cannot_be_written_to(tmp_path: Path, out: str, target: str) -> None:
+def test_unusable_output_directory_is_rejected(tmp_path: Path, out: str, target: str) -> None:
     (tmp_path / "f.toml").write_text(HELLO)
     (tmp_path / "file").write_text("mine")
     (tmp_path / "strange").mkdir()
     (tmp_path / "strange/keep.txt").write_text("mine")
     (tmp_path / "looped").symlink_to("looped")
-    done = maxwell("run", target, "--out", out, "--deterministic", cwd=tmp_path)
-    assert_refused(done, 2, "--out")
-    assert done.out == b""
+    result = maxwell("run", target, "--out", out, "--deterministic", cwd=tmp_path)
+    assert_refused(result, 2, "--out")
+    assert result.out == b""
     assert (tmp_path / "file").read_text() == "mine"
     assert (tmp_path / "strange/keep.txt").read_text() == "mine"
 
@@ -272,15 +272,15 @@ def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     """Stdout and log files get the raw bytes; events get replacement characters."""
 
     module = REPOSITORY / "build/guests/badutf8.wasm"
-    done = maxwell("run", str(module), "--deterministic", cwd=tmp_path)
-    assert done.code == 0, done.err
-    assert bytes(range(256)) in done.out
-    assert done.out.endswith(b"badutf8: done\n")
+    result = maxwell("run", str(module), "--deterministic", cwd=tmp_path)
+    assert result.code == 0, result.err
+    assert bytes(range(256)) in result.out
+    assert result.out.endswith(b"badutf8: done\n")
     fleet = f'[node]\ndeterministic = true\n[[process]]\nname = "bad"\nmodule = "{module}"\n'
     (tmp_path / "f.toml").write_text(fleet)
-    done = maxwell("run", "f.toml", "--out", "run", cwd=tmp_path)
-    assert done.code == 0, done.err
-    assert_no_traceback(done.err)
+    result = maxwell("run", "f.toml", "--out", "run", cwd=tmp_path)
+    assert result.code == 0, result.err
+    assert_no_traceback(result.err)
     assert bytes(range(256)) in (tmp_path / "run/output/bad.stdout").read_bytes()
     output = [event for event in events_so_far(tmp_path / "run") if event["event"] == "output"]
     assert "�" in "".join(event["text"] for event in output)
@@ -297,9 +297,9 @@ def test_a_gigabyte_of_output(tmp_path: Path) -> None:
         f'[[process]]\nname = "chatty"\nmodule = "{module}"\nargs = ["1000000000"]\n'
         'funds = "90 J"\n'
     )
-    done = maxwell("run", "f.toml", "--out", "run", "--quiet", cwd=tmp_path)
-    assert done.code == 0, done.err
-    assert_no_traceback(done.err)
+    result = maxwell("run", "f.toml", "--out", "run", "--quiet", cwd=tmp_path)
+    assert result.code == 0, result.err
+    assert_no_traceback(result.err)
     (process,) = report_of(tmp_path / "run")["processes"]
     assert process["outcome"] == "finished"
     kept, lost = int(process["stdout_bytes"]), int(process["stdout_lost_bytes"])
@@ -309,11 +309,11 @@ def test_a_gigabyte_of_output(tmp_path: Path) -> None:
     assert size <= (16 << 20) + 100
     assert b"bytes lost]" in (tmp_path / "run/output/chatty.stdout").read_bytes()[-60:]
     assert sum(f.stat().st_size for f in (tmp_path / "run").rglob("*") if f.is_file()) < 100 << 20
-    assert "output" in done.err
+    assert "output" in result.err
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_a_reader_that_goes_away(tmp_path: Path, unbuffered: str) -> None:
+def test_broken_pipe_exits_141(tmp_path: Path, unbuffered: str) -> None:
     """`maxwell run … | head -1` exits with 141 (SIGPIPE) and prints no traceback."""
     import subprocess
     import sys
@@ -339,7 +339,7 @@ def test_a_reader_that_goes_away(tmp_path: Path, unbuffered: str) -> None:
     assert_no_traceback(err)
 
 
-def test_a_disk_that_fills_up(tmp_path: Path) -> None:
+def test_run_continues_when_disk_fills_up(tmp_path: Path) -> None:
     """With 64 KiB of disk space, the run continues and reports what was lost."""
     import subprocess
 
@@ -358,24 +358,24 @@ def test_a_disk_that_fills_up(tmp_path: Path) -> None:
             "[[process]]\nname = 'loop'\nmodule = 'samples:sleeper.wasm'\nargs = ['1000']\n"
             "[[process]]\nname = 'chatty'\nmodule = 'samples:hello.wasm'\ncount = 20\n"
         )
-        done = maxwell("run", "f.toml", "--out", "small/run", cwd=tmp_path)
-        assert_no_traceback(done.err)
-        assert "warning" in done.err
-        assert "events.jsonl is incomplete" in done.err
-        assert b"conservation: ok" in done.out
+        result = maxwell("run", "f.toml", "--out", "small/run", cwd=tmp_path)
+        assert_no_traceback(result.err)
+        assert "warning" in result.err
+        assert "events.jsonl is incomplete" in result.err
+        assert b"conservation: ok" in result.out
         lines = (small / "run/events.jsonl").read_bytes()
         assert lines == b"" or lines.endswith(b"\n")
         # The report may not fit: either it is complete, or the exit code signals the failure.
-        assert done.code in (0, 125)
-        if done.code == 0:
+        assert result.code in (0, 125)
+        if result.code == 0:
             assert report_of(small / "run")["conservation_ok"] is True
         else:
-            assert "cannot write the report" in done.err
+            assert "cannot write the report" in result.err
     finally:
         subprocess.run(["umount", str(small)], check=True)
 
 
-def test_a_full_disk_from_the_start(tmp_path: Path) -> None:
+def test_full_disk_rejects_run(tmp_path: Path) -> None:
     import subprocess
 
     small = tmp_path / "small"
@@ -389,13 +389,13 @@ def test_a_full_disk_from_the_start(tmp_path: Path) -> None:
         pytest.skip(f"no mount: {mounted.stderr.decode().strip()}")
     try:
         (tmp_path / "f.toml").write_text(HELLO)
-        done = maxwell("run", "f.toml", "--out", "small/run", cwd=tmp_path)
-        assert_refused(done, 2, "--out")
+        result = maxwell("run", "f.toml", "--out", "small/run", cwd=tmp_path)
+        assert_refused(result, 2, "--out")
     finally:
         subprocess.run(["umount", str(small)], check=True)
 
 
-def test_nothing_is_left_behind_by_refusals(tmp_path: Path) -> None:
+def test_rejected_run_leaves_nothing_behind(tmp_path: Path) -> None:
     """A rejected run leaves no threads or files behind."""
     (tmp_path / "x.wasm").write_bytes(b"nothing")
     before = set(tmp_path.iterdir())

@@ -65,7 +65,7 @@ class CellKiller:
             kill(pid)
 
 
-def lost_fleet(tmp_path: Path, killer: CellKiller, *, deterministic: bool) -> Run:
+def run_with_cell_killer(tmp_path: Path, killer: CellKiller, *, deterministic: bool) -> Run:
     sleeper = write(tmp_path, "sleepy", program(SLEEP_FOREVER))
     return run(
         [
@@ -85,11 +85,9 @@ def lost_fleet(tmp_path: Path, killer: CellKiller, *, deterministic: bool) -> Ru
 
 
 @pytest.mark.parametrize("deterministic", [True, False])
-def test_a_killed_cell_loses_its_processes_and_nobody_elses(
-    tmp_path: Path, deterministic: bool
-) -> None:
+def test_killed_cell_loses_only_its_own_processes(tmp_path: Path, deterministic: bool) -> None:
     killer = CellKiller(3)
-    result = lost_fleet(tmp_path, killer, deterministic=deterministic)
+    result = run_with_cell_killer(tmp_path, killer, deterministic=deterministic)
     assert len(killer.killed) == 1
     outcomes = result.outcomes
     lost = {name for name, outcome in outcomes.items() if outcome == "lost"}
@@ -115,7 +113,7 @@ def test_a_killed_cell_loses_its_processes_and_nobody_elses(
     assert any("lost" in text for text in result.report.warnings)
 
 
-def test_deaths_of_cells_do_not_add_up_to_an_end(tmp_path: Path) -> None:
+def test_repeated_cell_crashes_do_not_end_the_run(tmp_path: Path) -> None:
     """Repeatedly killing one cell does not affect processes on the other."""
     killed: list[int] = []
 
@@ -146,7 +144,7 @@ def test_deaths_of_cells_do_not_add_up_to_an_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("deterministic", [True, False])
-def test_a_killed_cell_makes_no_debt_of_stakes(tmp_path: Path, deterministic: bool) -> None:
+def test_killed_cell_conserves_staked_credits(tmp_path: Path, deterministic: bool) -> None:
     """Locked and unsettled stakes remain part of the lease when the cell dies."""
     killer = CellKiller(1)
     result = run(
@@ -221,16 +219,16 @@ def test_a_module_whose_cell_is_lost_exits_with_125(tmp_path: Path) -> None:
     assert report_of(tmp_path / "run")["conservation_ok"] is True
 
 
-def any_event(folder: Path, name: str) -> bool:
-    return any(event["event"] == name for event in events_so_far(folder))
+def any_event(directory: Path, name: str) -> bool:
+    return any(event["event"] == name for event in events_so_far(directory))
 
 
-def leftovers(pid: int) -> list[Path]:
+def leftover_directories(pid: int) -> list[Path]:
     pattern = f"maxwell-{pid}-*"
     return [*Path(tempfile.gettempdir()).glob(pattern), *Path("/dev/shm").glob(pattern)]
 
 
-def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
+def test_cells_exit_when_parent_is_killed(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text(ENDLESS)
     with started("run", "f.toml", "--out", "run", cwd=tmp_path) as child:
         await_true(
@@ -242,7 +240,7 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == -signal.SIGKILL
         await_true("the cells are gone", lambda: not any(is_running(pid) for pid in cells))
         # The temporary directories remain until the next run removes them.
-        assert leftovers(child.pid)
+        assert leftover_directories(child.pid)
         names = {event.name for event in read_events(tmp_path / "run/events.jsonl")}
         assert {"run_started", "started", "sample"} <= names
         why = maxwell("why", "loop", "--run", "run", cwd=tmp_path)
@@ -250,29 +248,29 @@ def test_a_killed_parent_takes_its_cells_along(tmp_path: Path) -> None:
         assert why.code == 0, why.err
         assert why.out.startswith(b"loop: lost ")
         assert "no report" in why.err
-        assert_receipts_hold_as_far_as_they_go(tmp_path)
-        done = maxwell("run", "samples:hello.wasm", "--deterministic", cwd=tmp_path)
-        assert done.code == 0
-        assert leftovers(child.pid) == []
+        assert_partial_receipts_verify(tmp_path)
+        result = maxwell("run", "samples:hello.wasm", "--deterministic", cwd=tmp_path)
+        assert result.code == 0
+        assert leftover_directories(child.pid) == []
 
 
-def assert_receipts_hold_as_far_as_they_go(cwd: Path) -> None:
+def assert_partial_receipts_verify(cwd: Path) -> None:
     """Asserts that existing receipts verify and the audit reports the truncation."""
-    done = maxwell("audit", "run", cwd=cwd)
-    assert_refused(done, 1, "MX1611", "summary.cbor is missing")
-    assert b"receipts  ok " in done.out
-    done = maxwell("receipt", "verify", "run", cwd=cwd)
-    assert done.code == 0, done.err
+    result = maxwell("audit", "run", cwd=cwd)
+    assert_refused(result, 1, "MX1611", "summary.cbor is missing")
+    assert b"receipts  ok " in result.out
+    result = maxwell("receipt", "verify", "run", cwd=cwd)
+    assert result.code == 0, result.err
     data = (cwd / "run/receipts.cbor").read_bytes()
     (cwd / "run/receipts.cbor").write_bytes(data[:-3])
     assert_refused(maxwell("audit", "run", cwd=cwd), 1, "MX1610", "torn after")
 
 
-def count_events(folder: Path, name: str) -> int:
-    return sum(event["event"] == name for event in events_so_far(folder))
+def count_events(directory: Path, name: str) -> int:
+    return sum(event["event"] == name for event in events_so_far(directory))
 
 
-def test_a_killed_parent_takes_idle_cells_along(tmp_path: Path) -> None:
+def test_idle_cells_exit_when_parent_is_killed(tmp_path: Path) -> None:
     """A cell with only sleeping guests also detects its parent's exit."""
     module = write(tmp_path, "sleepy", program(SLEEP_FOREVER))
     arguments = ("run", module, "--budget", "900J", "--out", "run")
@@ -313,8 +311,8 @@ def test_an_admission_process_dies_with_its_parent() -> None:
         [sys.executable, "-c", parent], stdout=subprocess.PIPE, text=True
     ) as child:
         assert child.stdout is not None
-        pid, asked, late = child.stdout.readline().split()
-        assert (asked, late) == ("True", "False")
+        pid, in_time, late = child.stdout.readline().split()
+        assert (in_time, late) == ("True", "False")
         assert is_running(int(pid))
         child.kill()
     await_true("the helper is gone", lambda: not is_running(int(pid)))
@@ -338,10 +336,10 @@ def test_an_interrupted_fleet_settles_first(tmp_path: Path, number: signal.Signa
     assert data["interrupted"] is True
     assert {p["outcome"] for p in data["processes"]} == {"killed"}
     assert not any(is_running(pid) for pid in cells)
-    assert leftovers(child.pid) == []
+    assert leftover_directories(child.pid) == []
 
 
-def test_a_terminal_interrupts_the_whole_group(tmp_path: Path) -> None:
+def test_sigint_to_process_group_settles_before_cells_exit(tmp_path: Path) -> None:
     """Ctrl-C must not kill the cells before the parent has settled accounts."""
     (tmp_path / "f.toml").write_text(ENDLESS)
     code = "import sys; from maxwell.cli import main; sys.exit(main())"
@@ -383,7 +381,7 @@ def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
         )
         child.send_signal(signal.SIGINT)
         assert child.wait(HANG_S) == 130
-        assert leftovers(child.pid) == []
+        assert leftover_directories(child.pid) == []
     assert_no_traceback((tmp_path / "stderr").read_text())
 
 
@@ -392,7 +390,7 @@ def slow_module() -> bytes:
     return cast("bytes", hostile_set().functions(99_999))
 
 
-def test_a_cell_that_stops_answering_is_no_end_of_the_others(tmp_path: Path) -> None:
+def test_unresponsive_cell_does_not_block_others(tmp_path: Path) -> None:
     """Sampling continues while one cell is stopped, and the run settles normally."""
     (tmp_path / "f.toml").write_text(ENDLESS.replace("[node]", '[node]\nduration = "1500 ms"'))
     with started("run", "f.toml", "--out", "run", cwd=tmp_path) as child:
@@ -414,7 +412,7 @@ def test_a_cell_that_stops_answering_is_no_end_of_the_others(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("deterministic", [True, False])
-def test_a_cell_killed_at_once_and_who_comes_after(tmp_path: Path, deterministic: bool) -> None:
+def test_restarted_cell_continues_run_clock(tmp_path: Path, deterministic: bool) -> None:
     """A restarted cell continues the run's clock, so timestamps stay ordered."""
     result = run(
         [

@@ -53,7 +53,7 @@ class ThreadGateway(handle.Gateway):
         return _Thread(descriptors)
 
 
-class Run:
+class GatewayHarness:
     """Starts a gateway, polls it in a background thread and creates API clients for it."""
 
     def __init__(self, gateway: handle.Gateway, environ: dict[str, str]) -> None:
@@ -71,18 +71,18 @@ class Run:
 
     def openai(self, **options: Any) -> openai.OpenAI:
         address, key = self.variables["OPENAI_BASE_URL"], self.variables["OPENAI_API_KEY"]
-        return self._kept(openai.OpenAI(base_url=address, api_key=key, **options))
+        return self._track_client(openai.OpenAI(base_url=address, api_key=key, **options))
 
     def anthropic(self, **options: Any) -> anthropic.Anthropic:
         address, key = self.variables["ANTHROPIC_BASE_URL"], self.variables["ANTHROPIC_API_KEY"]
-        return self._kept(anthropic.Anthropic(base_url=address, api_key=key, **options))
+        return self._track_client(anthropic.Anthropic(base_url=address, api_key=key, **options))
 
     def http(self) -> httpx2.Client:
         address = f"http://127.0.0.1:{self.gateway.port}"
         headers = {"Authorization": f"Bearer {self.gateway.key}"}
-        return self._kept(httpx2.Client(base_url=address, headers=headers))
+        return self._track_client(httpx2.Client(base_url=address, headers=headers))
 
-    def _kept(self, client: Any) -> Any:
+    def _track_client(self, client: Any) -> Any:
         self._clients.append(client)
         return client
 
@@ -112,7 +112,7 @@ def start(provider: Provider) -> StartRun:
 
     @contextmanager
     def started(purse: Purse, environ: dict[str, str] | None = None, **options: Any) -> Any:
-        run = Run(ThreadGateway(purse, **options), provider.environ | (environ or {}))
+        run = GatewayHarness(ThreadGateway(purse, **options), provider.environ | (environ or {}))
         try:
             yield run
         finally:
@@ -121,10 +121,10 @@ def start(provider: Provider) -> StartRun:
     return started
 
 
-def wait_until(done: Callable[[], object]) -> None:
+def wait_until(condition: Callable[[], object]) -> None:
     """Polls until the condition holds; raises `AssertionError` on timeout."""
     for _ in range(2_000):
-        if done():
+        if condition():
             return
         time.sleep(0.005)
     raise AssertionError("it never came true")

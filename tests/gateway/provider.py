@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 OPENAI_KEY = "sk-the-callers-own"
 ANTHROPIC_KEY = "sk-ant-the-callers-own"
-LONGEST = 16_384
+OUTPUT_TOKENS_MAX = 16_384
 """The output token maximum of gpt-4o; requests for more are rejected."""
 
 
@@ -44,7 +44,7 @@ def anthropic_error(status: int) -> dict[str, object]:
     return {"type": "error", "error": {"type": words[status], "message": f"error {status}"}}
 
 
-class Seen:
+class RecordedRequest:
     """A request recorded by the mock provider."""
 
     def __init__(self, path: str, headers: dict[str, str], body: dict[str, object]) -> None:
@@ -62,12 +62,12 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        self.server.seen.append(Seen(self.path, dict(self.headers.items()), {}))
+        self.server.seen.append(RecordedRequest(self.path, dict(self.headers.items()), {}))
         self._json(200, {"object": "list", "data": [{"id": "gpt-4o-mini", "object": "model"}]})
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        self.server.seen.append(Seen(self.path, dict(self.headers.items()), body))
+        self.server.seen.append(RecordedRequest(self.path, dict(self.headers.items()), body))
         # Requests to a proxy carry an absolute URL.
         path = urlsplit(self.path).path
         anthropic = path.startswith("/v1/messages")
@@ -89,10 +89,11 @@ class Handler(BaseHTTPRequestHandler):
 
     def _answer(self, path: str, body: dict[str, object], text: str) -> None:
         limit = body.get("max_completion_tokens") or body.get("max_output_tokens") or 0
-        if limit > LONGEST:  # type: ignore[operator]
+        if limit > OUTPUT_TOKENS_MAX:  # type: ignore[operator]
             error = openai_error(400)
             error["error"]["message"] = (  # type: ignore[index]
-                f"max_tokens is too large: {limit}. This model supports at most {LONGEST} "
+                f"max_tokens is too large: {limit}. This model supports at most "
+                f"{OUTPUT_TOKENS_MAX} "
                 "completion tokens, whereas you provided more."
             )
             self._json(400, error)
@@ -103,10 +104,10 @@ class Handler(BaseHTTPRequestHandler):
         elif body.get("stream"):
             self._events(EVENTS[path](body, text), text)
         else:
-            answer = ANSWERS[path](text)
+            response = ANSWERS[path](text)
             if "silent" in text:
-                del answer["usage"]
-            self._json(200, answer)
+                del response["usage"]
+            self._json(200, response)
 
     def _json(self, status: int, value: object) -> None:
         data = json.dumps(value).encode()
@@ -143,11 +144,11 @@ class Provider(ThreadingHTTPServer):
     request_queue_size = 128
 
     def __init__(self) -> None:
-        self.seen: list[Seen] = []
+        self.seen: list[RecordedRequest] = []
         self.released = threading.Event()
         self.steps = threading.Semaphore(0)
-        self.at_once = 0
-        self._now = 0
+        self.peak_concurrency = 0
+        self._in_flight = 0
         self._lock = threading.Lock()
         super().__init__(("127.0.0.1", 0), Handler)
 
@@ -168,13 +169,13 @@ class Provider(ThreadingHTTPServer):
 
     def __enter__(self) -> Self:
         with self._lock:
-            self._now += 1
-            self.at_once = max(self.at_once, self._now)
+            self._in_flight += 1
+            self.peak_concurrency = max(self.peak_concurrency, self._in_flight)
         return self
 
     def __exit__(self, *error: object) -> None:
         with self._lock:
-            self._now -= 1
+            self._in_flight -= 1
 
     def handle_error(self, request: object, client_address: object) -> None:
         """Ignores errors, because tests disconnect clients deliberately."""
@@ -260,21 +261,21 @@ def _response(text: str) -> dict[str, object]:
 
 
 def _response_events(body: dict[str, object], text: str) -> list[str]:
-    whole = _response(text)
+    complete = _response(text)
     if "silent" in text:
-        whole["usage"] = None
-    begun = whole | {"status": "in_progress", "output": [], "usage": None}
-    events: list[dict[str, object]] = [{"type": "response.created", "response": begun}]
+        complete["usage"] = None
+    initial = complete | {"status": "in_progress", "output": [], "usage": None}
+    events: list[dict[str, object]] = [{"type": "response.created", "response": initial}]
     item = {"type": "message", "id": "m", "role": "assistant", "status": "in_progress"}
     events.append(
         {"type": "response.output_item.added", "output_index": 0, "item": item | {"content": []}}
     )
-    place: dict[str, object] = {"item_id": "m", "output_index": 0, "content_index": 0}
+    position: dict[str, object] = {"item_id": "m", "output_index": 0, "content_index": 0}
     part = {"type": "output_text", "text": "", "annotations": []}
-    events.append({"type": "response.content_part.added", "part": part} | place)
-    place["logprobs"] = []
-    events += [{"type": "response.output_text.delta", "delta": word} | place for word in WORDS]
-    events.append({"type": "response.completed", "response": whole})
+    events.append({"type": "response.content_part.added", "part": part} | position)
+    position["logprobs"] = []
+    events += [{"type": "response.output_text.delta", "delta": word} | position for word in WORDS]
+    events.append({"type": "response.completed", "response": complete})
     return [
         f"event: {event['type']}\ndata: {json.dumps(event | {'sequence_number': i})}\n\n"
         for i, event in enumerate(events)
@@ -303,11 +304,11 @@ def _message(text: str) -> dict[str, object]:
 
 
 def _message_events(body: dict[str, object], text: str) -> list[str]:
-    whole = _message(text)
+    complete = _message(text)
     usage = {"input_tokens": 600, "cache_read_input_tokens": 400, "output_tokens": 1}
-    begun = whole | {"content": [], "stop_reason": None, "usage": usage}
+    initial = complete | {"content": [], "stop_reason": None, "usage": usage}
     events: list[dict[str, object]] = [
-        {"type": "message_start", "message": begun},
+        {"type": "message_start", "message": initial},
         {"type": "content_block_start", "index": 0, "content_block": {"type": "text", "text": ""}},
         {"type": "ping"},
     ]

@@ -19,18 +19,18 @@ CHAT_MICROUSD = 450
 """Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
 
 
-def ask(text: str) -> list[dict[str, str]]:
+def user_messages(text: str) -> list[dict[str, str]]:
     return [{"role": "user", "content": text}]
 
 
-def test_plain_answers(provider: Provider, start: StartRun) -> None:
+def test_non_streaming_responses(provider: Provider, start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
-        chat = run.openai().chat.completions.create(model=MINI, messages=ask("2+2?"))
+        chat = run.openai().chat.completions.create(model=MINI, messages=user_messages("2+2?"))
         assert chat.choices[0].message.content == SENTENCE
         assert run.openai().responses.create(model=MINI, input="2+2?").output_text == SENTENCE
         message = run.anthropic().messages.create(
-            model=SONNET, max_tokens=600, messages=ask("2+2?")
+            model=SONNET, max_tokens=600, messages=user_messages("2+2?")
         )
         assert message.content[0].text == SENTENCE
         bill = run.close()
@@ -52,22 +52,27 @@ def test_plain_answers(provider: Provider, start: StartRun) -> None:
     assert run.gateway.key not in str([seen.headers for seen in provider.seen])
 
 
-def test_streams_hide_the_usage_that_nobody_asked_for(start: StartRun) -> None:
+def test_streams_omit_usage_unless_requested(start: StartRun) -> None:
     with start(Purse(100 * KILOJOULE, 500_000)) as run:
         client = run.openai()
-        chunks = list(client.chat.completions.create(model=MINI, messages=ask("?"), stream=True))
+        chunks = list(
+            client.chat.completions.create(model=MINI, messages=user_messages("?"), stream=True)
+        )
         assert "".join(c.choices[0].delta.content or "" for c in chunks) == SENTENCE
         assert all("usage" not in c.model_fields_set for c in chunks)
         chunks = list(
             client.chat.completions.create(
-                model=MINI, messages=ask("?"), stream=True, stream_options={"include_usage": True}
+                model=MINI,
+                messages=user_messages("?"),
+                stream=True,
+                stream_options={"include_usage": True},
             )
         )
         assert chunks[-1].usage.total_tokens == 1_500
         with client.responses.stream(model=MINI, input="?") as stream:
             assert stream.get_final_response().output_text == SENTENCE
         with run.anthropic().messages.stream(
-            model=SONNET, max_tokens=600, messages=ask("?")
+            model=SONNET, max_tokens=600, messages=user_messages("?")
         ) as stream:
             assert stream.get_final_text() == SENTENCE
         bill = run.close()
@@ -80,14 +85,14 @@ def test_tools(start: StartRun) -> None:
     with start(Purse(100 * KILOJOULE, 500_000)) as run:
         chat = run.openai().chat.completions.create(
             model=MINI,
-            messages=ask("use the tool"),
+            messages=user_messages("use the tool"),
             tools=[{"type": "function", "function": function}],
         )
         assert chat.choices[0].message.tool_calls[0].function.name == "add"
         message = run.anthropic().messages.create(
             model=SONNET,
             max_tokens=600,
-            messages=ask("use the tool"),
+            messages=user_messages("use the tool"),
             tools=[{"name": "add", "description": "adds", "input_schema": schema}],
         )
         assert message.content[0].input == {"a": 2, "b": 2}
@@ -112,19 +117,19 @@ def test_embeddings_and_lists_of_models(start: StartRun, tmp_path) -> None:
 
 
 @pytest.mark.parametrize("status", [400, 401, 429, 500])
-def test_errors_come_through_and_cost_nothing(
+def test_provider_errors_are_forwarded_and_not_billed(
     provider: Provider, start: StartRun, status: int
 ) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
         with pytest.raises(openai.APIStatusError, match=f"error {status}") as caught:
             run.openai(max_retries=0).chat.completions.create(
-                model=MINI, messages=ask(f"status {status}")
+                model=MINI, messages=user_messages(f"status {status}")
             )
         assert caught.value.status_code == status
         with pytest.raises(anthropic.APIStatusError, match=f"error {status}") as raised:
             run.anthropic(max_retries=0).messages.create(
-                model=SONNET, max_tokens=9, messages=ask(f"status {status}")
+                model=SONNET, max_tokens=9, messages=user_messages(f"status {status}")
             )
         assert raised.value.status_code == status
         bill = run.close()
@@ -133,17 +138,19 @@ def test_errors_come_through_and_cost_nothing(
     assert len(provider.seen) == 2
 
 
-def test_an_empty_purse_is_said_once_in_the_providers_format(
+def test_exhausted_budget_returns_non_retryable_provider_error(
     provider: Provider, start: StartRun
 ) -> None:
     with start(Purse(100 * KILOJOULE, 10)) as run:
         # Retries are left enabled: the SDKs must not retry this error.
         with pytest.raises(openai.APIStatusError, match="budget does not allow") as caught:
-            run.openai().chat.completions.create(model=MINI, messages=ask("?"))
+            run.openai().chat.completions.create(model=MINI, messages=user_messages("?"))
         assert caught.value.status_code == 402
         assert caught.value.code == "insufficient_quota"
         with pytest.raises(anthropic.APIStatusError, match=r"0\.00001 USD are left") as raised:
-            run.anthropic().messages.create(model=SONNET, max_tokens=600, messages=ask("?"))
+            run.anthropic().messages.create(
+                model=SONNET, max_tokens=600, messages=user_messages("?")
+            )
         assert raised.value.body["error"]["type"] == "billing_error"
         bill = run.close()
     assert [(b.calls, b.refused) for b in bill] == [(0, 1), (0, 1)]
@@ -155,20 +162,20 @@ def test_an_unlisted_model_is_refused_with_the_line_to_add(start: StartRun, tmp_
         start(Purse(100 * KILOJOULE, 500_000)) as run,
         pytest.raises(openai.BadRequestError) as caught,
     ):
-        run.openai().chat.completions.create(model="our-own", messages=ask("?"))
+        run.openai().chat.completions.create(model="our-own", messages=user_messages("?"))
     message = caught.value.body["message"]
     assert '/nonexistent/tariff.toml: "our-own" = { input = "… USD"' in message
     line = message.partition(".toml: ")[2].partition("}")[0].replace("…", "2") + "}"
     tariff = tmp_path / "tariff.toml"
     tariff.write_text(line)
     with start(Purse(100 * KILOJOULE, 500_000), tariff=tariff) as run:
-        run.openai().chat.completions.create(model="our-own", messages=ask("?"))
+        run.openai().chat.completions.create(model="our-own", messages=user_messages("?"))
         bill = run.close()
     assert [(b.cost_microusd, b.energy_uj) for b in bill] == [(3_000, KILOJOULE)]
     assert bill[0].cost_source == bill[0].energy_source == "own table"
 
 
-def test_what_is_not_served_is_refused_by_name(provider: Provider, start: StartRun) -> None:
+def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) -> None:
     with start(Purse(100 * KILOJOULE, 500_000)) as run:
         client = run.openai()
         with pytest.raises(openai.NotFoundError, match="/images/generations is not served"):
@@ -180,9 +187,7 @@ def test_what_is_not_served_is_refused_by_name(provider: Provider, start: StartR
     assert provider.seen == []
 
 
-def test_a_provider_without_the_callers_key_is_not_offered(
-    provider: Provider, start: StartRun
-) -> None:
+def test_provider_without_api_key_is_not_exposed(provider: Provider, start: StartRun) -> None:
     with start(Purse(KILOJOULE), {"OPENAI_BASE_URL": "", "OPENAI_API_KEY": ""}) as run:
         # Programs select a provider by which API key is set.
         assert "ANTHROPIC_API_KEY" in run.variables
@@ -190,7 +195,7 @@ def test_a_provider_without_the_callers_key_is_not_offered(
         address = f"{run.variables['MAXWELL_GATEWAY']}/openai/v1"
         client = openai.OpenAI(base_url=address, api_key=run.gateway.key)
         with client, pytest.raises(openai.AuthenticationError, match="set it before `maxwell run`"):
-            client.chat.completions.create(model=MINI, messages=ask("?"))
+            client.chat.completions.create(model=MINI, messages=user_messages("?"))
 
 
 def test_calls_go_through_the_callers_proxy(
@@ -199,9 +204,11 @@ def test_calls_go_through_the_callers_proxy(
     monkeypatch.setenv("http_proxy", provider.environ["ANTHROPIC_BASE_URL"])
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     with start(Purse(None, 500_000), {"OPENAI_BASE_URL": "http://models.invalid/v1"}) as run:
-        chat = run.openai().chat.completions.create(model=MINI, messages=ask("?"), max_tokens=9)
+        chat = run.openai().chat.completions.create(
+            model=MINI, messages=user_messages("?"), max_tokens=9
+        )
         assert chat.choices[0].message.content == SENTENCE
-        run.anthropic().messages.create(model=SONNET, max_tokens=9, messages=ask("?"))
+        run.anthropic().messages.create(model=SONNET, max_tokens=9, messages=user_messages("?"))
     assert [seen.path for seen in provider.seen] == [
         "http://models.invalid/v1/chat/completions",
         "/v1/messages",

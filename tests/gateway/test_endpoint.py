@@ -24,7 +24,7 @@ from .test_clients import CHAT_MICROUSD, MINI, ask
 BODY = {"model": MINI, "messages": ask("?")}
 
 
-def test_its_process_serves_both_sockets(provider: Provider) -> None:
+def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
     purse = Purse(None, 500_000)
     gateway = Gateway(purse)
     run = Run(gateway, provider.environ)
@@ -47,22 +47,22 @@ def test_its_process_serves_both_sockets(provider: Provider) -> None:
         os.kill(pid, 0)
 
 
-def test_it_starts_when_somebody_calls() -> None:
+def test_gateway_starts_on_first_connection() -> None:
     gateway = Gateway(Purse(None, 500_000))
     run = Run(gateway, {"MAXWELL_TARIFF": "/nonexistent"})
     try:
         assert gateway._process is None
         with run.http() as client:
             client.timeout = 50
-            answer = client.post("/openai/v1/chat/completions", json=BODY)
-        assert answer.status_code == 401
-        assert "OPENAI_API_KEY" in answer.json()["error"]["message"]
+            response = client.post("/openai/v1/chat/completions", json=BODY)
+        assert response.status_code == 401
+        assert "OPENAI_API_KEY" in response.json()["error"]["message"]
     finally:
         (bill,) = run.close()
     assert (bill.calls, bill.refused) == (0, 1)
 
 
-def test_when_its_process_is_killed_the_reserve_is_charged_and_another_one_serves(
+def test_killed_gateway_charges_reservation_and_restarts(
     provider: Provider,
 ) -> None:
     purse = Purse(None, 500_000)
@@ -85,7 +85,7 @@ def test_when_its_process_is_killed_the_reserve_is_charged_and_another_one_serve
     assert purse.spent.cost_microusd == bill.cost_microusd > 2 * CHAT_MICROUSD + 600
 
 
-def test_it_ends_with_a_run_that_is_killed() -> None:
+def test_gateway_exits_when_parent_is_killed() -> None:
     program = """if True:
         import sys, time
         from maxwell.gateway.handle import Gateway
@@ -107,7 +107,7 @@ def test_it_ends_with_a_run_that_is_killed() -> None:
     raise AssertionError("it still runs")
 
 
-def test_a_command_that_is_over_at_once_does_not_wait_for_it() -> None:
+def test_close_does_not_wait_for_gateway_startup() -> None:
     gateway = Gateway(Purse(None, 1))
     gateway.start({"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
     gateway.launch()
@@ -118,7 +118,7 @@ def test_a_command_that_is_over_at_once_does_not_wait_for_it() -> None:
     assert process.returncode == -signal.SIGKILL
 
 
-def test_a_process_that_cannot_be_started_refuses_connections(
+def test_spawn_failure_refuses_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "executable", "/nonexistent/python")
@@ -167,7 +167,7 @@ def test_a_program_inherits_no_key() -> None:
         ("OPENAI_API_KEY", "sk-\u201cquoted\u201d"),
     ],
 )
-def test_a_variable_that_cannot_work_is_named_before_anything_starts(name: str, value: str) -> None:
+def test_invalid_environment_variable_is_rejected_before_start(name: str, value: str) -> None:
     gateway = Gateway(Purse(None, 1))
     with pytest.raises(ConfigError, match=name) as caught:
         gateway.start({name: value, "MAXWELL_TARIFF": "/nonexistent"})

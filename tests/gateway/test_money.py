@@ -16,12 +16,12 @@ from .conftest import KILOJOULE, StartRun, wait_until
 from .provider import Provider
 from .test_clients import CHAT_MICROUSD, MINI, SONNET, ask
 
-CEILING = 10 * CHAT_MICROUSD
+SPEND_LIMIT_MICROUSD = 10 * CHAT_MICROUSD
 """A spend limit that covers ten calls."""
 
 
-def test_fifty_parallel_calls_with_money_for_ten(provider: Provider, start: StartRun) -> None:
-    purse = Purse(None, CEILING)
+def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: StartRun) -> None:
+    purse = Purse(None, SPEND_LIMIT_MICROUSD)
     with start(purse) as run:
         client = run.openai(max_retries=0)
 
@@ -43,9 +43,14 @@ def test_fifty_parallel_calls_with_money_for_ten(provider: Provider, start: Star
     assert 9 <= answered <= 10
     assert bill.calls == answered == len(provider.seen)
     assert bill.refused == 50 - answered
-    assert bill.cost_microusd == answered * CHAT_MICROUSD == purse.spent.cost_microusd <= CEILING
+    assert (
+        bill.cost_microusd
+        == answered * CHAT_MICROUSD
+        == purse.spent.cost_microusd
+        <= SPEND_LIMIT_MICROUSD
+    )
     assert purse.reserved == NOTHING
-    assert provider.at_once > 1
+    assert provider.peak_concurrency > 1
 
 
 def test_parallel_calls_without_a_maximum_share_the_purse(start: StartRun) -> None:
@@ -69,7 +74,7 @@ def test_parallel_calls_without_a_maximum_share_the_purse(start: StartRun) -> No
 
 
 @pytest.mark.parametrize("interface", ["chat", "responses", "messages"])
-def test_a_stream_cut_at_every_event(start: StartRun, interface: str) -> None:
+def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str) -> None:
     purse = Purse(None, 10_000_000)
     exact = {"chat": CHAT_MICROUSD, "responses": CHAT_MICROUSD, "messages": 9_420}[interface]
     with start(purse) as run:
@@ -91,11 +96,11 @@ def test_a_stream_cut_at_every_event(start: StartRun, interface: str) -> None:
                         model=SONNET, messages=ask(text), stream=True, max_tokens=9_000
                     )
                 list(stream)
-                whole = True
+                completed = True
             except Exception:
-                whole = False
+                completed = False
             wait_until(lambda: purse.reserved == NOTHING)
-            outcomes.append((whole, purse.spent.cost_microusd - before))
+            outcomes.append((completed, purse.spent.cost_microusd - before))
         (bill,) = run.close()
     costs = {cost for _, cost in outcomes}
     assert len(costs) == 2
@@ -107,7 +112,7 @@ def test_a_stream_cut_at_every_event(start: StartRun, interface: str) -> None:
     assert bill.reserve_charged == sum(cost == max(costs) for _, cost in outcomes)
 
 
-def test_a_plain_answer_without_usage_is_charged_its_reserve(start: StartRun) -> None:
+def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
         run.openai().chat.completions.create(model=MINI, messages=ask("silent"), max_tokens=1_000)
@@ -117,7 +122,9 @@ def test_a_plain_answer_without_usage_is_charged_its_reserve(start: StartRun) ->
     assert purse.spent.cost_microusd == bill.cost_microusd
 
 
-def test_a_provider_that_says_nothing(provider: Provider, start: StartRun) -> None:
+def test_provider_timeout_or_disconnect_is_charged_its_reservation(
+    provider: Provider, start: StartRun
+) -> None:
     purse = Purse(None, 500_000)
     with start(purse, silence_s_max=0.2) as run:
         with pytest.raises(openai.InternalServerError, match="has sent nothing"):
@@ -133,7 +140,7 @@ def test_a_provider_that_says_nothing(provider: Provider, start: StartRun) -> No
     assert bill.cost_microusd == purse.spent.cost_microusd > 1_200
 
 
-def test_a_provider_that_is_not_there(provider: Provider, start: StartRun) -> None:
+def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse, {"OPENAI_BASE_URL": "http://127.0.0.1:1/v1"}) as run:
         with pytest.raises(openai.InternalServerError, match=r"127\.0\.0\.1:1"):
@@ -142,7 +149,7 @@ def test_a_provider_that_is_not_there(provider: Provider, start: StartRun) -> No
     assert (bill.calls, bill.failed, bill.cost_microusd) == (1, 1, 0)
 
 
-def test_a_client_that_goes_away_is_settled(provider: Provider, start: StartRun) -> None:
+def test_call_is_settled_after_client_disconnects(provider: Provider, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)
@@ -161,7 +168,7 @@ def test_a_client_that_goes_away_is_settled(provider: Provider, start: StartRun)
     assert (bill.calls, bill.cost_microusd) == (2, 2 * CHAT_MICROUSD)
 
 
-def test_a_client_that_stands_still_is_settled(
+def test_call_is_settled_when_client_stalls(
     start: StartRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calls, "CLIENT_WRITE_TIMEOUT_S", 0.2)
@@ -176,7 +183,7 @@ def test_a_client_that_stands_still_is_settled(
             list(stream)
 
 
-def test_tokens_are_not_held_back(provider: Provider, start: StartRun) -> None:
+def test_stream_events_are_not_buffered(provider: Provider, start: StartRun) -> None:
     with start(Purse(None, 500_000)) as run:
         stream = iter(
             run.openai().chat.completions.create(model=MINI, messages=ask("step"), stream=True)
@@ -189,7 +196,7 @@ def test_tokens_are_not_held_back(provider: Provider, start: StartRun) -> None:
         list(stream)
 
 
-def test_calls_in_flight_at_the_end_are_charged(provider: Provider, start: StartRun) -> None:
+def test_calls_in_flight_at_shutdown_are_charged(provider: Provider, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse) as run, ThreadPoolExecutor(1) as pool:
         call = pool.submit(
@@ -207,7 +214,7 @@ def test_calls_in_flight_at_the_end_are_charged(provider: Provider, start: Start
     assert purse.reserved == NOTHING
 
 
-def test_cpu_time_and_calls_share_one_ceiling(start: StartRun) -> None:
+def test_cpu_time_and_calls_share_one_energy_limit(start: StartRun) -> None:
     purse = Purse(1_000_000_000, kept_uj=100_000_000)
     with start(purse) as run:
         run.openai().chat.completions.create(model=MINI, messages=ask("?"))

@@ -29,20 +29,22 @@ PIECES = st.sampled_from(
 
 @settings(derandomize=True, max_examples=60)
 @given(st.lists(PIECES, max_size=25), st.lists(st.integers(0, 120), max_size=8))
-def test_events_do_not_depend_on_how_they_arrive(pieces: list[bytes], cuts: list[int]) -> None:
+def test_event_parsing_is_independent_of_chunk_boundaries(
+    pieces: list[bytes], cuts: list[int]
+) -> None:
     stream = b"".join(pieces)
-    whole = Events()
-    expected = whole.feed(stream)
+    unsplit = Events()
+    expected = unsplit.feed(stream)
     parts = Events()
-    places = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
-    found = [event for begin, end in pairwise(places) for event in parts.feed(stream[begin:end])]
+    offsets = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
+    found = [event for begin, end in pairwise(offsets) for event in parts.feed(stream[begin:end])]
     assert b"".join(found) + parts.rest() == stream
     assert [d for e in found if (d := event_data(e))] == [
         d for e in expected if (d := event_data(e))
     ]
 
 
-def test_an_event_without_end_is_given_up() -> None:
+def test_oversized_event_is_rejected() -> None:
     events = Events()
     assert events.feed(b"x" * EVENT_BYTES_MAX) == []
     with pytest.raises(TooLong):
@@ -70,25 +72,25 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
     rng, served = random.Random(1), 0
     for _ in range(150):
         with suppress(Refusal):
-            asked = parse_request(api, json.dumps(random_object(rng, words)).encode(), "m")
+            request = parse_request(api, json.dumps(random_object(rng, words)).encode(), "m")
             served += 1
-            assert asked.input_tokens > 0
-            assert asked.choices >= 1
-            json.dumps([api.with_limit(asked, 3, ("max_tokens",)), api.count_request(asked)])
+            assert request.input_tokens > 0
+            assert request.choices >= 1
+            json.dumps([api.with_limit(request, 3, ("max_tokens",)), api.count_request(request)])
             data = random_object(rng, words) | {"usage": random_object(rng, words) | counts}
             watch = UsageWatch(api, hides=False)
             for payload in (json.dumps(data).encode(), rng.randbytes(20)):
                 event = b"data: " + payload + b"\n\n"
                 assert watch.take(event) == event
-            for answer in (data, watch.state.answer):
-                usage = api.read_usage(asked, answer)
+            for response in (data, watch.state.answer):
+                usage = api.read_usage(request, response)
                 assert usage is None or usage.total("output_tokens") >= 0
     assert served > 30
 
 
 @given(st.binary(max_size=200))
 @settings(derandomize=True, max_examples=60)
-def test_any_bytes_are_refused(data: bytes) -> None:
+def test_random_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(Refusal):
         parse_request(CHAT, data)
 
@@ -101,7 +103,7 @@ def message(*parts: dict[str, object]) -> list[dict[str, object]]:
     return [{"role": "user", "content": [{"type": "text", "text": "look"}, *parts]}]
 
 
-def test_what_the_model_reads_is_bounded() -> None:
+def test_input_token_upper_bounds() -> None:
     picture = "data:image/png;base64," + "A" * 400_000
     image = {"type": "image_url", "image_url": {"url": picture}}
     plain = parse_request(CHAT, body(messages=message())).input_tokens
@@ -112,8 +114,8 @@ def test_what_the_model_reads_is_bounded() -> None:
     nested = {"type": "tool_result", "content": [{"type": "image", "source": source}]}
     claude = body(model="claude-sonnet-5", messages=message(nested))
     assert 4_784 < parse_request(MESSAGES, claude).input_tokens < 8_000
-    kept = body(input="and then?", previous_response_id="resp_1")
-    assert parse_request(RESPONSES, kept).references == [("resp_1", UNBOUNDED_TOKENS)]
+    stored = body(input="and then?", previous_response_id="resp_1")
+    assert parse_request(RESPONSES, stored).references == [("resp_1", UNBOUNDED_TOKENS)]
     file = {"type": "input_file", "file_id": "file_1"}
     assert parse_request(RESPONSES, body(input=message(file))).input_tokens > UNBOUNDED_TOKENS
     batch = parse_request(EMBEDDINGS, body(input=[[1, 2, 3]] * 1_000))
@@ -138,7 +140,7 @@ def test_what_the_model_reads_is_bounded() -> None:
         (CHAT, {"max_tokens": "many"}, "max_tokens: expected"),
     ],
 )
-def test_what_has_no_bound_is_refused_by_name(
+def test_requests_with_unbounded_cost_are_rejected(
     api: object, more: dict[str, object], says: str
 ) -> None:
     with pytest.raises(Refusal, match=says):
@@ -176,7 +178,7 @@ def test_inline_text_is_bounded_by_its_length(block) -> None:
 @pytest.mark.parametrize(
     "path", ["/openai/v1/models/../files", "/openai/v1/models/a/b/c", "/openai/v1/files", "/", ""]
 )
-def test_other_places_are_not_reached(path: str) -> None:
+def test_unlisted_routes_are_not_forwarded(path: str) -> None:
     assert not find_route("GET", path).is_free
     assert not find_route("DELETE", "/openai/v1/models/ft:mine").is_free
     assert find_route("GET", "/openai/v1/chat/completions").api is None

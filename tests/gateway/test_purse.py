@@ -11,14 +11,14 @@ from maxwell.gateway.purse import Purse
 from maxwell.records.amount import NOTHING, Amount
 
 
-def test_what_does_not_fit_is_refused_and_changes_nothing() -> None:
+def test_reservation_above_limit_is_rejected_without_side_effects() -> None:
     purse = Purse(100, 10)
     assert purse.reserve(Amount(101, 0)) is None
     assert purse.reserve(Amount(50, 11)) is None
     assert (purse.energy.free, purse.cost.free, purse.reserved) == (100, 10, NOTHING)
 
 
-def test_the_rest_of_a_reservation_is_free_again() -> None:
+def test_settle_releases_unused_reservation() -> None:
     purse = Purse(100, None)
     held = purse.reserve(Amount(80, 7))
     assert held is not None
@@ -29,7 +29,7 @@ def test_the_rest_of_a_reservation_is_free_again() -> None:
         purse.settle(held, NOTHING)
 
 
-def test_more_than_reserved_is_refused_unless_said_so() -> None:
+def test_settling_above_reservation_requires_beyond_flag() -> None:
     purse = Purse(100)
     held = purse.reserve(Amount(60))
     assert held is not None
@@ -39,7 +39,7 @@ def test_more_than_reserved_is_refused_unless_said_so() -> None:
     assert (purse.energy.spent, purse.energy.free, purse.energy.lacking) == (100, 0, 30)
 
 
-def test_a_reservation_takes_what_there_is_and_leaves_what_others_need() -> None:
+def test_partial_reservation_leaves_minimum_balance() -> None:
     purse = Purse(100, kept_uj=10)
     held = purse.reserve(Amount(500), least=Amount(50))
     assert held is not None
@@ -49,23 +49,23 @@ def test_a_reservation_takes_what_there_is_and_leaves_what_others_need() -> None
     assert (purse.energy.left, purse.energy.free) == (96, 6)
 
 
-def test_a_part_is_taken_out_and_comes_back() -> None:
+def test_sub_budget_is_reserved_and_refunded() -> None:
     purse = Purse(100, 50)
     assert purse.part(101) is None
-    part = purse.part(40)
-    assert part is not None
+    sub_budget = purse.part(40)
+    assert sub_budget is not None
     assert purse.energy.free == 60
-    assert part.cost.free == 50
-    held = part.reserve(Amount(40, 50))
+    assert sub_budget.cost.free == 50
+    held = sub_budget.reserve(Amount(40, 50))
     assert held is not None
-    assert part.reserve(Amount(1)) is None
+    assert sub_budget.reserve(Amount(1)) is None
     assert purse.reserve(Amount(0, 1)) is None, "dollars are shared"
-    part.close()
+    sub_budget.close()
     assert purse.energy.free == 60, "what is in flight stays reserved"
-    part.settle(held, Amount(25, 20))
+    sub_budget.settle(held, Amount(25, 20))
     assert purse.spent == Amount(25, 20)
     assert (purse.energy.free, purse.cost.free) == (75, 30)
-    assert part.reserve(Amount(1)) is None
+    assert sub_budget.reserve(Amount(1)) is None
 
 
 @given(
@@ -73,23 +73,23 @@ def test_a_part_is_taken_out_and_comes_back() -> None:
         st.tuples(st.sampled_from("rscpx"), st.integers(0, 60), st.integers(0, 60)), max_size=40
     )
 )
-def test_the_sum_holds_in_any_order(steps: list[tuple[str, int, int]]) -> None:
+def test_random_operations_never_overdraw(steps: list[tuple[str, int, int]]) -> None:
     root = Purse(200, 100)
     purses, held, paid = [root], [], 0
-    for what, a, b in steps:
+    for operation, a, b in steps:
         purse = purses[b % len(purses)]
-        if what == "r":
-            taken = purse.reserve(Amount(a, b), least=Amount(min(a, 5), 0))
-            held += [(purse, taken)] if taken else []
-        elif what == "s" and held:
-            owner, taken = held.pop(a % len(held))
-            lacking = owner.settle(taken, Amount(a, b), beyond=True)
-            paid += a - lacking.energy_uj
-        elif what == "c":
+        if operation == "r":
+            reservation = purse.reserve(Amount(a, b), least=Amount(min(a, 5), 0))
+            held += [(purse, reservation)] if reservation else []
+        elif operation == "s" and held:
+            owner, reservation = held.pop(a % len(held))
+            shortfall = owner.settle(reservation, Amount(a, b), beyond=True)
+            paid += a - shortfall.energy_uj
+        elif operation == "c":
             paid += a - purse.charge(Amount(a)).energy_uj
-        elif what == "p" and (part := purse.part(a, b if b % 2 else None)):
-            purses.append(part)
-        elif what == "x" and len(purses) > 1:
+        elif operation == "p" and (sub_budget := purse.part(a, b if b % 2 else None)):
+            purses.append(sub_budget)
+        elif operation == "x" and len(purses) > 1:
             purses[1 + a % (len(purses) - 1)].close()
         assert root.energy.spent == paid <= 200
         assert root.cost.spent <= 100

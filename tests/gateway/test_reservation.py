@@ -150,8 +150,8 @@ def test_project_default_tier_stays_within_the_limit():
 @pytest.mark.parametrize("item", ["word" * 5_000, [12_345] * 5_000], ids=["text", "token-ids"])
 def test_embedding_batches_are_reserved_in_full(item):
     with session(50_000) as s, ThreadPoolExecutor(3) as pool:
-        answers = list(pool.map(lambda _: s.call("embeddings", [item] * 50), range(3)))
-    assert sorted(answer.status_code for answer in answers) == [200, 402, 402]
+        responses = list(pool.map(lambda _: s.call("embeddings", [item] * 50), range(3)))
+    assert sorted(response.status_code for response in responses) == [200, 402, 402]
 
 
 @pytest.mark.parametrize("kind", ["previous_response_id", "conversation", "item_reference"])
@@ -160,13 +160,13 @@ def test_stored_input_is_bounded_by_remembered_usage(kind, no_token_count):
         more = {}
         if kind == "conversation":
             more[kind] = s.http.post("/openai/v1/conversations", json={}).json()["id"]
-        while (answer := s.call("responses", **more)).status_code == 200:
+        while (response := s.call("responses", **more)).status_code == 200:
             if kind == "previous_response_id":
-                more[kind] = answer.json()["id"]
+                more[kind] = response.json()["id"]
             elif kind == "item_reference":
-                item = {"type": kind, "id": answer.json()["output"][0]["id"]}
+                item = {"type": kind, "id": response.json()["output"][0]["id"]}
                 more.setdefault("input", []).append(item)
-    assert answer.status_code == 402
+    assert response.status_code == 402
     assert len(s.invoice.lines) >= 4
 
 

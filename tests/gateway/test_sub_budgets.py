@@ -11,14 +11,14 @@ from .conftest import KILOJOULE, StartRun, wait_until
 from .test_clients import CHAT_MICROUSD, MINI, ask
 
 
-def test_a_helper_has_its_part(start: StartRun) -> None:
+def test_sub_budget_limits_its_holder(start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 10_000)
     with start(purse) as run:
         http = run.http()
-        answer = http.post("/parts", json={"spend_max": "0.002 USD"})
-        part = answer.json()["OPENAI_API_KEY"]
+        response = http.post("/parts", json={"spend_max": "0.002 USD"})
+        sub_budget_key = response.json()["OPENAI_API_KEY"]
         assert purse.cost.free == 8_000
-        helper = run.openai(max_retries=0).with_options(api_key=part)
+        helper = run.openai(max_retries=0).with_options(api_key=sub_budget_key)
         ended = None
         for calls in range(10):
             try:
@@ -29,7 +29,7 @@ def test_a_helper_has_its_part(start: StartRun) -> None:
         assert ended == (4, 402)
         assert purse.spent.cost_microusd == 4 * CHAT_MICROUSD
         run.openai().chat.completions.create(model=MINI, messages=ask("?"), max_tokens=500)
-        bearer = {"Authorization": f"Bearer {part}"}
+        bearer = {"Authorization": f"Bearer {sub_budget_key}"}
         assert http.delete("/parts", headers=bearer).status_code == 204
         wait_until(lambda: purse.cost.free == 10_000 - 5 * CHAT_MICROUSD)
         with pytest.raises(openai.AuthenticationError):
@@ -48,13 +48,13 @@ def test_a_helper_has_its_part(start: StartRun) -> None:
         ([], 400, "a part is asked for as"),
     ],
 )
-def test_what_is_not_there_is_not_given(
+def test_invalid_or_unaffordable_sub_budget_is_rejected(
     start: StartRun, wish: object, status: int, says: str
 ) -> None:
     purse = Purse(100 * KILOJOULE, 10_000)
     with start(purse) as run:
-        answer = run.http().post("/parts", json=wish)
-        assert answer.status_code == status
-        assert says in answer.json()["error"]["message"]
+        response = run.http().post("/parts", json=wish)
+        assert response.status_code == status
+        assert says in response.json()["error"]["message"]
         assert run.http().delete("/parts").status_code == 400
     assert purse.cost.free == 10_000

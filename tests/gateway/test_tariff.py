@@ -39,7 +39,7 @@ TARIFF = Tariff({}, "tariff.toml")
     st.integers(1, 4),
     st.tuples(*[st.integers(0, 100)] * 4),
 )
-def test_the_reserve_covers_every_usage(
+def test_reservation_covers_any_usage(
     model: tuple[str, Api],
     length: int,
     limit: int | None,
@@ -51,25 +51,25 @@ def test_the_reserve_covers_every_usage(
     more: dict[str, object] = {"messages": [{"role": "user", "content": "x" * length}]}
     more |= {"service_tier": tier} if tier else {}
     more |= {"n": choices} if api is CHAT else {"cache_control": {"ttl": "1h"}}
-    asked = parse_request(api, body(**more, model=name, max_tokens=limit))
+    request = parse_request(api, body(**more, model=name, max_tokens=limit))
     terms = TARIFF.terms(name, "openai", "https://api.openai.com/v1")
     bound = CostBound(
-        asked, lambda _: terms, asked.input_tokens, [asked.context], NOW, has_limit=True
+        request, lambda _: terms, request.input_tokens, [request.context], NOW, has_limit=True
     )
     tokens = (bound.shortest + bound.longest) // 2
     reserved = bound.amount(tokens)
     assert bound.affordable(reserved) == tokens
     read, cached, kept, written = percents
     # The provider rejects input that exceeds the context window.
-    inputs = min(asked.input_tokens, terms.context_window or 10**9) * read // 100
+    inputs = min(request.input_tokens, terms.context_window or 10**9) * read // 100
     counts = {
         "input_tokens": inputs,
         "cache_read_tokens": inputs * cached // 200,
         "cache_write_tokens": inputs * kept // 200,
-        "output_tokens": tokens * asked.choices * written // 100,
+        "output_tokens": tokens * request.choices * written // 100,
     }
-    assert terms.prices.cost_microusd(counts, asked.context, NOW) <= reserved.cost_microusd
-    assert terms.energy_uj(inputs, counts["output_tokens"], asked.choices) <= reserved.energy_uj
+    assert terms.prices.cost_microusd(counts, request.context, NOW) <= reserved.cost_microusd
+    assert terms.energy_uj(inputs, counts["output_tokens"], request.choices) <= reserved.energy_uj
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_ollama_cloud_models_are_not_free() -> None:
     assert TARIFF.terms("big", "ollama", "https://ollama.com").prices is None
 
 
-def test_a_table_of_ones_own(tmp_path: Path) -> None:
+def test_custom_tariff_file(tmp_path: Path) -> None:
     file = tmp_path / "tariff.toml"
     file.write_bytes(
         b"\xef\xbb\xbf# ours\r\n"
@@ -126,7 +126,7 @@ def test_a_table_of_ones_own(tmp_path: Path) -> None:
         ("m = ", "MX1002", "one line"),
     ],
 )
-def test_a_slip_in_it_is_named(tmp_path: Path, text: str, code: str, says: str) -> None:
+def test_invalid_tariff_entry_is_reported(tmp_path: Path, text: str, code: str, says: str) -> None:
     file = tmp_path / "tariff.toml"
     file.write_text(text)
     with pytest.raises(ConfigError, match=r"tariff\.toml") as caught:
@@ -135,7 +135,7 @@ def test_a_slip_in_it_is_named(tmp_path: Path, text: str, code: str, says: str) 
     assert says in f"{caught.value.message} {caught.value.hint}"
 
 
-MANY = """
+INVALID_TARIFF = """
 a = 3
 b = { input = "1 USD", outptu = "2 USD", output_energy = "1" }
 "c" = { output = "2", input = 1 }
@@ -153,20 +153,20 @@ LINES = {
 }  # fmt: skip
 
 
-def test_every_slip_is_named_with_its_line(tmp_path: Path) -> None:
+def test_all_tariff_errors_are_reported_with_line_numbers(tmp_path: Path) -> None:
     file = tmp_path / "tariff.toml"
-    file.write_text(MANY)
+    file.write_text(INVALID_TARIFF)
     with pytest.raises(ConfigError) as caught:
         read_tariff_file(file, wanted=True)
     found = [caught.value, *caught.value.more]
-    wanted = [(line, words) for line, all_words in LINES.items() for words in all_words]
-    assert len(found) == len(wanted), [error.message for error in found]
-    for error, (line, words) in zip(found, wanted, strict=True):
+    expected = [(line, words) for line, all_words in LINES.items() for words in all_words]
+    assert len(found) == len(expected), [error.message for error in found]
+    for error, (line, words) in zip(found, expected, strict=True):
         assert error.message.startswith(f"{file}:{line}: ")
         assert words in f"{error.message} {error.hint}"
 
 
-def test_where_the_table_is(tmp_path: Path) -> None:
+def test_tariff_file_location(tmp_path: Path) -> None:
     assert tariff_file({"MAXWELL_TARIFF": "/a/b.toml"}) == Path("/a/b.toml")
     assert tariff_file({}).name == "tariff.toml"
     assert read_tariff_file(tmp_path / "none.toml", wanted=False) == {}
@@ -174,7 +174,7 @@ def test_where_the_table_is(tmp_path: Path) -> None:
         read_tariff_file(tmp_path / "none.toml", wanted=True)
 
 
-def test_what_has_no_ceiling_needs_no_figure() -> None:
+def test_energy_rate_is_required_only_with_energy_limit() -> None:
     embeddings = "text-embedding-3-small"
     terms = TARIFF.terms(embeddings, "openai", "")
     with pytest.raises(Refusal, match=r'no energy figure .* = \{ input_energy = "… J" \}'):

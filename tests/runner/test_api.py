@@ -27,12 +27,12 @@ pytestmark = pytest.mark.native
 PRIMES = ["1000000", "1010000"]
 
 
-def quick(**keys: object) -> Hypervisor:
+def make_hypervisor(**keys: object) -> Hypervisor:
     settings: dict[str, object] = {"budget": "60 J", "deterministic": True, "duration": "1 s"}
     return Hypervisor(**{**settings, **keys})  # pyright: ignore[reportArgumentType]
 
 
-def leftovers() -> set[Path]:
+def leftover_directories() -> set[Path]:
     """Returns the temporary directories that this process's runs have left behind."""
     import os
 
@@ -41,8 +41,8 @@ def leftovers() -> set[Path]:
     return found | set(Path("/dev/shm").glob(pattern))
 
 
-def test_a_printed_report_is_its_tables() -> None:
-    with quick() as hypervisor:
+def test_report_str_renders_tables() -> None:
+    with make_hypervisor() as hypervisor:
         hypervisor.spawn("samples:hello.wasm", funds="1 J")
         text = str(hypervisor.run())
     assert text.startswith("1 process in ")
@@ -51,9 +51,7 @@ def test_a_printed_report_is_its_tables() -> None:
     assert max(map(len, text.splitlines())) <= 100
 
 
-def test_what_is_compiled_is_told_before_the_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_on_compile_reports_compilation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a minimal progress delay, every compilation triggers `on_compile`."""
     from maxwell.config import single_module
     from maxwell.engine.drivers.wasm import admission
@@ -61,17 +59,17 @@ def test_what_is_compiled_is_told_before_the_start(
 
     monkeypatch.setattr(admission, "PROGRESS_DELAY_S", 0.001)
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path))
-    told: list[object] = []
+    notifications: list[object] = []
     fleet = single_module("samples:hello.wasm", node={"budget": "1 J", "deterministic": True})
-    run_fleet(fleet, on_compile=told.append)
-    kept = tmp_path / "compiled"
-    assert told == [admission.Compiling(file="hello.wasm", number=1, total=1, cache=kept)]
+    run_fleet(fleet, on_compile=notifications.append)
+    cache = tmp_path / "compiled"
+    assert notifications == [admission.Compiling(file="hello.wasm", number=1, total=1, cache=cache)]
 
 
-def test_energy_before_the_start_is_told_apart() -> None:
+def test_setup_energy_is_reported_separately() -> None:
     """Set-up energy is part of the total in real time; virtual time has no set-up phase."""
     views: list[NodeView] = []
-    hypervisor = quick(deterministic=False, duration="300 ms", on_epoch=views.append)
+    hypervisor = make_hypervisor(deterministic=False, duration="300 ms", on_epoch=views.append)
     hypervisor.spawn("samples:spin.wasm", funds="5 J")
     record = hypervisor.run().record
     assert record.setup_ns > 0
@@ -80,16 +78,16 @@ def test_energy_before_the_start_is_told_apart() -> None:
     assert record.setup.idle <= record.energy.idle
     assert record.setup.system <= record.energy.system
     assert {(view.setup, view.setup_ns) for view in views} == {(record.setup, record.setup_ns)}
-    with quick(duration="100 ms") as virtual:
+    with make_hypervisor(duration="100 ms") as virtual:
         virtual.spawn("samples:spin.wasm", funds="5 J")
         assert virtual.run().record.setup_ns == 0
 
 
-def test_a_power_cap_that_nobody_shares_warns_and_one_module_lives_on_it() -> None:
+def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None:
     from maxwell.config import single_module
     from maxwell.runner.hypervisor import run_fleet
 
-    with quick(budget=None, power="12 W") as hypervisor:
+    with make_hypervisor(budget=None, power="12 W") as hypervisor:
         hypervisor.spawn("samples:hello.wasm", funds="1 J")
         report = hypervisor.run()
     assert report.credits.minted == 1_000_000
@@ -108,7 +106,7 @@ def test_a_power_cap_that_nobody_shares_warns_and_one_module_lives_on_it() -> No
 
 
 def test_spawn_run_report(tmp_path: Path) -> None:
-    with quick(out=tmp_path / "run") as hypervisor:
+    with make_hypervisor(out=tmp_path / "run") as hypervisor:
         hello = hypervisor.spawn("samples:hello.wasm", args=["Ada"], funds="1 J")
         assert (hello.name, hello.outcome, hello.view, hello.record) == ("hello", None, None, None)
         report = hypervisor.run()
@@ -122,11 +120,11 @@ def test_spawn_run_report(tmp_path: Path) -> None:
     files = {path.name for path in (tmp_path / "run").iterdir()}
     assert {"report.json", "events.jsonl"} <= files
     assert maxwell.Report.load(tmp_path / "run").record == report.record
-    assert leftovers() == set()
+    assert leftover_directories() == set()
 
 
-def test_names_are_given_and_kept_apart() -> None:
-    hypervisor = quick()
+def test_process_names_are_generated_and_unique() -> None:
+    hypervisor = make_hypervisor()
     names = [hypervisor.spawn("samples:hello.wasm", funds="1 J").name for _ in range(3)]
     assert names == ["hello", "hello-2", "hello-3"]
     with pytest.raises(ConfigError, match="two processes are named 'hello'"):
@@ -134,14 +132,14 @@ def test_names_are_given_and_kept_apart() -> None:
     assert {record.outcome for record in hypervisor.run().record.processes} == {"finished"}
 
 
-def test_a_reward_may_be_a_function_of_the_program() -> None:
+def test_resolver_can_be_a_callable() -> None:
     seen: list[str] = []
 
     def judge(line: str) -> bool:
         seen.append(line)
         return line.endswith("3")
 
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.sponsor("academy", escrow="1 J")
     hypervisor.reward("threes", sponsor="academy", resolver=judge, pays="1 mJ")
     scientist = hypervisor.spawn("samples:scientist.wasm", args=PRIMES, rewards=["threes"])
@@ -155,8 +153,8 @@ def test_a_reward_may_be_a_function_of_the_program() -> None:
     assert record.paid_credits + record.returned_credits == 5_000_000 + record.earned_credits
 
 
-def test_a_function_gets_the_lines_and_the_base_rate_of_its_reward() -> None:
-    hypervisor = quick()
+def test_callable_resolver_uses_stream_and_base_rate() -> None:
+    hypervisor = make_hypervisor()
     hypervisor.sponsor("academy", escrow="1 J")
     hypervisor.reward(
         "printed", sponsor="academy", resolver=lambda line: "primes" in line, pays="1 mJ",
@@ -168,11 +166,11 @@ def test_a_function_gets_the_lines_and_the_base_rate_of_its_reward() -> None:
     assert (scientist.record.results, scientist.record.bits_q32) == (1, 1 << 32)
 
 
-def test_a_judge_that_raises_pays_nothing_and_harms_nothing() -> None:
+def test_resolver_exception_pays_nothing() -> None:
     def judge(line: str) -> bool:
         raise ValueError(line)
 
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.sponsor("academy", escrow="1 J")
     hypervisor.reward("never", sponsor="academy", resolver=judge, pays="1 mJ")
     hypervisor.spawn("samples:scientist.wasm", args=["1000000", "1001000"], rewards=["never"])
@@ -186,7 +184,7 @@ def test_regex_and_python_resolvers(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         "def shorter_than_eight(line):\n    return len(line) < 8\n", encoding="utf-8"
     )
     monkeypatch.chdir(tmp_path)
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.sponsor("s", escrow="1 J")
     hypervisor.reward(
         "best", sponsor="s", resolver="regex", pays="1 mJ", pattern=r"^(\d+)$", direction="up",
@@ -211,7 +209,7 @@ def test_kill_from_on_epoch() -> None:
         if len(epochs) == 3:
             loop.kill("enough of it")
 
-    hypervisor = quick(on_epoch=on_epoch)
+    hypervisor = make_hypervisor(on_epoch=on_epoch)
     loop = hypervisor.spawn("samples:spin.wasm", funds="9 J")
     other = hypervisor.spawn("samples:spin.wasm", funds="9 J")
     check_sums(hypervisor.run())
@@ -229,7 +227,7 @@ def test_kill_before_its_start() -> None:
         if view.elapsed_ns == 200_000_000:
             later.kill("not needed any more")
 
-    hypervisor = quick(on_epoch=on_epoch)
+    hypervisor = make_hypervisor(on_epoch=on_epoch)
     hypervisor.spawn("samples:spin.wasm", funds="9 J")
     later = hypervisor.spawn("samples:spin.wasm", funds="9 J", start_after="500 ms")
     check_sums(hypervisor.run())
@@ -244,7 +242,7 @@ def test_interrupt_from_on_epoch() -> None:
         if view.elapsed_ns >= 200_000_000:
             hypervisor.interrupt()
 
-    hypervisor = quick(on_epoch=on_epoch)
+    hypervisor = make_hypervisor(on_epoch=on_epoch)
     loop = hypervisor.spawn("samples:spin.wasm", funds="9 J")
     report = hypervisor.run()
     check_sums(report)
@@ -261,19 +259,21 @@ def test_an_observer_that_raises_ends_the_run_cleanly(deterministic: bool, tmp_p
     def on_epoch(view: NodeView) -> None:
         raise Stop
 
-    hypervisor = quick(on_epoch=on_epoch, deterministic=deterministic, out=tmp_path / "run")
+    hypervisor = make_hypervisor(
+        on_epoch=on_epoch, deterministic=deterministic, out=tmp_path / "run"
+    )
     hypervisor.spawn("samples:spin.wasm", funds="9 J")
     with pytest.raises(Stop):
         hypervisor.run()
-    assert leftovers() == set()
+    assert leftover_directories() == set()
     gc.collect()
     # The failed run leaves no state, so the hypervisor can run again.
     hypervisor._on_epoch = None  # pyright: ignore[reportPrivateUsage]
     check_sums(hypervisor.run())
 
 
-def test_what_may_not_be_done() -> None:
-    hypervisor = quick()
+def test_calls_in_wrong_state_are_rejected() -> None:
+    hypervisor = make_hypervisor()
     with pytest.raises(ConfigError, match="nothing to run"):
         hypervisor.run()
     process = hypervisor.spawn("samples:hello.wasm", funds="1 J")
@@ -295,7 +295,7 @@ def test_spawn_while_running_is_refused() -> None:
         except ConfigError as error:
             errors.append(error)
 
-    hypervisor = quick(on_epoch=on_epoch)
+    hypervisor = make_hypervisor(on_epoch=on_epoch)
     hypervisor.spawn("samples:hello.wasm", funds="1 J")
     hypervisor.run()
     assert errors
@@ -315,16 +315,16 @@ def test_spawn_while_running_is_refused() -> None:
         ({"temperature_log2": 99}, "MX1006"),
     ],
 )
-def test_arguments_without_sense_have_codes(keys: dict[str, object], code: str) -> None:
+def test_invalid_arguments_raise_config_errors(keys: dict[str, object], code: str) -> None:
     """Arguments that do not depend on spawned processes are validated by the constructor."""
     with pytest.raises(ConfigError) as caught:
-        quick(**keys)
+        make_hypervisor(**keys)
     assert caught.value.code == code
     assert caught.value.hint
 
 
-def test_a_budget_that_does_not_cover_what_is_spawned_has_a_code() -> None:
-    hypervisor = quick(budget="1 J")
+def test_funds_exceeding_budget_are_rejected() -> None:
+    hypervisor = make_hypervisor(budget="1 J")
     hypervisor.spawn("samples:hello.wasm", funds="5 J")
     with pytest.raises(ConfigError) as caught:
         hypervisor.run()
@@ -338,26 +338,26 @@ def test_a_budget_that_does_not_cover_what_is_spawned_has_a_code() -> None:
 def test_refused_modules_are_typed_errors(
     tmp_path: Path, content: bytes, code: str, exit_code: int
 ) -> None:
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.spawn(write(tmp_path, "bad", content))
     with pytest.raises(GuestError) as caught:
         hypervisor.run()
     assert (caught.value.code, caught.value.exit_code) == (code, exit_code)
     assert "process 'bad'" in str(caught.value)
-    assert leftovers() == set()
+    assert leftover_directories() == set()
 
 
 def test_a_missing_module(tmp_path: Path) -> None:
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.spawn(tmp_path / "no.wasm")
     with pytest.raises(MaxwellError) as caught:
         hypervisor.run()
     assert (caught.value.code, caught.value.exit_code) == ("MX1101", 127)
 
 
-def test_every_key_reaches_the_process(tmp_path: Path) -> None:
+def test_spawn_options_reach_process_config(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.account("payer", funds="20 J", income_share=0.0)
     process = hypervisor.spawn(
         write(tmp_path, "sleepy", program(SLEEP_FOREVER)),
@@ -382,20 +382,20 @@ def test_every_key_reaches_the_process(tmp_path: Path) -> None:
     assert process.outcome == "deadline"
 
 
-def test_output_comes_as_it_was_written(tmp_path: Path) -> None:
-    taken: list[tuple[str, str, bytes, int]] = []
+def test_on_output_receives_raw_bytes(tmp_path: Path) -> None:
+    captured: list[tuple[str, str, bytes, int]] = []
 
     def take(process: str, stream: str, data: bytes, lost_bytes: int) -> None:
-        taken.append((process, stream, data, lost_bytes))
+        captured.append((process, stream, data, lost_bytes))
 
-    hypervisor = quick(on_output=take)
+    hypervisor = make_hypervisor(on_output=take)
     hypervisor.spawn("samples:hello.wasm", args=["Ada"], funds="1 J")
     hypervisor.run()
-    assert taken == [("hello", "stdout", b"hello, Ada\n", 0)]
+    assert captured == [("hello", "stdout", b"hello, Ada\n", 0)]
 
 
-def test_the_report_draws_itself() -> None:
-    hypervisor = quick()
+def test_report_renders_as_html() -> None:
+    hypervisor = make_hypervisor()
     hypervisor.spawn("samples:hello.wasm", name="the-greeter", funds="1 J")
     html = hypervisor.run()._repr_html_()  # pyright: ignore[reportPrivateUsage]
     assert "<table" in html
@@ -403,13 +403,13 @@ def test_the_report_draws_itself() -> None:
     assert "<script" not in html
 
 
-def test_the_public_names_are_there() -> None:
+def test_public_names_are_exported() -> None:
     for name in maxwell.__all__:
         assert getattr(maxwell, name) is not None
     assert "budget" in inspect.signature(Hypervisor).parameters
 
 
-def test_control_c_in_a_program_settles_first(tmp_path: Path) -> None:
+def test_sigint_settles_and_returns_report(tmp_path: Path) -> None:
     """On SIGINT, `run` settles and returns a report marked as interrupted."""
     code = """
 import os, signal, maxwell
@@ -424,7 +424,7 @@ assert report.processes["spin"].outcome == "killed"
 assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
 print("settled")
 """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code],
         cwd=tmp_path,
         env=environment(),
@@ -434,26 +434,26 @@ print("settled")
         check=False,
     )
     # Several epochs may each send SIGINT; only a second signal may abort immediately.
-    assert (done.returncode, done.stdout) == (0, "settled\n"), done.stderr
+    assert (result.returncode, result.stdout) == (0, "settled\n"), result.stderr
 
 
-def test_signals_are_left_alone_in_other_threads() -> None:
+def test_run_in_thread_does_not_change_signal_handlers() -> None:
     from concurrent.futures import ThreadPoolExecutor
 
     before = signal.getsignal(signal.SIGINT)
-    hypervisor = quick()
+    hypervisor = make_hypervisor()
     hypervisor.spawn("samples:hello.wasm", funds="1 J")
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(hypervisor.run).result().conservation_ok
     assert signal.getsignal(signal.SIGINT) is before
 
 
-def test_two_hypervisors_at_once() -> None:
+def test_concurrent_hypervisors_are_isolated() -> None:
     """Concurrent hypervisors share no state, so identical runs give identical reports."""
     from concurrent.futures import ThreadPoolExecutor
 
     def go(_: int) -> str:
-        hypervisor = quick(duration="500 ms")
+        hypervisor = make_hypervisor(duration="500 ms")
         hypervisor.spawn("samples:leech.wasm", funds="9 J")
         hypervisor.spawn("samples:spin.wasm", funds="9 J")
         report = hypervisor.run()
@@ -463,4 +463,4 @@ def test_two_hypervisors_at_once() -> None:
     with ThreadPoolExecutor(2) as pool:
         records = set(pool.map(go, range(2)))
     assert len(records) == 1
-    assert leftovers() == set()
+    assert leftover_directories() == set()

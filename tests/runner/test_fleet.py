@@ -59,7 +59,7 @@ def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     )
 
 
-def test_who_cannot_pay_dies(fleet: Run) -> None:
+def test_unproductive_processes_go_bankrupt(fleet: Run) -> None:
     assert fleet.outcomes == {
         "loop": "bankrupt",
         "leech": "bankrupt",
@@ -69,7 +69,7 @@ def test_who_cannot_pay_dies(fleet: Run) -> None:
     }
 
 
-def test_the_bankrupt_spent_what_they_had(fleet: Run) -> None:
+def test_bankrupt_processes_spent_their_funds(fleet: Run) -> None:
     for name in ("loop", "leech", "hog"):
         record = fleet[name]
         assert "rent" in record.reason
@@ -96,7 +96,7 @@ def test_the_scientist_earns_more_than_it_burns(fleet: Run) -> None:
     assert len(fleet.events("result")) == scientist.results
 
 
-def test_little_energy_is_unexplained(fleet: Run) -> None:
+def test_unattributed_energy_is_small(fleet: Run) -> None:
     """Unattributed energy is at most 5 % of active energy, or the report has a warning."""
     split = fleet.report.energy
     unexplained = abs(split.unattributed) / split.active_uj
@@ -105,7 +105,7 @@ def test_little_energy_is_unexplained(fleet: Run) -> None:
     assert unexplained <= 0.25
 
 
-def test_slices_are_the_time_that_the_system_saw(fleet: Run) -> None:
+def test_slice_time_matches_cpu_time(fleet: Run) -> None:
     """Total slice time is within 5 % of the cells' CPU time, plus per-epoch overhead.
 
     A loaded host lengthens the run, and each 100 ms epoch costs the cells a report.
@@ -127,28 +127,28 @@ def test_no_slice_sold_below_cost(fleet: Run) -> None:
         assert 1_000_000 <= record.last_price_ppm <= 256_000_000
 
 
-def test_events_tell_every_life_in_order(fleet: Run) -> None:
+def test_lifecycle_events_are_ordered(fleet: Run) -> None:
     names = [event.name for event in fleet.events()]
     assert names[0] == "run_started"
     assert names[-1] == "run_finished"
     for record in fleet.report.record.processes:
-        story = [
+        lifecycle = [
             event.name
             for event in fleet.events()
             if event.text("process") == record.name
             and event.name in {"admitted", "spawned", "started", "died"}
         ]
-        assert story == ["admitted", "spawned", "started", "died"]
+        assert lifecycle == ["admitted", "spawned", "started", "died"]
 
 
-def test_the_event_of_a_death_carries_the_record(fleet: Run) -> None:
+def test_exit_event_matches_process_record(fleet: Run) -> None:
     for event in fleet.events("died"):
         record = fleet[event.text("process")]
         for key in ("energy_uj", "paid_credits", "returned_credits", "slices", "fuel"):
             assert event.integer(key) == getattr(record, key), (record.name, key)
 
 
-def test_samples_never_go_back(fleet: Run) -> None:
+def test_sampled_energy_is_monotonic(fleet: Run) -> None:
     seen: dict[str, int] = {}
     for view in fleet.views:
         for shown in view.processes:
@@ -162,7 +162,7 @@ def test_the_example_fleet(tmp_path: Path) -> None:
     """Runs the fleet of `make run` through the CLI; `make fleet` prepares its inputs."""
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")
-    done = maxwell(
+    result = maxwell(
         "run",
         str(REPOSITORY / "examples/fleet.toml"),
         "--out",
@@ -171,8 +171,8 @@ def test_the_example_fleet(tmp_path: Path) -> None:
         cwd=tmp_path,
         timeout_s=300,
     )
-    assert done.code == 0, done.err
-    assert b"conservation: ok" in done.out
+    assert result.code == 0, result.err
+    assert b"conservation: ok" in result.out
     data = report_of(tmp_path / "run")
     outcomes = {p["name"]: p["outcome"] for p in data["processes"]}
     assert {outcomes[name] for name in ("loop", "leech", "hog")} == {"bankrupt"}
@@ -191,18 +191,18 @@ def test_the_example_fleet(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_make_run_shows_what_counting_costs() -> None:
+def test_metering_comparison_tool_runs() -> None:
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, str(REPOSITORY / "tools/compare_metering.py")],
         env=environment({"MAXWELL_CACHE_DIR": str(REPOSITORY / ".cache/maxwell")}),
         capture_output=True,
         text=True,
         timeout=HANG_S,
     )
-    assert done.returncode == 0, done.stderr
-    counted, timed = done.stdout.splitlines()[-2:]
+    assert result.returncode == 0, result.stderr
+    counted, timed = result.stdout.splitlines()[-2:]
     assert counted.split()[0] == "counted"
     assert timed.split()[0] == "timed"
     assert "%" in timed

@@ -75,7 +75,7 @@ def models(done: maxwell.CompletedCommand) -> dict[str, tuple[int, int]]:
     return {bill.model: (bill.calls, bill.cost_microusd) for bill in done.bill.models}
 
 
-def test_official_clients_are_on_the_bill(provider: Provider, tmp_path: Path) -> None:
+def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) -> None:
     code = OPENAI + dedent("""
         import anthropic, os
         print(ask("2+2?").choices[0].message.content)
@@ -109,15 +109,15 @@ def test_official_clients_are_on_the_bill(provider: Provider, tmp_path: Path) ->
     assert audit_folder(tmp_path / "run").violation is None
     schema = json.loads(SCHEMA.read_text())
     jsonschema.Draft202012Validator(schema).validate(done.report.to_json())
-    kept = Report.load(tmp_path / "run")
-    assert kept.record.processes[0].models == bill.models
-    facts = "\n".join(explain_process(kept, "agent").what_happened)
+    saved = Report.load(tmp_path / "run")
+    assert saved.record.processes[0].models == bill.models
+    facts = "\n".join(explain_process(saved, "agent").what_happened)
     assert "gpt-4o-mini: 2 calls, 2,000 tokens in, 1,000 out" in facts
     assert "0.0009 USD (genai-prices" in facts
     assert "(ecologits" in facts
 
 
-def test_the_command_line_ends_with_the_bill(provider: Provider) -> None:
+def test_cli_prints_model_bill(provider: Provider) -> None:
     options = ["--budget", "100kJ", "--spend-max", "0.50USD", "--name", "agent"]
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"
     done = subprocess.run(
@@ -192,7 +192,7 @@ def test_truncated_stream_is_charged_its_reservation(provider: Provider) -> None
     assert done.report.conservation_ok
 
 
-def test_a_command_that_is_killed_in_the_middle_of_a_call(provider: Provider) -> None:
+def test_command_killed_during_call_is_charged_its_reservation(provider: Provider) -> None:
     code = OPENAI + dedent("""
         import os, signal, threading
         threading.Thread(target=ask, args=("step",), kwargs={"stream": True}).start()
@@ -208,7 +208,7 @@ def test_a_command_that_is_killed_in_the_middle_of_a_call(provider: Provider) ->
     assert done.report.conservation_ok
 
 
-def test_a_run_that_is_killed_in_the_middle_of_a_call(provider: Provider, tmp_path: Path) -> None:
+def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_path: Path) -> None:
     agent = OPENAI + "ask('2+2?'); ask('hold')"
     program = (
         "import maxwell, sys; maxwell.run([sys.executable, '-c', sys.argv[1]], budget='100 kJ', "
@@ -230,7 +230,7 @@ def test_a_run_that_is_killed_in_the_middle_of_a_call(provider: Provider, tmp_pa
         ("100 kJ", "0.0001 USD", " USD, and ", "--spend-max"),
     ],
 )
-def test_either_ceiling_ends_the_run(
+def test_energy_or_spend_limit_ends_the_run(
     provider: Provider, budget: str, spend_max: str, needs: str, option: str
 ) -> None:
     code = ASK + "ask({'messages': [{'role': 'user', 'content': '2+2?'}]})"
@@ -360,7 +360,9 @@ def test_a_power_cap_counts_calls_and_does_not_pay_for_them(provider: Provider) 
 
 def test_gateway_is_absent_without_provider() -> None:
     hidden = {
-        f"{who}_{name}": "" for who in ("OPENAI", "ANTHROPIC") for name in ("API_KEY", "BASE_URL")
+        f"{vendor}_{name}": ""
+        for vendor in ("OPENAI", "ANTHROPIC")
+        for name in ("API_KEY", "BASE_URL")
     }
     code = "import os; print([name for name in os.environ if name.startswith('MAXWELL_GATEWAY')])"
     done = run(None, code, env=hidden)
@@ -373,13 +375,13 @@ def test_gateway_is_absent_without_provider() -> None:
 def test_invalid_base_url_only_warns_without_limit(
     provider: Provider,
 ) -> None:
-    odd = {"OPENAI_BASE_URL": "https://models.invalid/v1?version=3"}
+    invalid = {"OPENAI_BASE_URL": "https://models.invalid/v1?version=3"}
     code = "import os; print(os.environ['OPENAI_BASE_URL'])"
-    done = run(provider, code, env=odd)
-    assert (done.returncode, done.stdout) == (0, f"{odd['OPENAI_BASE_URL']}\n")
+    done = run(provider, code, env=invalid)
+    assert (done.returncode, done.stdout) == (0, f"{invalid['OPENAI_BASE_URL']}\n")
     assert any("model calls are not counted" in text for text in done.report.warnings)
     with pytest.raises(ConfigError, match="OPENAI_BASE_URL"):
-        run(provider, code, env=odd, spend_max="1 USD")
+        run(provider, code, env=invalid, spend_max="1 USD")
 
 
 def _wait(done: Any) -> None:

@@ -89,15 +89,15 @@ DICE = """
 """Imports for a guest that repeatedly prints random bytes and both clocks, then sleeps."""
 
 
-def files_of(folder: Path) -> dict[str, bytes]:
+def files_of(directory: Path) -> dict[str, bytes]:
     return {
-        str(path.relative_to(folder)): path.read_bytes()
-        for path in sorted(folder.rglob("*"))
+        str(path.relative_to(directory)): path.read_bytes()
+        for path in sorted(directory.rglob("*"))
         if path.is_file()
     }
 
 
-def fleet_file(folder: Path, *, cells: int) -> Path:
+def fleet_file(directory: Path, *, cells: int) -> Path:
     from support.guests import wasm
 
     dice = wasm(
@@ -112,31 +112,31 @@ def fleet_file(folder: Path, *, cells: int) -> Path:
               (drop (call $sleep (i64.const 3000000)))
               (br $on))))"""
     )
-    (folder / "data").mkdir()
-    (folder / "data/file").write_text("content")
+    (directory / "data").mkdir()
+    (directory / "data/file").write_text("content")
     text = FLEET.format(
         cells=cells,
-        dice=write(folder, "dice", dice),
+        dice=write(directory, "dice", dice),
         clock=REPOSITORY / "build/guests/clockreader.wasm",
     )
-    (folder / "fleet.toml").write_text(text)
-    return folder / "fleet.toml"
+    (directory / "fleet.toml").write_text(text)
+    return directory / "fleet.toml"
 
 
 @pytest.mark.parametrize("cells", [1, 2])
-def test_equal_runs_leave_equal_folders(tmp_path: Path, cells: int) -> None:
+def test_identical_runs_write_identical_files(tmp_path: Path, cells: int) -> None:
     """All output files are identical despite different hash seeds, paths and time zones.
 
     The fleet exercises clocks, sleeps, random bytes, files, rewards and bankruptcies.
     """
     fleet_file(tmp_path, cells=cells)
     for number, name in enumerate(("a", "b")):
-        done = maxwell(
+        result = maxwell(
             *("run", "fleet.toml", "--out", name, "--quiet"),
             cwd=tmp_path,
             env={"PYTHONHASHSEED": str(number), "TZ": f"Etc/GMT+{number}", "X": name * 99},
         )
-        assert done.code == 0, done.err
+        assert result.code == 0, result.err
     first, second = files_of(tmp_path / "a"), files_of(tmp_path / "b")
     assert first.keys() == second.keys()
     assert {"report.json", "events.jsonl", "output/dice.stdout"} <= first.keys()
@@ -144,7 +144,7 @@ def test_equal_runs_leave_equal_folders(tmp_path: Path, cells: int) -> None:
         assert content == second[file], file
 
 
-def small(seed: int, **node: Any) -> Run:
+def run_small_fleet(seed: int, **node: Any) -> Run:
     fleet = [
         process("sieve", "samples:sieve.wasm", args=["200000", "40"], funds="1 J"),
         process("leech", "samples:leech.wasm", funds="300 mJ", horizon="100 mJ"),
@@ -157,15 +157,15 @@ def digests(run_: Run) -> list[str]:
     return [cell.decisions_digest for cell in run_.report.record.cells]
 
 
-def test_in_process_runs_are_equal_too() -> None:
-    first, second = small(3), small(3)
+def test_in_process_runs_are_reproducible() -> None:
+    first, second = run_small_fleet(3), run_small_fleet(3)
     assert first.report.record == second.report.record
     assert first.views == second.views
     assert first.output == second.output
 
 
-def test_another_seed_draws_other_winners() -> None:
-    runs = [small(seed) for seed in (1, 2, 3)]
+def test_different_seeds_give_different_schedules() -> None:
+    runs = [run_small_fleet(seed) for seed in (1, 2, 3)]
     assert len({digest for run_ in runs for digest in digests(run_)}) == 3
     assert len({str(run_.report.record.processes) for run_ in runs}) == 3
 
@@ -175,12 +175,12 @@ def test_another_slice_size_changes_the_schedule_and_not_the_result(
     node: dict[str, Any],
 ) -> None:
     """The sieve reads no clock or price, so its output and fuel ignore the schedule."""
-    whole, cut = small(3), small(3, **node)
-    assert digests(whole) != digests(cut)
-    assert whole["sieve"].outcome == cut["sieve"].outcome == "finished"
-    assert whole["sieve"].fuel == cut["sieve"].fuel
-    assert whole.output["sieve", "stdout"] == cut.output["sieve", "stdout"]
-    assert cut["sieve"].slices > whole["sieve"].slices
+    baseline, resized = run_small_fleet(3), run_small_fleet(3, **node)
+    assert digests(baseline) != digests(resized)
+    assert baseline["sieve"].outcome == resized["sieve"].outcome == "finished"
+    assert baseline["sieve"].fuel == resized["sieve"].fuel
+    assert baseline.output["sieve", "stdout"] == resized.output["sieve", "stdout"]
+    assert resized["sieve"].slices > baseline["sieve"].slices
 
 
 def state_at(
@@ -252,11 +252,11 @@ def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_pa
     assert states[0][0] is not None
 
 
-def test_the_clock_of_a_guest_is_its_own_fuel(tmp_path: Path) -> None:
+def test_guest_clock_is_independent_of_other_guests(tmp_path: Path) -> None:
     """A guest reads the same clock values whether it runs alone or beside other guests."""
     module = str(REPOSITORY / "build/guests/clockreader.wasm")
     alone = run([process("clock", module, args=["3000"])], duration="1 s")
-    company = run(
+    with_neighbours = run(
         [
             process("clock", module, args=["3000"]),
             process("loop", "samples:spin.wasm"),
@@ -266,5 +266,5 @@ def test_the_clock_of_a_guest_is_its_own_fuel(tmp_path: Path) -> None:
         ],
         duration="1 s",
     )
-    assert alone.output["clock", "stdout"] == company.output["clock", "stdout"]
+    assert alone.output["clock", "stdout"] == with_neighbours.output["clock", "stdout"]
     assert b"0 backwards" in alone.output["clock", "stdout"]

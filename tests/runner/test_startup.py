@@ -14,7 +14,7 @@ from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.modules import resolve_module
 
-NOTED = """
+TRACING_SCRIPT = """
 import json, sys
 started = []
 def note(event, given):
@@ -41,7 +41,7 @@ def noted(tmp_path):
 
     def run(*words, **variables):
         done = subprocess.run(
-            [sys.executable, "-c", NOTED, *words],
+            [sys.executable, "-c", TRACING_SCRIPT, *words],
             capture_output=True,
             text=True,
             check=True,
@@ -53,34 +53,32 @@ def noted(tmp_path):
     return run
 
 
-def mains(noted_run):
-    return [
-        word for command in noted_run["started"] for word in command if "maxwell.engine." in word
-    ]
+def spawned_entry_points(trace):
+    return [word for command in trace["started"] for word in command if "maxwell.engine." in word]
 
 
-def test_the_second_run_starts_a_cell_and_nothing_else(noted):
+def test_warm_start_spawns_only_a_cell(noted):
     first, _ = noted("run", "samples:hello.wasm")
-    assert "maxwell.engine.drivers.wasm.compile_main" in mains(first)
-    second, done = noted("run", "samples:hello.wasm", "--", "Ada")
-    assert (second["code"], done.stdout.splitlines()[0]) == (0, "hello, Ada")
+    assert "maxwell.engine.drivers.wasm.compile_main" in spawned_entry_points(first)
+    second, result = noted("run", "samples:hello.wasm", "--", "Ada")
+    assert (second["code"], result.stdout.splitlines()[0]) == (0, "hello, Ada")
     assert len(second["started"]) == 1, "one process"
-    assert mains(second) == ["maxwell.engine.cells.main"]
+    assert spawned_entry_points(second) == ["maxwell.engine.cells.main"]
     assert HEAVY & set(second["modules"]) == set()
     # The fast path still prints the complete receipt.
-    lines = done.stderr.splitlines()
+    lines = result.stderr.splitlines()
     assert len(lines) == 3
     assert "hello finished (exit code 0)" in lines[0]
     assert "burned" in lines[1]
     assert lines[2].endswith("conservation ok")
 
 
-def test_another_module_is_admitted_and_the_machine_is_not_measured_again(noted, tmp_path):
+def test_new_module_reuses_cached_calibration(noted, tmp_path):
     noted("run", "samples:hello.wasm")
     (record,) = (tmp_path / "cache").glob("measured/*/calibration/*.json")
     before = record.read_bytes()
     other, _ = noted("run", "samples:scientist.wasm", "--", "10", "20")
-    assert "maxwell.engine.drivers.wasm.compile_main" in mains(other)
+    assert "maxwell.engine.drivers.wasm.compile_main" in spawned_entry_points(other)
     assert record.read_bytes() == before
 
 
@@ -94,20 +92,20 @@ def test_another_module_is_admitted_and_the_machine_is_not_measured_again(noted,
               "COMP_CWORD": "2"}),
     ],
 )  # fmt: skip
-def test_questions_about_the_command_line_load_no_engine(noted, words, variables):
-    answer, _ = noted(*words, **variables)
-    assert answer["started"] == []
-    assert (HEAVY | {"msgspec"}) & set(answer["modules"]) == set()
+def test_help_version_and_completion_do_not_import_engine(noted, words, variables):
+    trace, _ = noted(*words, **variables)
+    assert trace["started"] == []
+    assert (HEAVY | {"msgspec"}) & set(trace["modules"]) == set()
 
 
-def admitted(cache, folder, path):
-    folder.mkdir(exist_ok=True)
-    admissions = Admissions(folder, cache, child_environment())
+def admitted(cache, directory, path):
+    directory.mkdir(exist_ok=True)
+    admissions = Admissions(directory, cache, child_environment())
     return admissions.admit_all([("hello", path)])[path]
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_code_that_a_cell_may_run_is_never_written_over(tmp_path, is_kept):
+def test_artifact_in_use_is_never_overwritten(tmp_path, is_kept):
     """Readmission replaces the artifact; truncating it in place would crash a running cell."""
     path = resolve_module("samples:hello.wasm", tmp_path)
     admissions = Admissions(tmp_path, tmp_path / "cache" if is_kept else None, child_environment())
@@ -122,7 +120,7 @@ def test_code_that_a_cell_may_run_is_never_written_over(tmp_path, is_kept):
     assert [file.name for file in tmp_path.glob("*.*")] == [artifact.name], "no drafts are left"
 
 
-def test_ready_code_is_the_code_that_was_admitted(tmp_path):
+def test_cached_code_matches_compiled_code(tmp_path):
     path, cache = resolve_module("samples:hello.wasm", tmp_path), tmp_path / "cache"
     first = admitted(cache, tmp_path / "a", path)
     second = admitted(cache, tmp_path / "b", path)
@@ -133,7 +131,7 @@ def test_ready_code_is_the_code_that_was_admitted(tmp_path):
 
 
 @pytest.mark.parametrize("damage", ["empty", "short", "flipped", "foreign"])
-def test_damaged_ready_code_is_never_loaded(tmp_path, damage):
+def test_corrupt_cached_code_is_never_loaded(tmp_path, damage):
     path, cache = resolve_module("samples:hello.wasm", tmp_path), tmp_path / "cache"
     code = admitted(cache, tmp_path / "a", path).artifact.read_bytes()
     (file,) = (cache / "compiled/ready").iterdir()

@@ -27,6 +27,8 @@ assert "get_class_annotations" not in called
 """
 
 
-def test_the_first_reply_of_an_admission_is_read_like_all_others() -> None:
-    done = subprocess.run([sys.executable, "-c", CODE], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+def test_admission_reply_decoder_is_initialised_at_import() -> None:
+    result = subprocess.run(
+        [sys.executable, "-c", CODE], capture_output=True, text=True, check=False
+    )
+    assert (result.returncode, result.stderr) == (0, "")

@@ -54,43 +54,43 @@ def fleet(tmp_path, rewards, processes=(SCIENTIST,), **node):
 
 
 def test_price_escrow_and_budget_follow_from_one_trial(tmp_path):
-    tried = []
-    priced = priced_fleet(fleet(tmp_path, [primes()]), on_trial=tried.append)
+    trials_run = []
+    priced = priced_fleet(fleet(tmp_path, [primes()]), on_trial=trials_run.append)
     (reward,) = priced.rewards
     assert reward.pays_credits == 2 * reward.cost_credits > 0
     assert priced.escrows_uj == 350 * reward.pays_credits
     assert priced.node.budget_uj == priced.opening_uj + priced.escrows_uj
-    assert [(trial.reward, trial.worker) for trial in tried] == [("primes", "scientist")]
-    again = priced_fleet(fleet(tmp_path, [primes("3x")]), on_trial=tried.append)
+    assert [(trial.reward, trial.worker) for trial in trials_run] == [("primes", "scientist")]
+    again = priced_fleet(fleet(tmp_path, [primes("3x")]), on_trial=trials_run.append)
     assert again.rewards[0].pays_credits == 3 * reward.cost_credits
-    assert len(tried) == 1, "a trial is made once"
+    assert len(trials_run) == 1, "a trial is made once"
 
 
 def test_another_core_power_needs_no_new_trial_and_scales_the_price(tmp_path):
-    tried = []
+    trials_run = []
     costs = [
         priced_fleet(
             fleet(tmp_path, [primes()], core_power=power, deterministic=False),
-            on_trial=tried.append,
+            on_trial=trials_run.append,
         ).rewards[0].cost_credits
         for power in ("2 W", "8 W")
     ]  # fmt: skip
-    assert len(tried) == 1
+    assert len(trials_run) == 1
     assert 3.9 < costs[1] / costs[0] < 4.1
 
 
-def test_a_reward_below_cost_kills_its_worker():
-    done = run(
+def test_reward_below_cost_bankrupts_worker():
+    result = run(
         [{**SCIENTIST, "funds": "0.5 J"}],
         sponsors=[{"name": "academy"}],
         rewards=[primes("0.3x")],
         core_power="5 W",
     )
-    assert done["scientist"].results > 0
-    assert done.outcomes == {"scientist": "bankrupt"}
+    assert result["scientist"].results > 0
+    assert result.outcomes == {"scientist": "bankrupt"}
 
 
-def test_a_trial_leaves_no_trace_in_folders_that_are_written_to(tmp_path):
+def test_trial_does_not_modify_writable_directories(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data/mine.txt").write_text("mine")
     module = REPOSITORY / "build/guests/files.wasm"
@@ -114,14 +114,14 @@ def test_a_trial_leaves_no_trace_in_folders_that_are_written_to(tmp_path):
         ),
     ],
 )
-def test_what_cannot_be_tried_is_refused_by_name(tmp_path, rewards, processes, words):
+def test_reward_without_productive_worker_is_rejected(tmp_path, rewards, processes, words):
     with pytest.raises(ConfigError, match=words) as caught:
         priced_fleet(fleet(tmp_path, rewards, processes))
     assert caught.value.code == "MX1021"
     assert "pays = " in str(caught.value.hint)
 
 
-def test_a_function_judges_trial_and_run_apart():
+def test_trial_results_are_not_duplicates_in_the_run():
     """Results reported in the trial do not count as duplicates in the real run."""
     hypervisor = maxwell.Hypervisor(deterministic=True, budget="60 J", progress=False)
     hypervisor.sponsor("academy", escrow="5 J")
@@ -134,25 +134,25 @@ def test_a_function_judges_trial_and_run_apart():
 
 
 @pytest.mark.parametrize("pays", ["x", "0x", "-2x", "2xx", "1001x", "0.0000001x", "2 x 3", 2])
-def test_what_is_no_multiple_has_a_code(tmp_path, pays):
+def test_invalid_cost_multiple_is_rejected(tmp_path, pays):
     with pytest.raises(ConfigError) as caught:
         fleet(tmp_path, [primes(pays)])
     assert caught.value.code in {"MX1004", "MX1005", "MX1006"}
 
 
 @pytest.mark.parametrize("pays", ["2x", "2 x", "2X", "2×", " 2.0x "])
-def test_ways_to_write_twice(tmp_path, pays):
+def test_cost_multiple_spellings(tmp_path, pays):
     assert fleet(tmp_path, [primes(pays)]).rewards[0].pays_over_cost_ppm == 2_000_000
 
 
-def test_a_sponsor_without_escrow_needs_to_know_how_many(tmp_path):
+def test_sponsor_without_escrow_requires_result_count(tmp_path):
     with pytest.raises(ConfigError, match="escrow") as caught:
         fleet(tmp_path, [{k: v for k, v in primes().items() if k != "results"}])
     assert caught.value.code == "MX1003"
     assert "results" in str(caught.value.hint)
 
 
-def test_a_long_pattern_is_no_file(tmp_path):
+def test_long_pattern_is_not_treated_as_a_path(tmp_path):
     reward = {"name": "ok", "sponsor": "academy", "resolver": "regex", "pays": "2x", "results": 5,
               "pattern": f"({'[0-9]' * 80}|[0-9]+)", "direction": "up",
               "first": "pays"}  # fmt: skip
@@ -160,7 +160,7 @@ def test_a_long_pattern_is_no_file(tmp_path):
     assert priced_fleet(fleet(tmp_path, [reward], [counter])).rewards[0].cost_credits
 
 
-def test_what_cannot_be_copied_is_left_out_of_a_trial(tmp_path):
+def test_trial_skips_special_files(tmp_path):
     (tmp_path / "data").mkdir()
     os.mkfifo(tmp_path / "data/pipe")
     worker = {**SCIENTIST, "dirs": {"/data": "data"}}
@@ -172,9 +172,9 @@ def test_what_cannot_be_copied_is_left_out_of_a_trial(tmp_path):
 
 def trials(config, **options):
     """Prices a fleet and returns the number of trials that ran."""
-    tried = []
-    priced_fleet(config, on_trial=tried.append, **options)
-    return len(tried)
+    trials_run = []
+    priced_fleet(config, on_trial=trials_run.append, **options)
+    return len(trials_run)
 
 
 def change(path):
@@ -187,11 +187,13 @@ def script(tmp_path, *arguments):
         (tmp_path / "app").mkdir()
         for name in ("agent.py", "library.py", "log.txt", "state"):
             (tmp_path / "app" / name).touch()
-    worker = late(tmp_path, 1, 50_000, args=["/app/agent.py", *arguments], dirs={"/app": "app"})
+    worker = slow_starter(
+        tmp_path, 1, 50_000, args=["/app/agent.py", *arguments], dirs={"/app": "app"}
+    )
     return fleet(tmp_path, [lines(5)], [worker])
 
 
-def test_a_program_that_changed_is_tried_again(tmp_path):
+def test_changed_program_invalidates_trial(tmp_path):
     assert trials(script(tmp_path)) == 1
     assert trials(script(tmp_path)) == 0
     for name, expected in (("agent.py", 1), ("library.py", 1), ("log.txt", 0), ("state", 0)):
@@ -199,12 +201,12 @@ def test_a_program_that_changed_is_tried_again(tmp_path):
         assert trials(script(tmp_path)) == expected, name
 
 
-def test_what_a_trial_writes_to_is_no_input(tmp_path):
+def test_files_written_by_trial_do_not_invalidate_it(tmp_path):
     (worker,) = script(tmp_path, "--log=/app/log.txt").processes
-    (folder,) = worker.dirs
-    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of(worker.name, folder.host)
+    (directory,) = worker.dirs
+    copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of(worker.name, directory.host)
     change(copy / "log.txt")
-    written = Inputs(worker).written([msgspec.structs.replace(folder, host=copy)])
+    written = Inputs(worker).written([msgspec.structs.replace(directory, host=copy)])
     before = Inputs(worker).stamp(written)
     change(tmp_path / "app/log.txt")
     assert Inputs(worker).stamp(written) == before
@@ -212,14 +214,14 @@ def test_what_a_trial_writes_to_is_no_input(tmp_path):
     assert Inputs(worker).stamp(written) != before
 
 
-def test_a_new_calibration_makes_new_trials(tmp_path, monkeypatch):
+def test_recalibration_invalidates_trials(tmp_path, monkeypatch):
     assert trials(fleet(tmp_path, [primes()])) == 1
     monkeypatch.setattr("maxwell.engine.drivers.wasm.calibration.calibration", lambda **_: None)
     recalibrate()
     assert trials(fleet(tmp_path, [primes()])) == 1
 
 
-def test_what_judges_results_belongs_to_their_price(tmp_path):
+def test_changed_resolver_invalidates_trial(tmp_path):
     package = tmp_path / "judges"
     package.mkdir()
     (package / "__init__.py").write_text("from judges.digits import is_number\n")
@@ -232,7 +234,7 @@ def test_what_judges_results_belongs_to_their_price(tmp_path):
     assert trials(fleet(tmp_path, [reward])) == 1
 
 
-def test_a_function_of_the_program_is_never_taken_for_another():
+def test_different_callables_do_not_share_cached_trials():
     costs = []
     for divisor in (1, 2**60):
         hypervisor = maxwell.Hypervisor(deterministic=True, progress=False)
@@ -252,7 +254,7 @@ def test_a_function_of_the_program_is_never_taken_for_another():
 
 # Workers with slow start-up.
 
-LATE = """
+SLOW_STARTER = """
   (local.set $n (i32.const {start}))
   (loop $on (br_if $on (local.tee $n (i32.sub (local.get $n) (i32.const 1)))))
   (loop $next
@@ -270,9 +272,9 @@ LATE = """
 """
 
 
-def late(tmp_path, start, each, **keys):
+def slow_starter(tmp_path, start, each, **keys):
     """Returns a worker that loops `start` times at start-up and `each` times per result."""
-    code = LATE.format(start=start, each=each)
+    code = SLOW_STARTER.format(start=start, each=each)
     module = write(tmp_path, f"late{start}", program(code, "", "(local $n i32) (local $i i32)"))
     return process("late", module, rewards=["lines"], **keys)
 
@@ -282,23 +284,23 @@ def lines(results):
     return {**reward, "pays": "2x", "results": results}
 
 
-def cost_of_late(tmp_path, start, results):
-    worker = late(tmp_path, start, 500_000)
+def slow_starter_cost(tmp_path, start, results):
+    worker = slow_starter(tmp_path, start, 500_000)
     return priced_fleet(fleet(tmp_path, [lines(results)], [worker])).rewards[0].cost_credits
 
 
-def test_a_slow_start_is_shared_by_all_results(tmp_path):
-    at_once = cost_of_late(tmp_path, 1, 100_000)
-    assert cost_of_late(tmp_path, 150_000_000, 100_000) < 1.15 * at_once
-    assert cost_of_late(tmp_path, 150_000_001, 300) > 1.3 * at_once, "few results share it"
+def test_startup_cost_is_amortised_over_results(tmp_path):
+    at_once = slow_starter_cost(tmp_path, 1, 100_000)
+    assert slow_starter_cost(tmp_path, 150_000_000, 100_000) < 1.15 * at_once
+    assert slow_starter_cost(tmp_path, 150_000_001, 300) > 1.3 * at_once, "few results share it"
 
 
-def test_whoever_works_long_for_the_first_result_has_a_price(tmp_path, monkeypatch):
+def test_trial_waits_for_slow_first_result(tmp_path, monkeypatch):
     monkeypatch.setattr("maxwell.runner.trial.TRIAL_CPU_NS_MAX", 10_000_000)
-    assert cost_of_late(tmp_path, 500_000_000, 10) > 0
+    assert slow_starter_cost(tmp_path, 500_000_000, 10) > 0
 
 
-def test_a_file_that_vanishes_meanwhile_is_nothing_to_copy(tmp_path, monkeypatch):
+def test_file_deleted_during_copy_is_skipped(tmp_path, monkeypatch):
     (tmp_path / "data").mkdir()
     walk = os.walk
 

@@ -22,7 +22,7 @@ HEAD = f"""
 CREATE, TRUNCATE, APPEND = 1, 8, 1
 
 
-class _Texts:
+class _StringPool:
     """Allocates strings in guest memory, starting at offset 1024."""
 
     def __init__(self) -> None:
@@ -45,22 +45,22 @@ def file_guest(*steps: tuple[str, ...]) -> bytes:
     PATH TEXT, unlink PATH, rmdir PATH, mkdir PATH, rename FROM TO, symlink TARGET PATH, sleep
     MILLISECONDS, spin (loop forever) and trap.
     """
-    texts = _Texts()
+    texts = _StringPool()
     code = "".join(_step(texts, *step) for step in steps)
     return wasm(f'(module {HEAD} {texts.data} (func (export "_start") {code}))')
 
 
-def _step(texts: _Texts, what: str, *arguments: str) -> str:
-    if what == "sleep":
+def _step(texts: _StringPool, operation: str, *arguments: str) -> str:
+    if operation == "sleep":
         return f"(drop (call $sleep (i64.const {int(arguments[0]) * 1_000_000})))"
-    if what == "spin":
+    if operation == "spin":
         return "(loop $on (br $on))"
-    if what == "trap":
+    if operation == "trap":
         return "unreachable"
-    if what in {"write", "append"}:
+    if operation in {"write", "append"}:
         path, text = (texts.put(argument) for argument in arguments)
         at, length = text[1:-1].split(") (")
-        oflags, fdflags = (CREATE | TRUNCATE, 0) if what == "write" else (CREATE, APPEND)
+        oflags, fdflags = (CREATE | TRUNCATE, 0) if operation == "write" else (CREATE, APPEND)
         rights = "(i64.const 0x1fffffff) (i64.const 0x1fffffff)"
         return f"""
           (call $check (call $open (i32.const 3) (i32.const 0) {path} (i32.const {oflags}) {rights}
@@ -70,7 +70,7 @@ def _step(texts: _Texts, what: str, *arguments: str) -> str:
             (call $write (i32.load (i32.const 0)) (i32.const 8) (i32.const 1) (i32.const 16)))
           (call $check (call $close (i32.load (i32.const 0))))"""
     first, *others = (texts.put(argument) for argument in arguments)
-    if what == "symlink":
+    if operation == "symlink":
         return f"(call $check (call $symlink {first} (i32.const 3) {others[0]}))"
     more = "".join(f" (i32.const 3) {other}" for other in others)
-    return f"(call $check (call ${what} (i32.const 3) {first}{more}))"
+    return f"(call $check (call ${operation} (i32.const 3) {first}{more}))"

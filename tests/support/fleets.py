@@ -144,8 +144,8 @@ def check_sums(report: Report) -> None:
     for p in record.processes:
         # Only the information score may be negative.
         signed = {"bits_q32"}
-        figures = {n: getattr(p, n) for n in p.__struct_fields__ if n not in signed}
-        negative = {k: v for k, v in figures.items() if isinstance(v, int) and v < 0}
+        fields = {n: getattr(p, n) for n in p.__struct_fields__ if n not in signed}
+        negative = {k: v for k, v in fields.items() if isinstance(v, int) and v < 0}
         assert negative in ({}, {"cell": -1}), (p.name, negative)
         assert p.uncollected_uj <= p.energy_uj
         parts = p.premium_credits + p.rent_credits + p.tax_credits + p.admission_credits

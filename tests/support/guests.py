@@ -42,9 +42,9 @@ def program(code: str, data: str = "", locals_: str = "") -> bytes:
     return wasm(f'(module {IMPORTS} {data} (func (export "_start") {locals_} {code}))')
 
 
-def write(folder: Path, name: str, content: bytes) -> str:
+def write(directory: Path, name: str, content: bytes) -> str:
     """Writes a module to `NAME.wasm` in the directory and returns its path."""
-    path = folder / f"{name}.wasm"
+    path = directory / f"{name}.wasm"
     path.write_bytes(content)
     return str(path)
 

@@ -39,7 +39,7 @@ def maxwell(
     *arguments: str, cwd: Path, env: Mapping[str, str] | None = None, timeout_s: float = HANG_S
 ) -> CliResult:
     """Runs the CLI in a subprocess and waits for it to exit."""
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", CODE, *arguments],
         cwd=cwd,
         env=environment(env),
@@ -48,18 +48,18 @@ def maxwell(
         timeout=timeout_s,
         check=False,
     )
-    return CliResult(done.returncode, done.stdout, done.stderr.decode("utf-8", "replace"))
+    return CliResult(result.returncode, result.stdout, result.stderr.decode("utf-8", "replace"))
 
 
-def assert_refused(done: CliResult, code: int, *words: str) -> None:
+def assert_refused(result: CliResult, code: int, *words: str) -> None:
     """Asserts the exit code, one error message, a hint and no traceback."""
-    assert done.code == code, done.err
+    assert result.code == code, result.err
     # A fleet's start message may precede the error.
-    assert f"\n{done.err}".count("\nerror: ") == 1, done.err
-    assert "\nhint: " in done.err, done.err
-    assert_no_traceback(done.err)
+    assert f"\n{result.err}".count("\nerror: ") == 1, result.err
+    assert "\nhint: " in result.err, result.err
+    assert_no_traceback(result.err)
     for word in words:
-        assert word in done.err, done.err
+        assert word in result.err, result.err
 
 
 def assert_no_traceback(text: str) -> None:
@@ -135,18 +135,18 @@ def is_running(pid: int) -> bool:
     return status.rpartition(")")[2].split()[0] not in {"Z", "X"}
 
 
-def events_so_far(folder: Path) -> list[dict[str, Any]]:
+def events_so_far(directory: Path) -> list[dict[str, Any]]:
     """Parses the complete lines of an event log that may still be growing."""
     try:
-        lines = (folder / "events.jsonl").read_bytes().split(b"\n")[:-1]
+        lines = (directory / "events.jsonl").read_bytes().split(b"\n")[:-1]
     except OSError:
         return []
     return [cast("dict[str, Any]", json.loads(line)) for line in lines]
 
 
-def report_of(folder: Path) -> dict[str, Any]:
+def report_of(directory: Path) -> dict[str, Any]:
     """Parses `report.json` in a run directory."""
-    return cast("dict[str, Any]", json.loads((folder / "report.json").read_text()))
+    return cast("dict[str, Any]", json.loads((directory / "report.json").read_text()))
 
 
 def kill(pid: int) -> None:
