@@ -1,7 +1,7 @@
-# Maxwell: everything a fresh machine needs is made by these targets.
-#   make run    the example fleet        make test   all checks and tests (under ten minutes)
-#   make bench  measured figures         make docs   the documentation, as HTML
-#   make wheel  an abi3 wheel in dist/   make help   the rest
+# Builds, tests and runs Maxwell. Each target installs its own prerequisites.
+#   make run    run the example fleet    make test   run lints and the default tests
+#   make bench  run the benchmarks       make docs   build the HTML documentation
+#   make wheel  build a wheel in dist/   make help   list all targets
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -16,7 +16,7 @@ STAMPS := $(VENV)/stamps
 FLEET ?= examples/fleet.toml
 RUN_ARGS ?=
 
-# Compiled Rust is kept between clones; everything else a run caches stays inside the clone.
+# Clones share Cargo's target directory. All other caches are inside the clone.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/maxwell/target
 export MAXWELL_CACHE_DIR ?= $(CURDIR)/.cache/maxwell
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -26,8 +26,10 @@ export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
 export PYTHONHASHSEED ?= 0
 export RUST_BACKTRACE ?= 1
 unexport PYTHONPATH PYTHONHOME
+# Without a bytecode cache, every pytest worker recompiles all test modules.
+unexport PYTHONDONTWRITEBYTECODE
 
-# The first interpreter that really is Python 3.11 or later.
+# The first interpreter that is Python 3.11 or later.
 HOST_PYTHON := $(shell for p in python3.11 python3 python3.12 python3.13 python3.14; do \
 	"$$p" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
 
@@ -38,7 +40,7 @@ RUST_SOURCES := $(shell find crates -name '*.rs' -o -name Cargo.toml 2>/dev/null
 help: ## Lists the targets.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)$$/  make \1|\2/' | column -t -s '|'
 
-# --- what a checkout needs -----------------------------------------------------------------
+# --- build ---------------------------------------------------------------------------------
 
 .PHONY: check-host
 check-host:
@@ -49,7 +51,7 @@ check-host:
 		printf 'error: no Rust tool chain: cargo is not on PATH\n\nhint: install Rust 1.95 or later from https://rustup.rs\n' >&2; exit 1; fi
 	@PYTHON="$(HOST_PYTHON)" .ci/system-packages cc venv
 
-# Rust compiles while the other packages come: what compiles it is there first.
+# Install maturin first, so that Rust compiles while pip installs the other packages.
 BASE_STAMP := $(STAMPS)/base
 $(BASE_STAMP): | check-host
 	@if [ ! -x $(PY) ] || ! $(PY) -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then \
@@ -57,8 +59,8 @@ $(BASE_STAMP): | check-host
 	@$(PY) -m pip install --quiet "$$(grep '^maturin==' requirements/run.txt)"
 	@mkdir -p $(@D) && touch $@
 
-# A stamp's name holds the hash of its pins: changing them, or Python, rebuilds the environment.
-# `make run` needs the packages of run.txt alone; the checks add those of dev.txt.
+# Stamp names include a hash of the pinned requirements, so changing a pin reinstalls them.
+# `make run` needs only run.txt; lints and tests also need dev.txt.
 pins = $(shell cat $(1) 2>/dev/null | sha256sum | cut -c1-12)
 VENV_STAMP := $(STAMPS)/venv-$(call pins,requirements/run.txt)
 $(VENV_STAMP): | $(BASE_STAMP)
@@ -70,7 +72,7 @@ $(VENV_STAMP): | $(BASE_STAMP)
 DEV_STAMP := $(STAMPS)/dev-$(call pins,requirements/run.txt requirements/dev.txt)
 $(DEV_STAMP): $(VENV_STAMP)
 	@rm -f $(STAMPS)/dev-*
-	@echo "Installing what the checks need: about a minute, 0.6 GB"
+	@echo "Installing development packages: about a minute, 0.6 GB"
 	@$(PY) -m pip install --quiet --requirement requirements/run.txt --requirement requirements/dev.txt
 	@touch $@
 
@@ -80,20 +82,20 @@ $(GUEST_STAMP): $(VENV_STAMP)
 	$(PY) -m pip install --quiet --no-deps --requirement requirements/guests.txt
 	@touch $@
 
-# Cargo draws its progress where somebody looks.
+# Show Cargo's progress only on a terminal.
 QUIET := $(shell [ -t 2 ] || echo --quiet)
 MATURIN := VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --locked
-# Cargo takes the crates of two clones for the same ones, and what one compiled later than the other was
-# written for fresh in both.
+# Cargo decides freshness by modification time and would reuse another clone's artifacts from the
+# shared target directory. Touch the sources when a different clone built last.
 LAST_CLONE := $(CARGO_TARGET_DIR)/last-clone
-define own_crates
+define invalidate_other_clone
 @if [ "$$(cat '$(LAST_CLONE)' 2>/dev/null)" != '$(CURDIR)' ]; then \
 	find crates -name '*.rs' -exec touch {} +; \
 	mkdir -p '$(dir $(LAST_CLONE))' && echo '$(CURDIR)' >'$(LAST_CLONE)'; fi
 endef
 CRATES_STAMP := build/stamps/crates
 $(CRATES_STAMP): $(RUST_SOURCES) | $(BASE_STAMP)
-	$(own_crates)
+	$(invalidate_other_clone)
 	@echo "Compiling Rust: the first time about five minutes on two cores"
 	@$(MATURIN) --skip-install $(QUIET)
 	@mkdir -p $(@D) && touch $@
@@ -104,22 +106,22 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 	@touch $@
 
 .PHONY: venv native samples guests parts build fleet
-venv: $(DEV_STAMP) ## Makes .venv with the pinned packages.
+venv: $(DEV_STAMP) ## Creates .venv with the pinned packages.
 native: $(NATIVE_STAMP) ## Compiles the Rust module into the source tree.
-samples: $(VENV_STAMP) ## Compiles the sample guests to WebAssembly, where somebody has changed them.
+samples: $(VENV_STAMP) ## Compiles changed sample guests to WebAssembly.
 	@$(PY) guests/build.py --samples-only
-guests: $(VENV_STAMP) ## Compiles the guests of tests and benchmarks, too.
+guests: $(VENV_STAMP) ## Compiles all guests, including those for tests and benchmarks.
 	@$(PY) guests/build.py
 parts: native samples
-build: ## All that `maxwell` needs.
+build: ## Builds the native module and the sample guests.
 	@$(MAKE) --no-print-directory --jobs 2 parts
-	@$(PY) -m compileall -q python/maxwell  # where PYTHONDONTWRITEBYTECODE is set, each run would do it
-fleet: $(GUEST_STAMP) build ## Prepares the inputs of the example fleet, where they are stale.
+	@$(PY) -m compileall -q python/maxwell  # keeps start-up fast under PYTHONDONTWRITEBYTECODE
+fleet: $(GUEST_STAMP) build ## Rebuilds stale inputs of the example fleet.
 	@$(PY) tools/prepare_fleet.py
 
 LUA := build/lua/lua32
 .PHONY: lua
-lua: $(LUA) ## Prepares Lua, which benches measure; without a network they leave it out.
+lua: $(LUA) ## Builds Lua for the benchmarks, which skip it if the download fails.
 $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting_allocator.c | $(VENV_STAMP)
 	@echo "Compiling Lua: a minute"
 	@$(PY) tools/prepare_lua.py || echo "make: benches go on without Lua"
@@ -139,7 +141,7 @@ demo: build ## Runs the shipped samples for six seconds.
 # --- checks --------------------------------------------------------------------------------
 
 .PHONY: lint lint-python lint-types lint-rust
-lint: lint-python lint-types lint-rust ## Formatting, lints and types; warnings are errors.
+lint: lint-python lint-types lint-rust ## Checks formatting, lints and types; warnings are errors.
 
 lint-python: $(DEV_STAMP)
 	$(BIN)/ruff check
@@ -151,12 +153,12 @@ lint-types: $(DEV_STAMP) $(NATIVE_STAMP)
 	$(BIN)/python -m mypy.stubtest maxwell._native --mypy-config-file pyproject.toml --ignore-disjoint-bases
 
 lint-rust: $(NATIVE_STAMP)
-	$(own_crates)
+	$(invalidate_other_clone)
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
 
 .PHONY: test test-rust test-python test-slow test-system
-test: build ## Everything, in under ten minutes.
+test: build ## Runs lints, Rust tests and the default Python tests.
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target lint test-rust
 	@$(MAKE) --no-print-directory test-python
 
@@ -164,17 +166,22 @@ test-system:
 	@.ci/system-packages bwrap jq valgrind systemd-analyze
 
 test-rust: $(NATIVE_STAMP)
-	$(own_crates)
+	$(invalidate_other_clone)
 	cargo test --workspace --locked --quiet
 
-# As many tests at a time as there are cores, then those that need all of them.
-test-python: $(DEV_STAMP) build guests fleet test-system
-	$(PY) -m pytest -m "not slow and not alone" --numprocesses auto --maxprocesses 8 --dist worksteal
-	$(PY) -m pytest -m "alone and not slow"
+# Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
+TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
+PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal
+# Naming the files avoids collecting the whole suite for a few tests.
+ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' tests)
 
-.PHONY: test-whole
-test-whole: $(DEV_STAMP) build guests fleet test-system ## Follows the longer pages of the manual, and runs every bench once.
-	$(PY) -m pytest -m whole --numprocesses auto --maxprocesses 8 --dist worksteal
+test-python: $(DEV_STAMP) build guests fleet test-system
+	$(PY) -m pytest -m "not (slow or extended or alone)" $(PARALLEL)
+	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
+
+.PHONY: test-extended
+test-extended: $(DEV_STAMP) build guests fleet test-system ## Runs the expensive end-to-end tests that CI adds to `make test`.
+	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
 test-install: $(DEV_STAMP) build ## Installs the wheel and a git URL into fresh environments and runs them.
@@ -207,18 +214,18 @@ test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(FRAMEWORKS)/model.gguf
 		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
 		$(PY) -m pytest -m slow tests/frameworks $(PYTEST_ARGS)
 
-test-slow: $(DEV_STAMP) build guests fleet test-system ## The slow tests, one of an hour (MAXWELL_HOSTILE_S=60 shortens it), a browser, installations.
+test-slow: $(DEV_STAMP) build guests fleet test-system ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks
 	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
 	cargo test -p maxwell-proofs --locked --quiet --lib --features scalar
 
-# --- figures, documentation, wheel -----------------------------------------------------------
+# --- benchmarks, documentation, wheel ------------------------------------------------------
 
 BENCH ?=
 .PHONY: bench
-bench: $(DEV_STAMP) build guests fleet lua ## Measures for docs/measurements.md, 15 minutes; or only BENCH='gateway market/decision'.
+bench: $(DEV_STAMP) build guests fleet lua ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
 	@$(PY) benches $(BENCH)
 
 LAB_OUT ?= docs/experiments/scientist-vs-leech
@@ -231,14 +238,14 @@ lab-thinker: build ## Measures thinker versus miner: table and figure, three min
 	$(BIN)/maxwell lab thinker-vs-miner --seeds 1,2,3 --out docs/experiments/thinker-vs-miner
 
 .PHONY: lab-heat
-lab-heat: $(DEV_STAMP) build ## Simulates dead fans, lost packets and liars for docs/measurements.md: three minutes.
+lab-heat: $(DEV_STAMP) build ## Simulates fan failures, packet loss and Byzantine nodes for docs/measurements.md: three minutes.
 	@$(PY) benches heat_scenarios
 
-# EZKL has no licence: it is measured, in an environment of its own, and never a dependency.
+# EZKL has no licence, so it is benchmarked in a separate environment and is not a dependency.
 EZKL_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/maxwell/ezkl
 EZKL := $(EZKL_CACHE)/venv
 .PHONY: bench-ezkl
-bench-ezkl: $(DEV_STAMP) build ## Proofs beside EZKL on the same ONNX files: up to an hour and 17 GiB, less when keys are kept.
+bench-ezkl: $(DEV_STAMP) build ## Compares proofs with EZKL on the same ONNX files: up to an hour and 17 GiB, less when keys are cached.
 	@test -x $(EZKL)/bin/python || $(PY) -m venv $(EZKL)
 	$(EZKL)/bin/python -m pip install --quiet ezkl==23.0.5
 	@$(PY) benches/proofs_vs_ezkl.py --ezkl $(EZKL)/bin/python --out docs/images/proofs.json
@@ -259,6 +266,6 @@ wheel: $(VENV_STAMP) samples ## Builds the abi3 wheel into dist/.
 	@ls dist/*.whl
 
 .PHONY: clean
-clean: ## Removes what was built; keeps the compiled Rust of the user's cache.
+clean: ## Removes build output, except Cargo's shared target directory.
 	rm -rf $(VENV) build dist docs/_build .pytest_cache .hypothesis .ruff_cache .mypy_cache
 	find python -name '*.so' -delete

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
+import sys
+from collections.abc import Generator
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 REPOSITORY = Path(__file__).resolve().parents[1]
+
+# Cache pytest's rewritten test modules even if PYTHONDONTWRITEBYTECODE is set.
+sys.dont_write_bytecode = False
 
 # Shells start background jobs with SIGINT ignored, which children would inherit.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -16,9 +23,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # `nohup` does the same with SIGHUP.
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
-# As the Makefile does: what a run caches stays inside the clone.
+# Keep caches inside the clone, as the Makefile does.
 os.environ.setdefault("MAXWELL_CACHE_DIR", str(REPOSITORY / ".cache/maxwell"))
-# Receipts of tests are signed with a key of their own.
+# Do not sign test receipts with the user's key.
 os.environ.setdefault("MAXWELL_DATA_DIR", str(REPOSITORY / ".cache/maxwell-data"))
 # Prevent tests from connecting to a real daemon on this host.
 os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
@@ -34,3 +41,14 @@ settings.register_profile(
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keeps the garbage collector from rescanning modules and test items, which live until exit."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -15,7 +15,7 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
-WHOLE = {
+EXTENDED = {
     "cluster",
     "node",
     "proofs",
@@ -27,7 +27,7 @@ WHOLE = {
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
 BENCHES_MARKED = [
-    pytest.param(path, marks=[pytest.mark.slow, pytest.mark.whole] if path.stem in WHOLE else [])
+    pytest.param(path, marks=[pytest.mark.extended] if path.stem in EXTENDED else [])
     for path in BENCHES
 ]
 

@@ -44,7 +44,7 @@ GRANT_PAGE = "how-to/hand-over-energy.md"
 """The page assumes a daemon that can pay for model calls."""
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 
-WHOLE = {
+EXTENDED = {
     "how-to/pay-for-inferences.md",
     "how-to/pay-for-information.md",
     "how-to/prove-an-inference.md",
@@ -134,7 +134,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param(page, marks=[pytest.mark.slow, pytest.mark.whole] if page in WHOLE else [])
+        pytest.param(page, marks=[pytest.mark.extended] if page in EXTENDED else [])
         for page in PAGES
         if page not in LONG_PAGES
     ],

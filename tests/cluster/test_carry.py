@@ -14,7 +14,7 @@ from maxwell.cluster.node_api import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.whole]
+pytestmark = pytest.mark.extended
 
 FAULTY_API_PROCESS = """
 import sys

@@ -4,18 +4,13 @@ The oracles are outside Maxwell: the test provider's invoice and the kernel's CP
 
 To add a scenario, take the `mode` fixture, describe a `Job` with the functions in `steps`, and call
 `mode.run(job).verify(outcome)`. That checks the limits, the bill, the outcome, the exit code and
-`maxwell audit`. Mark the scenario `@extended` unless it must run in `make test`. A new option of
+`maxwell audit`. Mark the scenario `extended` unless it must run in `make test`. A new option of
 `run` or `submit` also needs a row in `test_options.py`.
 """
 
 import pytest
 
 pytest.register_assert_rewrite("conformance.result", "conformance.modes", "conformance.deployment")
-
-
-def extended(test):
-    """Runs a test in `make test-whole` instead of `make test`."""
-    return pytest.mark.slow(pytest.mark.whole(test))
 
 
 def only(*modes):

@@ -2,7 +2,9 @@
 
 import json
 
-from conformance import extended, only
+import pytest
+
+from conformance import only
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import TARIFF_MODEL, call_drawing, chat, prompt
@@ -13,7 +15,7 @@ def balance(mode, account):
     return next(int(one["balance_credits"]) for one in accounts if one["name"] == account)
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_submitting_account_pays_for_calls_beyond_the_funds(private_mode):
     mode = private_mode()
@@ -22,7 +24,7 @@ def test_submitting_account_pays_for_calls_beyond_the_funds(private_mode):
     assert millionths("1480J") <= balance(mode, "team") <= millionths("1500J")
 
 
-@extended
+@pytest.mark.extended
 @only("node")
 def test_call_waits_while_another_job_reserves_the_account(private_mode):
     mode = private_mode(("--budget", "12kJ"))

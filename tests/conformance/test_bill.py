@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from conformance import extended, only, steps
+from conformance import only, steps
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES, CommandMode
 from conformance.steps import chat, ignore_refusal, message, parallel, prompt, response
@@ -23,7 +23,7 @@ def test_plain_streamed_and_concurrent_calls(mode):
         assert text not in result.summary.replace(str(mode.root), "")
 
 
-@extended
+@pytest.mark.extended
 def test_special_prices(mode):
     compaction = {"type": "compact_20260112", "trigger": {"type": "input_tokens", "value": 50_000}}
     fallbacks = [{"model": "claude-opus-4-6", "max_tokens": 2_000}]
@@ -47,7 +47,7 @@ def test_special_prices(mode):
     assert sum(len(line.passes) == 2 for line in result.invoice.lines) == 4
 
 
-@extended
+@pytest.mark.extended
 def test_unknown_usage_is_listed_separately_and_errors_are_free(mode):
     plan = [
         steps.one_cent_call(),
@@ -83,7 +83,7 @@ def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     assert "0.16" in result.summary
 
 
-@extended
+@pytest.mark.extended
 def test_energy_above_the_energy_limit_is_an_overrun(mode):
     """The job has no energy left for CPU time, so it may be stopped before its second call."""
     result = verify_overrun(mode, steps.TARIFF_MODEL, energy_max="1kJ")
@@ -91,7 +91,7 @@ def test_energy_above_the_energy_limit_is_an_overrun(mode):
     assert 15_000e6 <= result.billed("overrun_uj") <= 15_110e6
 
 
-@extended
+@pytest.mark.extended
 def test_model_without_energy_data_is_served_under_a_dollar_limit(mode):
     plan = [chat(model="o3"), steps.embedding(["hi"])]
     result = mode.run(Job(plan, funds="100kJ", spend_max="0.50USD")).verify("finished")
@@ -100,7 +100,7 @@ def test_model_without_energy_data_is_served_under_a_dollar_limit(mode):
     assert "joules unknown" in result.summary
 
 
-@extended
+@pytest.mark.extended
 def test_model_without_energy_data_is_rejected_under_an_energy_limit(mode):
     job = Job([chat(model="o3")], spend_max="0.50USD", energy_max="100kJ")
     result = mode.run(job).verify("finished")
@@ -108,7 +108,7 @@ def test_model_without_energy_data_is_rejected_under_an_energy_limit(mode):
     assert result.invoice.lines == []
 
 
-@extended
+@pytest.mark.extended
 def test_other_providers_are_counted(mode):
     apis = (steps.azure, steps.gemini, steps.openrouter, steps.ollama)
     calls = [api(stream=stream) for api in apis for stream in (False, True)]
@@ -120,7 +120,7 @@ def test_other_providers_are_counted(mode):
     assert not set(KEYS.values()) & set(result.run.events("inspect")[0]["environ"].values())
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_submit_prints_the_same_bill_as_run(mode):
     def model_lines(result):
@@ -134,7 +134,7 @@ def test_submit_prints_the_same_bill_as_run(mode):
     assert model_lines(mode.run(job)) == expected
 
 
-@extended
+@pytest.mark.extended
 @only("fleet")
 def test_model_joules_count_in_bits_per_joule(mode):
     reward = {"sponsor": "s", "name": "r", "resolver": "python:judge:bits", "stream": "stdout"}

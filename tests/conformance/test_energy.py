@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from conformance import extended, only
+from conformance import only
 from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import DAEMON_MODES
@@ -38,20 +38,20 @@ def test_energy_max_covers_calls_and_cpu_together(mode):
     assert int(result.record["energy_uj"]) >= millionths("3J")
 
 
-@extended
+@pytest.mark.extended
 def test_energy_max_alone_limits_concurrent_calls(mode):
     job = Job([parallel(*[[call_drawing(100)] * 10] * 4)], funds=None, energy_max="2kJ")
     result = mode.run(job).verify("bankrupt")
     assert result.billed("energy_uj") >= millionths("1.7kJ")
 
 
-@extended
+@pytest.mark.extended
 def test_energy_max_limits_a_module(mode, spinning_module):
     result = mode.run(Job(module=spinning_module, energy_max="1J")).verify("bankrupt")
     assert result.drawn_uj >= millionths("0.5J")
 
 
-@extended
+@pytest.mark.extended
 @only("fleet", *DAEMON_MODES)
 def test_energy_max_limits_top_ups(mode_name, private_mode):
     job = Job([LONG_SPIN], funds="2J", top_up=True, energy_max="5J", services=())
@@ -66,7 +66,7 @@ def test_energy_max_limits_top_ups(mode_name, private_mode):
     assert int(result.record["energy_uj"]) > millionths("3J"), "the purse was not topped up"
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_energy_max_limits_maxwell_fund(mode):
     run = mode.start(Job([PAUSE, LONG_SPIN], funds="2J", energy_max="5J", services=()))
@@ -79,7 +79,7 @@ def test_energy_max_limits_maxwell_fund(mode):
     assert int(result.record["energy_uj"]) > millionths("3J"), "the purse was not funded"
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_idle_top_up_job_does_not_starve_its_account(private_mode):
     mode = private_mode(("--power", "50W"))
@@ -90,13 +90,13 @@ def test_idle_top_up_job_does_not_starve_its_account(private_mode):
     mode.wait(service).verify("finished")
 
 
-@extended
+@pytest.mark.extended
 def test_purse_pays_for_a_call_that_the_account_cannot_cover(private_mode):
     result = private_mode(("--budget", "1010J")).run(Job([call_drawing(500)], funds="1kJ"))
     assert result.verify("finished").billed("energy_uj") == millionths("500J")
 
 
-@extended
+@pytest.mark.extended
 def test_calls_never_draw_more_than_the_budget(mode_name, private_mode):
     # The pauses span several epochs, in which spent joules could return as basic income.
     plan = [call_drawing(300), sleep(0.25)] * 20
@@ -122,7 +122,7 @@ def blocked_signals():
         signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
 
-@extended
+@pytest.mark.extended
 def test_inherited_signal_mask_does_not_disable_preemption(private_mode, spinning_module):
     with blocked_signals():
         result = private_mode().run(Job(module=spinning_module, funds="1J"))

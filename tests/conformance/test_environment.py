@@ -5,7 +5,7 @@ import resource
 
 import pytest
 
-from conformance import extended, only
+from conformance import only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, LOAD_DOTENV, one_cent_call
@@ -26,7 +26,7 @@ def assert_key_is_replaced(result):
     assert result.invoice.total_microusd == 10_000
 
 
-@extended
+@pytest.mark.extended
 def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     files = {"keys": "\ufeff" + dotenv.replace("\n", "\r\n")}
     plan = [INSPECT, one_cent_call()]
@@ -34,7 +34,7 @@ def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     assert_key_is_replaced(mode.run(job).verify("finished"))
 
 
-@extended
+@pytest.mark.extended
 def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     skip_without_sandbox()
     plan = [LOAD_DOTENV, INSPECT, one_cent_call()]
@@ -57,7 +57,7 @@ def test_ways_around_the_gateway_are_named(mode, dotenv):
     assert "no model call was counted" in result.summary
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
     def warns(**options):
@@ -69,7 +69,7 @@ def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
     assert not warns(energy_max="1kJ")
 
 
-@extended
+@pytest.mark.extended
 def test_confined_job_has_a_default_memory_limit(mode):
     """Reads the RLIMIT_DATA that backs a memory limit, instead of allocating 4 GiB."""
     skip_without_sandbox()

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from conformance import extended, only
+from conformance import only
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import PAUSE, call_drawing, chat, one_cent_call, prompt, spin
@@ -32,7 +32,7 @@ def test_limit_spans_restarts(mode, call, limit):
     assert len(result.invoice.lines) >= 9
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
     job = Job([spin(10)], funds="2J", energy_max="5J", restart="always", services=())
@@ -40,7 +40,7 @@ def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
     assert len(result.run.events("start")) >= 2
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_energy_max_spans_restarts_of_a_module(mode):
     job = Job(module="samples:spin.wasm", funds="1J", energy_max="2.5J", restart="always")
@@ -49,7 +49,7 @@ def test_energy_max_spans_restarts_of_a_module(mode):
     assert result.record["paid_credits"] <= millionths("0.6J"), "the last attempt gets the rest"
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_job_is_not_restarted_after_an_overrun(mode):
     runaway = chat(prompt(output_tokens=16_000, ignore_maximum=True), max_tokens=100)
@@ -57,7 +57,7 @@ def test_job_is_not_restarted_after_an_overrun(mode):
     assert len(result.verify("bankrupt", overrun=True).run.events("start")) == 1
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 @LIMITS
 @SIGNALS
@@ -72,7 +72,7 @@ def test_limit_spans_a_daemon_restart(mode_name, private_mode, call, limit, stop
         assert len(result.invoice.lines) >= 9
 
 
-@extended
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_call_in_flight_at_a_daemon_crash_is_billed_as_unconfirmed(private_mode):
     mode = private_mode()
@@ -85,7 +85,7 @@ def test_call_in_flight_at_a_daemon_crash_is_billed_as_unconfirmed(private_mode)
     assert result.billed("unconfirmed_microusd") >= millionths("0.01USD")
 
 
-@extended
+@pytest.mark.extended
 @only("cluster")
 @LIMITS
 def test_limit_spans_moves_between_nodes(private_mode, call, limit):
@@ -100,7 +100,7 @@ def test_limit_spans_moves_between_nodes(private_mode, call, limit):
     assert len(result.invoice.lines) >= 9
 
 
-@extended
+@pytest.mark.extended
 @only("cluster")
 @LIMITS
 def test_limit_spans_the_death_of_a_node(private_mode, call, limit):

@@ -14,7 +14,6 @@ from pathlib import Path
 import click
 import pytest
 
-from conformance import extended
 from conformance.deployment import Daemon, cli
 from conformance.job import toml_table
 from executor.sandbox import skip_without_sandbox
@@ -267,7 +266,7 @@ def test_every_option_is_classified():
     assert set(NODE_KEYS) == NODE_VALUES.keys()
 
 
-@extended
+@pytest.mark.extended
 @targets()
 def test_supported_options_take_effect(subcommand, target, subtests):
     control = target.probe()
@@ -281,7 +280,7 @@ def test_supported_options_take_effect(subcommand, target, subtests):
                 assert option.effect(target.probe(flag, option.value, sleeps=option.sleeps))
 
 
-@extended
+@pytest.mark.extended
 @targets()
 def test_unsupported_options_are_named(subcommand, target, subtests):
     for flag, option in OPTIONS[subcommand].items():
@@ -291,20 +290,20 @@ def test_unsupported_options_are_named(subcommand, target, subtests):
                 assert probe.complains_about(flag), probe.done.err
 
 
-@extended
+@pytest.mark.extended
 @targets(("run", "module"), ("run", "fleet"))
 def test_seed_and_cells_take_effect(target):
     report = target.probe("--seed", "7", "--cells", "1").report
     assert (int(report["seed"]), len(report["cells"])) == (7, 1)
 
 
-@extended
+@pytest.mark.extended
 @targets(("run", "command"))
 def test_cells_restrict_a_command(target):
     assert target.probe("--cells", "1").printed(r"(?m)^1$")
 
 
-@extended
+@pytest.mark.extended
 @targets(("submit", "fleet"))
 def test_node_settings_in_a_submitted_fleet_are_named(target):
     timed = {"power", "slice"}  # These exclude some of the other keys.
@@ -315,7 +314,7 @@ def test_node_settings_in_a_submitted_fleet_are_named(target):
     assert probe.complains_about("heat"), probe.done.err
 
 
-@extended
+@pytest.mark.extended
 def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
     cluster = shared_deployment("cluster")
     done = cli(
@@ -324,7 +323,7 @@ def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
     assert str(cluster.worker.state) in done.out.decode() or "--carry" in done.err
 
 
-@extended
+@pytest.mark.extended
 @targets(("run", "fleet"))
 def test_restart_policy_without_a_daemon_is_named(target):
     probe = target.probe(tables='restart = "always"\n')

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from conformance import extended, steps
+from conformance import steps
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 
@@ -97,7 +97,7 @@ def test_random_job(mode, mode_name):
     check_random_job(mode, mode_name, seed=0)
 
 
-@extended
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(1, SEEDS))
 def test_more_random_jobs(mode, mode_name, seed):
     check_random_job(mode, mode_name, seed)
