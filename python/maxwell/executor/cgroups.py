@@ -176,7 +176,7 @@ class Cgroup:
 
 
 def _walk(folder: str) -> Iterator[str]:
-    """Yields a group and all groups below it, parents first."""
+    """Yields the paths of a cgroup and its nested cgroups, parents first."""
     yield folder
     with suppress(OSError):
         # A directory without subdirectories has exactly two links.

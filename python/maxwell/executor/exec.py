@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 _PR_SET_PDEATHSIG: Final = 1
 _NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
-"""SIGTERM announces a limit. With SIGCHLD ignored, children exit without reporting CPU time."""
+"""Signals that are always reset to their defaults. SIGTERM warns the command of a limit, and
+ignoring SIGCHLD would lose the CPU time of its children.
+"""
 
 
 def exec_command(
@@ -126,7 +128,7 @@ def _lower_limit(which: int, value: int) -> None:
 
 
 def _own_tasks() -> int:
-    """Returns how many threads this user has."""
+    """Returns the number of threads that this user is running."""
     user, count = os.getuid(), 0
     for name in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError):

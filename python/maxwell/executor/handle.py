@@ -120,7 +120,7 @@ class SupervisorHandle:
             cores: the number of cores to use; all available by default.
             memory_max: the tree's memory limit in bytes.
             processes_max: the tree's process limit.
-            meter: one of `groups.METERS`, or empty for the first available.
+            meter: one of `cgroups.METERS`, or empty for the first available.
             cell_core: the core of the cell that hosts the command.
             is_held: whether a cell schedules the command instead of the supervisor.
         """

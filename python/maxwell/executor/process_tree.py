@@ -25,7 +25,7 @@ _LINKS_OF_ONE_THREAD: Final = 3
 
 
 class ProcessTree:
-    """The descendants of this process."""
+    """Meters, pauses and kills this process's descendants, with the interface of `Cgroup`."""
 
     label: Final = "process group"
     limits_processes: Final = False
@@ -173,7 +173,7 @@ def _scan_children() -> Callable[[int], list[int]]:
 
 
 def stat_fields(pid: int) -> list[bytes]:
-    """Returns the fields of `/proc/PID/stat` after the name, which may hold anything."""
+    """Returns the fields of `/proc/PID/stat` after the name, which may contain spaces."""
     try:
         text = read_whole(f"/proc/{pid}/stat")
     except OSError:

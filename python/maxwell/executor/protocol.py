@@ -44,7 +44,7 @@ class MessageReader:
         self.closed = False
 
     def fileno(self) -> int:
-        """Returns the pipe, for `select`."""
+        """Returns the pipe's descriptor, for `select`."""
         return self._descriptor
 
     def read(self) -> list[Message]:

@@ -52,7 +52,7 @@ class Foreground:
             with suppress(termios.error, OSError):
                 self._settings = termios.tcgetattr(self._terminal)
                 self._owner = os.tcgetpgrp(self._terminal)
-        # What was ignored when Maxwell was started is ignored by the command too.
+        # Signals that were ignored when Maxwell started stay ignored for the command.
         self._handled = [
             number for number in _SIGNALS if signal.getsignal(number) != signal.SIG_IGN
         ]

@@ -59,7 +59,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's resource usage and output in a trial run."""
 
     units_q32: int
-    """Results, bits or millions of multiplications, in units of 2^-32."""
+    """The work done (results, bits or millions of multiplications) in Q32 fixed point."""
     fuel: int
     cpu_ns: int
     host_cpu_ns: int
@@ -192,7 +192,7 @@ def _run_trial(
     *,
     work_uj_max: int,
 ) -> TrialResult:
-    """Runs a worker by itself."""
+    """Runs a worker in isolation and returns its resource usage and result count."""
     try:
         dirs = _copies(worker, folder)
         record = run(

@@ -35,7 +35,7 @@ _MONEY: Final = frozenset(
     {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
      "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj"}
 )  # fmt: skip
-"""Fields of a process that change what it pays, not what it does."""
+"""Process fields omitted from the cache key because they affect only billing and scheduling."""
 
 
 def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -> str:

@@ -37,7 +37,7 @@ SEND_BACKLOG_BYTES_MAX: Final = 256 << 20
 _FRAME_DATA_BYTES: Final = 8 << 20
 """Payload limit for one frame, leaving room for one more response."""
 STOP_S: Final = 10.0
-"""How long a cell may take to end after its last report."""
+"""Timeout for a cell to exit after its final report."""
 RESTARTS_MAX: Final = 16
 """Maximum number of restarts of a cell within `RESTART_WINDOW_NS`."""
 RESTART_WINDOW_NS: Final = 3_600_000_000_000
@@ -86,7 +86,7 @@ class Cell:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 env=self._environ,
-                process_group=0,  # not a session: see `maxwell.runner.job_control`
+                process_group=0,  # Stay in this session; see `maxwell.runner.job_control`.
             )
         self._connect(ours)
         self._send(encode_frame(self._config))
@@ -109,11 +109,10 @@ class Cell:
 
     @property
     def pid(self) -> int:
-        """Process id."""
         return self._process.pid
 
     def fileno(self) -> int:
-        """Descriptor to wait on."""
+        """Returns the control socket's descriptor, for `select`."""
         return self._socket.fileno()
 
     @property
@@ -184,7 +183,7 @@ class Cell:
                 self.reports += reports
 
     def take_reports(self) -> list[EpochReport]:
-        """Returns the reports since the last call."""
+        """Returns and clears the reports received since the last call."""
         taken, self.reports = self.reports, []
         return taken
 
@@ -205,7 +204,7 @@ class Cell:
         )
 
     def await_end(self) -> str:
-        """Waits for the process to end, killing it after `STOP_S`; returns how it ended."""
+        """Reaps the cell, killing it after `STOP_S`, and returns a description of its exit."""
         self._socket.close()
         self.is_open = False
         try:
@@ -224,13 +223,13 @@ class Cell:
         self._process.kill()
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to the process, if it lives."""
+        """Sends a signal to the cell unless it has been reaped."""
         if self._process.returncode is None:
             # Avoid `Popen`, which could reap the process before its CPU time is read.
             os.kill(self.pid, number)
 
     def wait_without_reaping(self, *, timeout_s: float) -> bool:
-        """Waits until the process has ended, without reaping it; returns whether it has."""
+        """Waits for the cell to exit without reaping it; returns False on timeout."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             flags = os.WEXITED | os.WNOWAIT | os.WNOHANG

@@ -48,7 +48,7 @@ class RunClock:
         self.run_ns = self.elapsed_ns - (paused_ns - self._paused_before_ns)
 
     def set(self, elapsed_ns: int) -> None:
-        """Moves the virtual clock."""
+        """Sets the current virtual time."""
         assert self.is_virtual, "a real clock moves by itself"
         self.elapsed_ns = self.run_ns = elapsed_ns
 

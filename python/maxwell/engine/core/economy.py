@@ -158,11 +158,11 @@ class Economy:
         self.questions.ask(entry.pid, names)
 
     def takes_reports(self, entry: ProcessEntry) -> bool:
-        """Returns whether anything may still be paid for a report of the process."""
+        """Returns whether the process can still earn a reward by reporting a result."""
         return self.rewards.is_open(entry.pid) or self.questions.hears_reports(entry.pid)
 
     def note_payouts(self, entry: ProcessEntry, payouts: Iterable[Payout]) -> int:
-        """Counts a process's payouts; returns their credits."""
+        """Adds payouts to a process's counters and returns their total in credits."""
         credits = 0
         for payout in payouts:
             credits += payout.credits
@@ -192,7 +192,7 @@ class Economy:
 
     @property
     def shares_ppm(self) -> Mapping[str, int]:
-        """Accounts, and their shares of the income."""
+        """Each account's share of minted income, in parts per million."""
         return {name: self._income_ppm.get(name, 0) for name in self._numbers}
 
     @property
@@ -241,7 +241,7 @@ class Economy:
         self.ledger.close_sponsor(name)
 
     def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
-        """Settles a process a last time; returns the credits given back to its account."""
+        """Settles and closes a process's lease; returns the credits refunded to its account."""
         return self.ledger.close(entry.pid, slot)
 
     def set_cap(self, ppm: int) -> None:
@@ -255,7 +255,7 @@ class Economy:
     def income(
         self, entries: Iterable[ProcessEntry], *, elapsed_ns: int, system_uj: int
     ) -> dict[str, int]:
-        """Mints and pays the basic income; returns the credits by account."""
+        """Mints credits and pays the basic income; returns the amount each account received."""
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
         alive = [entry for entry in entries if entry.is_alive]
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
@@ -273,14 +273,14 @@ class Economy:
         ]
 
     def bidder_number(self, entry: ProcessEntry) -> int:
-        """Returns the number under which a process bids: its account's, or one of its own."""
+        """Returns a process's bidder ID: its account's ID, or a unique one in a shared account."""
         if self.payer_of(entry.config.account) == self.common_account:
             # Cells retain every bidder ID, so use the slot index, which is recycled.
             return _OWN_BIDDER | entry.slot_index
         return self.account_number(entry.config.account)
 
     def account_number(self, account: str) -> int:
-        """Returns the number by which cells know an account."""
+        """Returns the numeric ID that identifies an account in messages to cells."""
         return self._numbers[self.payer_of(account)]
 
     def payer_of(self, account: str) -> str:
@@ -288,7 +288,7 @@ class Economy:
         return self.payers.get(self.ledger.grants.root_account(account), account)
 
     def refusals(self) -> list[Refusal]:
-        """Returns the results refused since the last call."""
+        """Returns the results that reward resolvers rejected since the last call."""
         return self.rewards.take_refusals()
 
     def unjudged_warning(self, names: Mapping[int, str]) -> str | None:

@@ -91,7 +91,7 @@ class NodeEnergy:
         self._charged_uj = charged_uj
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
-        """Counts the CPU time of commands."""
+        """Registers a callback that returns the CPU time of commands' process trees."""
         self._cpu.watch_trees(trees_ns)
 
     def watch(self, cell: MeteredCell) -> None:
@@ -108,7 +108,7 @@ class NodeEnergy:
         self._cpu.add_cell(pid)
 
     def read(self) -> NodeReading:
-        """Reads the node's meter."""
+        """Returns the current reading of the node's energy meter."""
         return self._meter.read()
 
     def system_uj(self, reading: NodeReading) -> int:
@@ -140,7 +140,7 @@ class NodeEnergy:
         """Splits a reading into process, idle, system and unattributed energy."""
         system = self.system_uj(reading)
         if self._virtual_ns is not None:
-            # Virtual time has no other meter than the slices themselves.
+            # There is no meter in virtual time, so the total is the sum of its parts.
             reading = msgspec.structs.replace(
                 reading, metered_uj=processes_uj + reading.idle_uj + system
             )

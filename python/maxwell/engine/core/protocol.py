@@ -13,7 +13,7 @@ import msgspec
 from maxwell.util.framing import FrameSplitter, frame
 
 FRAME_BYTES_MAX: Final = 64 << 20
-"""Cells split their reports at 2 MiB, and the parent its messages at 256 a frame."""
+"""Frame size limit. Cells split reports at 2 MiB; the engine sends 256 messages a frame at most."""
 
 MESSAGES_PER_FRAME_MAX: Final = 256
 
@@ -30,7 +30,7 @@ class Started(msgspec.Struct, frozen=True, tag_field="event", tag="started"):
 
 
 class Output(msgspec.Struct, frozen=True, tag_field="event", tag="output"):
-    """A guest printed something."""
+    """A guest wrote to its standard output or standard error."""
 
     pid: int
     stream: int
@@ -128,7 +128,7 @@ class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
 
 
 class Unknown(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
-    """Credits arrived for a process that had died; its lease still holds them."""
+    """A cell received credits for an exited process. They remain in its lease."""
 
     pid: int
     credits: int
@@ -182,7 +182,7 @@ _decoder: Final = msgspec.msgpack.Decoder(EpochReport)
 
 
 def encode_frame(data: object) -> bytes:
-    """Returns a frame that holds `data`."""
+    """Encodes `data` as a length-prefixed MessagePack frame."""
     body = _encoder.encode(data)
     assert len(body) <= FRAME_BYTES_MAX
     return frame(body)

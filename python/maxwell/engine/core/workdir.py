@@ -17,7 +17,7 @@ from typing import Final, Self
 
 import msgspec
 
-SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - a folder of our own is made in it
+SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - uses a private subdirectory
 MARK_VARIABLE: Final = "MAXWELL_NODE_MARK"
 """Environment variable that marks a daemon's descendants, which must exit with it."""
 _PREFIX: Final = "maxwell-"
@@ -51,7 +51,7 @@ class WorkDir:
         shared = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None
         temporary = Path(tempfile.gettempdir())
         if not _is_text(temporary):
-            temporary = Path("/tmp")  # noqa: S108 - a folder of our own is made in it
+            temporary = Path("/tmp")  # noqa: S108 - uses a private subdirectory
         for parent in {temporary, *([shared] if shared else [])}:
             _clear_dead(parent)
         prefix = f"{_PREFIX}{os.getpid()}-"
@@ -105,7 +105,7 @@ def _mark(folder: Path) -> int:
     """Creates and locks a run directory's marker file; returns its descriptor."""
     draft = folder / f"{_MARK}.draft"
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    with suppress(OSError):  # a file system without locks
+    with suppress(OSError):  # The file system may not support locks.
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     draft.rename(folder / _MARK)
     return descriptor

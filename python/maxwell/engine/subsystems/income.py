@@ -37,7 +37,7 @@ class Income(Subsystem):
         self._top_ups = TopUps(host.economy.ledger, accepts_jobs=accepts_jobs)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Mints, pays the basic income, and tops purses up."""
+        """Mints new credits, pays the basic income and refills purses."""
         del slots
         host, energy = self._host, self._energy
         self.reading = energy.read()

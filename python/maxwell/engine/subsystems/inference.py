@@ -162,11 +162,11 @@ class Inferences(Subsystem):
 
     @property
     def poll_fd(self) -> int | None:
-        """The prover's descriptor."""
+        """The descriptor that becomes readable when the prover has a result."""
         return self.prover.fileno()
 
     def close(self) -> None:
-        """Ends the prover."""
+        """Stops the prover subprocess."""
         self.prover.close()
 
     def on_start(self) -> None:
@@ -248,7 +248,7 @@ class Inferences(Subsystem):
                 entry=entry,
                 event=event,
                 slice_id=slice_id,
-                # Issued before the run: with the order, or now.
+                # The nonce must predate the inference: use the order's, or generate one.
                 nonce=issued.order.nonce if issued else self._entropy(f"run {self._asked}"),
                 model=model,
                 tier=_TIERS[event.tier],
@@ -482,7 +482,7 @@ class Inferences(Subsystem):
         self._fail(call, code, why)
 
     def _reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> None:
-        """Answers a delivery for an order that the process does not have."""
+        """Rejects a delivery for an order that is not assigned to the process."""
         self._answer(entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event))
 
     def _fail(self, call: Call, code: str, why: str) -> None:

@@ -67,7 +67,7 @@ class InferenceBill:
         self.charged_uj = 0
 
     def meter(self, call: Call, done: JobResult) -> int:
-        """Counts the time and the joules of a job; returns the joules."""
+        """Adds a prover job's CPU time and energy to its call; returns the energy in µJ."""
         cpu_ns = self.cpu_ns(call, done.code) if self._host.clock.is_virtual else done.cpu_ns
         energy_uj = self._energy.cpu_energy_uj(cpu_ns)
         call.cpu_ns += cpu_ns
@@ -102,7 +102,7 @@ class InferenceBill:
         return min(fee, event.credits)
 
     def reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> int:
-        """Counts a delivery for an order that the process does not have; returns its fee."""
+        """Records a delivery for an order not assigned to the process; returns the fee."""
         fee = self.fee(event)
         entry.claims_refused += 1
         entry.inference_premium += fee

@@ -120,13 +120,13 @@ class Information(Subsystem):
         }
 
     def quality_ppm(self, account: str) -> int:
-        """Returns an account's quality: one, unless the fleet says otherwise."""
+        """Returns the factor that weights an account's bids; 1 if weighting is disabled."""
         if self._reference is None:
             return QUALITY_ONE_PPM
         return self._quality_of(account).ppm
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Settles the qualities of all accounts, and tells the cells of those that changed."""
+        """Recomputes each account's quality and broadcasts changes to the cells."""
         del slots
         if self._reference is None:
             return

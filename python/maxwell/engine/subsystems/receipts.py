@@ -84,10 +84,10 @@ class Receipts(Accounting):
         self._totals: Totals | None = None
 
     def open(self, fleet: FleetConfig) -> None:
-        """Makes the file and signs the opening; call when the run begins.
+        """Creates the receipt file and signs its opening record. Call when the run starts.
 
         Raises:
-            ConfigError: MX1000 when the file cannot be made.
+            ConfigError: MX1000 if the file cannot be created.
         """
         deterministic = fleet.node.deterministic
         opening = Opening(
@@ -129,24 +129,28 @@ class Receipts(Accounting):
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Makes the last receipt of a process, after its lease was closed."""
+        """Issues a process's final receipt. Its lease must already be closed."""
         self._add(entry, t_ns, slot, ledger, reading, ending)
 
     def finish(self, totals: Totals) -> None:
-        """Signs the last batch."""
+        """Signs the final batch of receipts and saves the run's totals for the summary."""
         if self._book is not None:
             self._book.seal(totals.ended_ns)
         self._totals = totals
 
     def close(self) -> str | None:
-        """Closes the file; returns a warning when it is incomplete."""
+        """Closes the receipt file; returns a warning if it is incomplete."""
         if self._file is None:
             return None
         self._file.close()
         return self._file.warning()
 
     def write_summary(self, report: bytes) -> str | None:
-        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
+        """Writes the signed run summary, which includes hashes of the report and event log.
+
+        Returns:
+            A warning if the file cannot be written, otherwise None.
+        """
         if self._book is None or self._totals is None:
             return None
         summary = self._book.summary(
@@ -197,13 +201,13 @@ class Signing(Subsystem):
         self._receipts.turn()
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Makes the receipts of an epoch, when they are due."""
+        """Issues periodic receipts for the running processes, if they are due."""
         host = self._host
         now_ns, ledger = host.clock.elapsed_ns, host.economy.ledger
         self._receipts.epoch(now_ns, list(self._living), slots, ledger, host.reading)
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Makes the last receipt of a lease."""
+        """Issues the final receipt of an exited process."""
         ledger, reading = self._host.economy.ledger, self._host.reading
         self._receipts.end(t_ns, entry, slot, ledger, reading, ending)
 
@@ -324,7 +328,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
 
 
 def file_hash(folder: RunDirectory) -> bytes | None:
-    """Returns the SHA-256 of the events file; None when there is no regular file to read."""
+    """Returns the SHA-256 of the event log, or None if it is not a readable regular file."""
     if not folder.events.is_file():
         return None
     digest = sha256()

@@ -27,7 +27,7 @@ HELD_BYTES_MAX: Final = 1 << 20
 
 
 class _Input:
-    """The input of one process."""
+    """The stdin buffer and connections of one process."""
 
     def __init__(self, listening: socket.socket, path: Path) -> None:
         self.listening = listening
@@ -195,7 +195,7 @@ class Inputs(Subsystem):
         one.close()
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Closes the input of a process that ended."""
+        """Closes an exited process's stdin and unblocks any waiting clients."""
         one = self._inputs.pop(entry.number, None)
         if one is None:
             return

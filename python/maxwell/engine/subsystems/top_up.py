@@ -17,10 +17,10 @@ RUNWAY_EPOCHS: Final = 20
 
 
 class TopUps:
-    """Refills the processes that have `top_up` or a default budget, once per epoch.
+    """Refills the purses of processes with `top_up` or a default budget, once per epoch.
 
-    A purse is refilled to its opening funds. The exception is an account of a run that nothing
-    else can draw on: its processes with `top_up` share its whole balance.
+    A purse is normally refilled to its initial funds. If no other process can draw on an account,
+    now or later, its `top_up` processes share the entire balance instead.
 
     Args:
         ledger: the node's ledger.
@@ -36,12 +36,12 @@ class TopUps:
     def refill(
         self, entries: Collection[ProcessEntry], income: Mapping[str, int], now_ns: int
     ) -> dict[int, int]:
-        """Moves credits from accounts to leases; returns them by pid.
+        """Moves credits from accounts to leases and returns the amounts by pid.
 
         Args:
             entries: the running and pending processes.
-            income: what each account received in this epoch.
-            now_ns: the node's clock.
+            income: the credits that each account received in this epoch.
+            now_ns: the current time on the node's clock.
         """
         takers: dict[str, list[ProcessEntry]] = {}
         for entry in entries:
@@ -53,7 +53,7 @@ class TopUps:
             account = entry.config.account
             if self._accepts_jobs or _needs_account(entry):
                 shared.add(account)
-            # A fleet file has set funds aside for its later processes; a node has not.
+            # A fleet run reserves funds for processes that start later; a daemon does not.
             is_due = not self._accepts_jobs or entry.config.start_after_ns <= now_ns
             if account in takers and not entry.placed and is_due:
                 pending[account] += entry.funds_credits
@@ -71,7 +71,7 @@ class TopUps:
         return topped
 
     def _wanted(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
-        """Returns how much of its share a process takes."""
+        """Returns the credits to add to a process's purse, at most `share`."""
         if is_shared:
             level = entry.config.funds_uj
             if entry.config.top_up:

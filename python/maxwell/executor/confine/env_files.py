@@ -30,22 +30,22 @@ if TYPE_CHECKING:
     from maxwell.executor.confine.mounts import MountPlan
 
 ENTRIES_MAX: Final = 50_000
-"""Directory entries searched below the working directory, breadth first."""
+"""Limit on directory entries searched below the working directory, breadth first."""
 DIRECTORY_ENTRIES_MAX: Final = 10_000
-"""Entries searched in one directory, so that a data set does not use up `ENTRIES_MAX`."""
+"""Limit on entries searched per directory, so one large directory cannot use up `ENTRIES_MAX`."""
 DIRECTORIES_MAX: Final = 2_000
 FILES_MAX: Final = 2_000
 SCAN_BYTES_MAX: Final = 256 << 10
-"""Total size of the files that are parsed, on a daemon's event loop. Further files are hidden."""
+"""Limit on total bytes parsed, since parsing blocks the event loop. Further files are hidden."""
 MASKED_FILES_MAX: Final = 256
-"""Each masked file takes a mount and, at startup, two file descriptors."""
+"""Limit on masked files. Each needs a mount and, at startup, two file descriptors."""
 _SKIPPED: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
 _UNCHECKED: Final = b"# Hidden by maxwell --confine: too large, or not a readable text file.\n"
 _ADDRESS: Final = re.compile(r"_(?:URL|BASE|ENDPOINT|HOST)$")
 _ROLE: Final = re.compile(r"(?:_(?:API|AUTH|BASE))?_(?:KEY|TOKEN|URL|BASE|ENDPOINT|HOST)$")
 _REFERENCE: Final = re.compile(r"\$\{?(\w+)")
 _EMBEDDED_SECRETS_MAX: Final = 100
-"""Keys searched for inside other values; each search scans the whole file."""
+"""Limit on API keys searched for inside other values; each search scans the whole file."""
 _SECRET_LENGTH_MIN: Final = 16
 """A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
 
@@ -129,7 +129,7 @@ def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
 def _replacements(
     lines: Sequence[Assignment], gateway: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Returns new values by variable name (provider variables and copies of keys), and by key."""
+    """Returns replacement values, indexed by variable name and by the API key they replace."""
     values: dict[str, list[str]] = {}
     for line in lines:
         values.setdefault(line.name, []).append(line.value)

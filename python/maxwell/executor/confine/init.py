@@ -1,9 +1,9 @@
 """The sandbox's init process: starts the command and proxies to the model gateway.
 
-    python confine_inside.py PORT SOCKET COMMAND...
+    python init.py PORT SOCKET COMMAND...
 
 Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET, the only route out; port 0 disables
-this. Descriptor 3 connects to `confine_outside`, which sends the initially ignored signals, then
+this. Descriptor 3 connects to `signal_proxy`, which sends the initially ignored signals, then
 signals to deliver, and receives stop and exit events. Descriptors 4 to 6 are the command's standard
 streams, which no other process keeps open.
 
@@ -11,7 +11,7 @@ This process holds no secrets or privileges, since the command runs as the same 
 it. To start quickly, it imports few modules and none from Maxwell.
 """
 
-# ruff: noqa: SIM105 - contextlib takes as long to import as all that is used here
+# ruff: noqa: SIM105 - importing contextlib would double the import time
 
 from __future__ import annotations
 

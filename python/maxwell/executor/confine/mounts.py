@@ -102,7 +102,7 @@ class MountPlan:
         self._rules[target] = ("--ro-bind", str(source), str(target))
 
     def replace(self, path: Path, content: bytes) -> None:
-        """Covers a path without symbolic links with a read-only file that cannot be moved."""
+        """Mounts an immovable read-only file with `content` over a resolved path."""
         if self._may_write(path):
             self._pin(path)
         self._rules[path] = ("--ro-bind-data", str(FIRST_FILE + len(self.files)), str(path))

@@ -47,7 +47,7 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], failed: in
     """Runs bubblewrap and exits with the sandboxed command's status.
 
     Args:
-        argv: bubblewrap's path and arguments, which run `confine_inside`.
+        argv: bubblewrap's path and arguments, which run the sandbox's `init` module.
         environ: the command's environment.
         failed: a descriptor that receives the errno if the command cannot be executed.
     """
@@ -77,9 +77,8 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], failed: in
             if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
                 _listen(ours, failed)
                 if has_begun:
-                    _exit_with_signal(
-                        signal.SIGKILL
-                    )  # Init was killed before it reported a status.
+                    # Init was killed before it reported a status.
+                    _exit_with_signal(signal.SIGKILL)
                 os.write(2, b"maxwell: " + os.read(stderr_reader, _STDERR_BYTES))
                 _fail(errno.EPERM, failed)
         elif sent.si_signo != signal.SIGIO:

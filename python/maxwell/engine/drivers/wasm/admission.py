@@ -152,7 +152,7 @@ class Admissions:
         return self._folder / f"{digest}.cwasm"
 
     def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[Admitted]:
-        """Admits modules by path, each with the name of a process and its digest."""
+        """Compiles uncached modules in parallel, given (process name, digest) by path."""
         from concurrent.futures import ThreadPoolExecutor
 
         with ThreadPoolExecutor(max_workers=max(1, os.cpu_count() or 1)) as pool:

@@ -213,12 +213,12 @@ def _notify_if_slow(tell: Callable[[], None] | None) -> Generator[None]:
 
 
 def sample_bytes(name: str) -> bytes:
-    """Returns the bytes of a sample guest that comes with Maxwell."""
+    """Returns the contents of a bundled sample Wasm module."""
     return files("maxwell.samples").joinpath(f"{name}.wasm").read_bytes()
 
 
 def measure_kernel(kernel: str, fuel_limit: int, /) -> Measurement:
-    """Runs a calibration kernel on this machine; see `maxwell.energy.calibrate`."""
+    """Runs one calibration microbenchmark; see `maxwell.energy.calibrate`."""
     from maxwell._native import measure
 
     guest = {"hostcalls": "hello", "switch": "spin"}.get(kernel, kernel)
@@ -250,7 +250,7 @@ _ARGUMENTS: Final[dict[str, tuple[str, ...]]] = {"sieve": ("100000",)}
 
 
 def _measure_switch(fuel_limit: int) -> Measurement:
-    """Compares a loop in short quanta with the same loop in long ones."""
+    """Measures context-switch cost by running one loop with short and with long quanta."""
     from maxwell._native import measure
 
     fuel = min(fuel_limit, 20_000_000)

@@ -22,13 +22,13 @@ from maxwell.engine.core.workload import ModuleInfo
 from maxwell.engine.drivers.wasm.admission import AdmissionReply
 
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
-"""Compiling the largest known module (69 MB) takes about 4 GiB; reservations count as well."""
+"""Address-space limit, including reserved memory. Compiling a 69 MB module takes about 4 GiB."""
 CPU_S_MAX: Final = 1_200
-"""Compiling the largest known module takes 92 s of CPU time."""
+"""CPU time limit. Compiling the largest known module takes 92 s."""
 
 
 PR_SET_PDEATHSIG: Final = 1
-"""`prctl(2)`."""
+"""The `prctl(2)` option that requests a signal when the parent exits."""
 
 
 def die_with_parent(parent: int) -> bool:

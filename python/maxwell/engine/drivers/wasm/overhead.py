@@ -26,7 +26,7 @@ SAMPLE_NS: Final = 50_000_000
 SAMPLE_NS_MIN: Final = 1_000_000
 """Minimum unmetered CPU time for a meaningful sample."""
 SAMPLE_MODULE_BYTES_MAX: Final = 256 << 10
-"""A larger module takes longer to compile than the sample is worth."""
+"""Larger modules are not sampled, because they take too long to compile."""
 SAMPLE_S_MAX: Final = 5.0
 """Timeout for all sampling. Eight programs with seven runs each take at most 2.8 s."""
 SAMPLE_PROGRAMS_MAX: Final = 8
@@ -45,7 +45,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """CPU time of metered and of unmetered code over the same work; zeros where none was seen."""
+    """CPU times for the same work with and without metering; zero if not measurable."""
 
     metered_ns: int = 0
     unmetered_ns: int = 0
@@ -85,7 +85,7 @@ def metering_overhead(programs: Iterable[Program]) -> float:
 
 
 def _is_small(path: Path) -> bool:
-    with suppress(OSError):  # it may have been removed meanwhile
+    with suppress(OSError):  # The file may have been deleted.
         return path.stat().st_size <= SAMPLE_MODULE_BYTES_MAX
     return False
 
@@ -127,9 +127,9 @@ def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple
 
 
 def sample(wasm: bytes, args: Sequence[str]) -> tuple[int, int]:
-    """Returns CPU time of metered and of unmetered code over the same work; zeros for no work.
+    """Returns a module's (metered, unmetered) CPU time, or zeros if it cannot be measured.
 
-    Only for trusted code, or in a process that may hang.
+    Unmetered code can hang, so call this only on trusted code or in a disposable subprocess.
     """
     from maxwell._native import KernelError, measure
 
@@ -138,7 +138,7 @@ def sample(wasm: bytes, args: Sequence[str]) -> tuple[int, int]:
         first = measure(wasm, args=given, wall_ns_max=SAMPLE_NS)[0]
         if not first.completed and first.calls == 0:
             return 0, 0
-        # The same host call ends both, also for a guest that waits for its clock to move.
+        # Stop both runs at the same host call, even if the guest busy-waits on its clock.
         calls = max(1, first.calls) if first.calls else None
         metered = measure(wasm, args=given, calls_max=calls, repeat=3)
         unmetered = measure(wasm, args=given, calls_max=calls, metered=False, repeat=3)

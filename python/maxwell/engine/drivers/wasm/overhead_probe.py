@@ -20,7 +20,7 @@ CPU_S_MAX: Final = 5
 
 
 def main() -> int:
-    """Samples the programs; returns the exit code."""
+    """Times each module listed on standard input and returns the exit code."""
     resource.setrlimit(resource.RLIMIT_DATA, (DATA_BYTES_MAX, DATA_BYTES_MAX))
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))

@@ -38,12 +38,12 @@ _STREAMS: Final = {"stdout": 1, "stderr": 2}
 
 
 class GuestStreams:
-    """Passes this program's standard input, output and error on to a guest.
+    """Connects a Wasm guest to this process's standard input, output and error.
 
     Args:
-        stdout: where the guest's standard output goes; None drops it, as a closed one does.
-        stderr: where its standard error goes.
-        stdin: the descriptor that it reads.
+        stdout: the destination of the guest's standard output; None discards it.
+        stderr: the destination of the guest's standard error; None discards it.
+        stdin: the descriptor that supplies the guest's standard input.
     """
 
     def __init__(self, stdout: TextIO | None, stderr: TextIO | None, *, stdin: int = 0) -> None:
@@ -85,7 +85,7 @@ class GuestStreams:
     # Interface for the event loop.
 
     def fileno(self) -> int:
-        """Descriptor that wakes the node when there is `pending_messages`."""
+        """Returns a descriptor that is readable when `pending_messages` should be called."""
         return self._awake.fileno()
 
     def pending_messages(self) -> list[Message]:
@@ -110,7 +110,7 @@ class GuestStreams:
                 self._awake.recv(4096)
 
     def hang_up(self) -> None:
-        """Ends the guest's input."""
+        """Sends EOF on the guest's standard input."""
         with suppress(OSError):
             self._ours.shutdown(socket.SHUT_RDWR)
 
