@@ -14,7 +14,7 @@ from pathlib import Path
 
 from maxwell.config import parse_fleet
 from maxwell.errors import MaxwellError
-from maxwell.runner.hypervisor import run_fleet
+from maxwell.runner.fleet import run_fleet
 
 FLEET = Path(__file__).resolve().parent.parent / "examples" / "fleet.toml"
 COPIED_KEYS = ("name", "module", "args", "dirs")

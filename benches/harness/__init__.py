@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell._native import ENGINE_VERSION
 from maxwell.config import parse_fleet
 from maxwell.config.table import Source
-from maxwell.runner.hypervisor import run_fleet
+from maxwell.runner.fleet import run_fleet
 from maxwell.util.machine import cores, processor, today
 from maxwell.version import __version__
 

@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
     from maxwell.records.view import NodeView, ProcessView
     from maxwell.runner.command.api import CompletedCommand, run, run_async
-    from maxwell.runner.hypervisor import Hypervisor, Process, run_fleet
+    from maxwell.runner.fleet import run_fleet
+    from maxwell.runner.hypervisor import Hypervisor, Process
 
 _HOMES: Final = {
     "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
@@ -66,7 +67,8 @@ _HOMES: Final = {
         "NodeError",
         "ProofError",
     ),
-    "maxwell.runner.hypervisor": ("Hypervisor", "Process", "run_fleet"),
+    "maxwell.runner.hypervisor": ("Hypervisor", "Process"),
+    "maxwell.runner.fleet": ("run_fleet",),
     "maxwell.records.run": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.view": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),

@@ -1,29 +1,30 @@
-"""Re-exports `maxwell.runner.hypervisor` under its released import path."""
+"""Re-exports the fleet API of `maxwell.runner` under its released import path."""
 
+from maxwell.engine.drivers.wasm.calibration import energy_model
+from maxwell.errors import MaxwellError
+from maxwell.observe.report import Report
+from maxwell.runner.fleet import OnCompile, OnOutput, OnTrial, OnView, priced_fleet, run_fleet
 from maxwell.runner.hypervisor import (
     BUDGET_DEFAULT,
     FUNDS_UJ_DEFAULT,
     Hypervisor,
-    OnCompile,
-    OnOutput,
-    OnTrial,
-    OnView,
     Process,
     Quantity,
-    priced_fleet,
-    run_fleet,
 )
 
 __all__ = [
     "BUDGET_DEFAULT",
     "FUNDS_UJ_DEFAULT",
     "Hypervisor",
+    "MaxwellError",
     "OnCompile",
     "OnOutput",
     "OnTrial",
     "OnView",
     "Process",
     "Quantity",
+    "Report",
+    "energy_model",
     "priced_fleet",
     "run_fleet",
 ]

@@ -178,7 +178,7 @@ def test_a_process_that_could_not_be_placed_has_no_receipts(tmp_path: Path) -> N
 
 def test_run_without_report_has_no_summary(tmp_path: Path) -> None:
     from maxwell.config import parse_fleet
-    from maxwell.runner.hypervisor import run_fleet
+    from maxwell.runner.fleet import run_fleet
 
     fleet = parse_fleet(
         {

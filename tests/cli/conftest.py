@@ -62,9 +62,9 @@ def maxwell(here: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> Maxwell:
 
 @pytest.fixture
 def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
-    """Replaces `maxwell.runner.hypervisor` with a fake."""
+    """Replaces `maxwell.runner.fleet` with a fake."""
     fake = FakeHypervisor()
-    monkeypatch.setitem(sys.modules, "maxwell.runner.hypervisor", fake)
+    monkeypatch.setitem(sys.modules, "maxwell.runner.fleet", fake)
     return fake
 
 

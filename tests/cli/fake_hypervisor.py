@@ -32,7 +32,7 @@ class FakeHypervisor(ModuleType):
     """A fake hypervisor module whose attributes control the result of `run_fleet`."""
 
     def __init__(self) -> None:
-        super().__init__("maxwell.runner.hypervisor")
+        super().__init__("maxwell.runner.fleet")
         self.conservation_ok = True
         self.interrupted = False
         self.exit_code = 0

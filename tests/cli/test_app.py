@@ -13,7 +13,7 @@ import pytest
 
 from cli.conftest import REPOSITORY, Maxwell, subprocess_maxwell
 from maxwell.cli.app import SUBCOMMANDS, LazyGroup, program
-from maxwell.errors import EXPLANATIONS
+from maxwell.error_catalog import EXPLANATIONS
 from maxwell.version import __version__
 
 HEAVY = ("click", "rich", "matplotlib", "numpy", "msgspec", "maxwell._native")

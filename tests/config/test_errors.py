@@ -5,13 +5,16 @@ from __future__ import annotations
 import copy
 import pickle
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 import maxwell.errors as errors_module
 from maxwell import errors
-from maxwell.errors import EXPLANATIONS, ConfigError, InternalError, MaxwellError, explain
+from maxwell.error_catalog import EXPLANATIONS
+from maxwell.errors import ConfigError, InternalError, MaxwellError, explain
 
 SOURCES = Path(errors_module.__file__).parent
 ROOT = SOURCES.parent.parent
@@ -87,3 +90,13 @@ def test_near_miss(word: str, known: list[str], expected: str | None) -> None:
         assert hint == f"did you mean {expected!r}?"
     else:
         assert hint in {"known here: funds, name", "there are none here"}
+
+
+def test_catalog_is_loaded_on_first_use() -> None:
+    code = (
+        "import sys, maxwell.cli.app, maxwell.runner.fleet\n"
+        "assert 'maxwell.error_catalog' not in sys.modules\n"
+        "from maxwell.errors import EXPLANATIONS\n"
+        "assert 'MX1301' in EXPLANATIONS\n"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)

@@ -314,7 +314,7 @@ TABLE = st.dictionaries(st.sampled_from(KEYS), JSON, max_size=6)
 )
 def test_any_data_parses_or_is_a_config_error(data: dict[str, object]) -> None:
     """Random tables either parse or raise `ConfigError`."""
-    from maxwell.errors import EXPLANATIONS
+    from maxwell.error_catalog import EXPLANATIONS
 
     caught: ConfigError | None = None
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.runner.hypervisor import run_fleet
+from maxwell.runner.fleet import run_fleet
 from support.fleets import check_sums, run
 from support.guests import REPOSITORY
 

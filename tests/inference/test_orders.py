@@ -43,7 +43,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.proofs.claims import SignedClaim, commit_tensor
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.native_backend import to_bytes
-from maxwell.proofs.proof import Model
+from maxwell.proofs.prover import Model
 from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from maxwell.proofs.store import ModelStore
 from maxwell.proofs.tiers import Tier

@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
+from maxwell.market.function_resolver import CallableResolver
 from maxwell.market.log_score import PROBABILITY_MIN, log2_q32
-from maxwell.market.resolvers import CallableResolver, Resolver, build_resolver
+from maxwell.market.resolver_factory import build_resolver
+from maxwell.market.resolvers import Resolver
 from maxwell.market.result_scoring import (
     MISSES_MAX,
     REPORTED_BITS_MAX,

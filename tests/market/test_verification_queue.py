@@ -9,11 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from market.test_rewards import ledger, rejection_reasons, reward
+from maxwell.config.resolver_options import Stream
 from maxwell.errors import LedgerError
-from maxwell.market import resolvers, verification_queue
-from maxwell.market.ledger import ProcessId
-from maxwell.market.resolvers import Stream, Verdict
+from maxwell.market import regex_resolver, verification_queue
+from maxwell.market.resolvers import Verdict
 from maxwell.market.rewards import RewardBook
+from maxwell.market.slot_counters import ProcessId
 from maxwell.market.verification_queue import (
     BACKLOG_BYTES_MAX,
     NODE_BUDGET_NS,
@@ -221,8 +222,8 @@ def test_unverified_lines_are_rejected_on_exit(monkeypatch: pytest.MonkeyPatch) 
 def test_regex_timeout_is_fatal_only_in_deterministic_mode(
     deterministic: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolvers, "REGEX_SECONDS_DETERMINISTIC", 0.02)
-    monkeypatch.setattr(resolvers, "REGEX_SECONDS_MAX", 0.02)
+    monkeypatch.setattr(regex_resolver, "REGEX_SECONDS_DETERMINISTIC", 0.02)
+    monkeypatch.setattr(regex_resolver, "REGEX_SECONDS_MAX", 0.02)
     config = reward("regex", pattern=r"(?:x|a|aa|a)*b(\d+)", direction="up", stream="report")
     book = RewardBook([config], ledger(), deterministic=deterministic)
     book.subscribe(1, ["r"])

@@ -13,7 +13,7 @@ from maxwell.config import parse_fleet
 from maxwell.engine.drivers.wasm.calibration import recalibrate
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
-from maxwell.runner.hypervisor import priced_fleet
+from maxwell.runner.fleet import priced_fleet
 from maxwell.runner.trial_key import Inputs
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write

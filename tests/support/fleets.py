@@ -10,11 +10,12 @@ from typing import Any
 from maxwell.audit.run import audit_folder
 from maxwell.config import parse_fleet
 from maxwell.config.node import CELLS_MAX
+from maxwell.observe.report import Report
 from maxwell.receipts.key import node_signer
 from maxwell.records.events import Event, read_events
 from maxwell.records.run import ProcessRecord
 from maxwell.records.view import NodeView
-from maxwell.runner.hypervisor import Report, run_fleet
+from maxwell.runner.fleet import run_fleet
 
 Table = Mapping[str, object]
 

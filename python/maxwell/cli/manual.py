@@ -42,7 +42,7 @@ def page_text(file: Path) -> str:
 
 def error_codes() -> Iterator[str]:
     """Yields a definition list of every error code."""
-    from maxwell.errors import EXPLANATIONS
+    from maxwell.error_catalog import EXPLANATIONS
 
     for code, text in EXPLANATIONS.items():
         yield f"`{code}`"
@@ -77,7 +77,7 @@ def _help(command: click.Command, name: str, parent: click.Context) -> Iterator[
 
 def report_schema() -> Iterator[str]:
     """Yields a table of keys for each object of report.json."""
-    schema = cast(dict[str, Any], json.loads(SCHEMA.read_text(encoding="utf-8")))
+    schema = cast("dict[str, Any]", json.loads(SCHEMA.read_text(encoding="utf-8")))
     yield from _keys("The report", schema)
     for key in ("energy_uj", "setup_uj", "credits", "model"):
         yield from _keys(f"`{key}`", schema["properties"][key])
@@ -106,7 +106,7 @@ def _type(value: Mapping[str, Any]) -> str:
         return "text"
     kind = value.get("type", "")
     names = {"string": "text", "integer": "count", "boolean": "true/false", "array": "list"}
-    kinds = cast(list[str], kind) if isinstance(kind, list) else [str(kind)]
+    kinds = cast("list[str]", kind) if isinstance(kind, list) else [str(kind)]
     return " or ".join(names.get(one, one) for one in kinds)
 
 

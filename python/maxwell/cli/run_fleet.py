@@ -62,7 +62,7 @@ def run_and_show(
     Raises:
         ConfigError: The folder cannot be written to; nothing has run then.
     """
-    from maxwell.runner.hypervisor import priced_fleet, run_fleet
+    from maxwell.runner.fleet import priced_fleet, run_fleet
 
     exported = None
     if metrics is not None:

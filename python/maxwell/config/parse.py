@@ -34,6 +34,7 @@ from maxwell.config.processes import PROCESS_KEYS, read_process
 from maxwell.config.proof_options import is_proof, parse_proof
 from maxwell.config.question_options import is_question, parse_question
 from maxwell.config.requests import read_request
+from maxwell.config.resolver_options import check_resolver
 from maxwell.config.schema import (
     FUNDS_UJ_DEFAULT,
     FleetConfig,
@@ -44,7 +45,6 @@ from maxwell.config.table import Source, Table
 from maxwell.config.tables import Tables
 from maxwell.config.toml_file import read_toml
 from maxwell.config.validation import FleetValidator
-from maxwell.market.resolvers import check_resolver
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -19,7 +19,7 @@ from maxwell.proofs.importer import Network, load_onnx
 from maxwell.proofs.npy_reader import load_array
 from maxwell.proofs.openings import TOTAL_DEFAULT
 from maxwell.proofs.profiles import SECURITY_DEFAULT
-from maxwell.proofs.proof import Model
+from maxwell.proofs.prover import Model
 from maxwell.proofs.store import ModelStore
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.prover_protocol import Job, JobResult, receive, send
 from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
-from maxwell.proofs.proof import Model
+from maxwell.proofs.prover import Model
 from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from maxwell.proofs.store import ModelStore
 from maxwell.proofs.tiers import Tier

@@ -107,7 +107,7 @@ def jevons(
 def node(efficiency: int) -> Usage:
     """Runs four scientists for three seconds under a binding power cap; counts primes."""
     from maxwell.config import parse_fleet
-    from maxwell.runner.hypervisor import run_fleet
+    from maxwell.runner.fleet import run_fleet
 
     start = _NUMBERS // efficiency**2  # Trial division costs sqrt(n) per prime.
     names = [f"scientist-{number}" for number in range(4)]

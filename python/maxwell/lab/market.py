@@ -12,7 +12,7 @@ from maxwell.config.table import Source
 from maxwell.errors import InternalError
 from maxwell.lab.plan import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
-from maxwell.runner.hypervisor import run_fleet
+from maxwell.runner.fleet import run_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,7 +13,8 @@ import os
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.market.resolvers import PrimeResolver, Verdict
+from maxwell.market.prime_resolver import PrimeResolver
+from maxwell.market.resolvers import Verdict
 
 if TYPE_CHECKING:
     from pathlib import Path

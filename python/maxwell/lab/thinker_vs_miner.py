@@ -154,7 +154,7 @@ def _run(
     seed: int, tier: str, seconds: int, cells: int, *, deterministic: bool
 ) -> tuple[ThinkingRun, Report, int]:
     from maxwell.config import parse_fleet
-    from maxwell.runner.hypervisor import priced_fleet, run_fleet
+    from maxwell.runner.fleet import priced_fleet, run_fleet
 
     with (
         as_file(files("maxwell.lab") / "digits") as data,

@@ -10,31 +10,26 @@ from typing import TYPE_CHECKING, Final
 from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
+    from maxwell.config.resolver_options import check_resolver
     from maxwell.market.double_entry import Entry
-    from maxwell.market.ledger import Ledger, ProcessId, SlotLike
+    from maxwell.market.function_resolver import CallableResolver
+    from maxwell.market.ledger import Ledger
     from maxwell.market.mint import BudgetMint, Mint, PowerMint, open_books
     from maxwell.market.prediction_rewards import QuestionBook
+    from maxwell.market.prime_resolver import PrimeResolver
     from maxwell.market.recompute_scores import Recomputed, recompute_bits
-    from maxwell.market.resolvers import (
-        CallableResolver,
-        PrimeResolver,
-        RegexResolver,
-        Resolver,
-        Verdict,
-        build_resolver,
-        check_resolver,
-    )
+    from maxwell.market.regex_resolver import RegexResolver
+    from maxwell.market.resolver_factory import build_resolver
+    from maxwell.market.resolvers import Resolver, Verdict
     from maxwell.market.rewards import Payout, Refusal, RewardBook
+    from maxwell.market.slot_counters import ProcessId, SlotLike
     from maxwell.records.credits import Credits
 
 _HOMES: Final = {
     "maxwell.market.double_entry": ("Entry",),
     "maxwell.records.credits": ("Credits",),
-    "maxwell.market.ledger": (
-        "Ledger",
-        "ProcessId",
-        "SlotLike",
-    ),
+    "maxwell.market.ledger": ("Ledger",),
+    "maxwell.market.slot_counters": ("ProcessId", "SlotLike"),
     "maxwell.market.mint": (
         "BudgetMint",
         "Mint",
@@ -46,15 +41,12 @@ _HOMES: Final = {
         "Recomputed",
         "recompute_bits",
     ),
-    "maxwell.market.resolvers": (
-        "CallableResolver",
-        "PrimeResolver",
-        "RegexResolver",
-        "Resolver",
-        "Verdict",
-        "build_resolver",
-        "check_resolver",
-    ),
+    "maxwell.config.resolver_options": ("check_resolver",),
+    "maxwell.market.function_resolver": ("CallableResolver",),
+    "maxwell.market.prime_resolver": ("PrimeResolver",),
+    "maxwell.market.regex_resolver": ("RegexResolver",),
+    "maxwell.market.resolver_factory": ("build_resolver",),
+    "maxwell.market.resolvers": ("Resolver", "Verdict"),
     "maxwell.market.rewards": (
         "Payout",
         "Refusal",

@@ -13,33 +13,13 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, cast
 
+from maxwell.config.resolver_options import split_reference
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from pathlib import Path
     from types import ModuleType
-
-
-def split_reference(reference: str, *, what: str) -> tuple[str, str]:
-    """Splits `python:module:function` into the module and function names.
-
-    Raises:
-        ConfigError: MX1012 if the reference is malformed.
-    """
-    parts = reference.split(":")
-    if (
-        len(parts) != 3
-        or parts[0] != "python"
-        or not all(name.isidentifier() for name in parts[1].split("."))
-        or not parts[2].isidentifier()
-    ):
-        raise ConfigError(
-            f"{what}: not a reference to a function: {reference[:120]!r}",
-            code="MX1012",
-            hint="write python:module:function, such as python:checks:is_prime",
-        )
-    return parts[1], parts[2]
 
 
 def import_function(reference: str, *, what: str, base_dir: Path | None) -> Callable[[str], object]:

@@ -14,20 +14,22 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
+from maxwell.config.resolver_options import LINE_BYTES_MAX
 from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InternalError, choices_hint
-from maxwell.market.ledger import ProcessId
 from maxwell.market.line_splitter import LineSplitter, decode_line
-from maxwell.market.resolvers import LINE_BYTES_MAX, Resolver, ResolverState, build_resolver
+from maxwell.market.resolver_factory import build_resolver
+from maxwell.market.resolvers import Resolver, ResolverState
 from maxwell.market.result_scoring import ResultScore
+from maxwell.market.slot_counters import ProcessId
 from maxwell.market.verification_queue import VerificationQueue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from maxwell.config.resolver_options import Stream
     from maxwell.market.ledger import Ledger
-    from maxwell.market.resolvers import Stream
 
 STREAMS: Final[tuple[Stream, ...]] = ("stdout", "stderr", "report")
 REFUSALS_MAX: Final = 1_024

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from maxwell.market.ledger import ProcessId
-    from maxwell.market.resolvers import Stream
+    from maxwell.config.resolver_options import Stream
+    from maxwell.market.slot_counters import ProcessId
 
 PROCESS_BUDGET_NS: Final = 20_000_000
 """Verification budget per process and epoch; enough for about 1,000 18-digit primes."""

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from maxwell.proofs.importer import Network, load_onnx
     from maxwell.proofs.input_opening import InputOpening
     from maxwell.proofs.model import ProofModel
-    from maxwell.proofs.proof import Model, Proof, prove
+    from maxwell.proofs.proof import Proof
+    from maxwell.proofs.prover import Model, prove
     from maxwell.proofs.secret_vectors import SecretVectors
     from maxwell.proofs.store import ModelStore
     from maxwell.proofs.tiers import Tier
@@ -31,7 +32,8 @@ _LAZY_EXPORTS: Final = {
     "maxwell.proofs.importer": ("Network", "load_onnx"),
     "maxwell.proofs.input_opening": ("InputOpening",),
     "maxwell.proofs.model": ("ProofModel",),
-    "maxwell.proofs.proof": ("Model", "Proof", "prove"),
+    "maxwell.proofs.proof": ("Proof",),
+    "maxwell.proofs.prover": ("Model", "prove"),
     "maxwell.proofs.secret_vectors": ("SecretVectors",),
     "maxwell.proofs.store": ("ModelStore",),
     "maxwell.proofs.tiers": ("Tier",),

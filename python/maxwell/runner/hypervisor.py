@@ -1,53 +1,38 @@
-"""The public API: a hypervisor that runs processes under an energy budget, and its report.
+"""The public API: a hypervisor that runs processes under an energy budget.
 
+Example:
     with maxwell.Hypervisor(budget="60 J") as hv:
         agent = hv.spawn("agent.wasm", funds="5 J", urgency=0.7)
         report = hv.run()
-
-Everything that `maxwell run` does goes through `run_fleet` here.
 """
 
 from __future__ import annotations
 
-import signal
-import sys
-import threading
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from maxwell.config import parse_fleet, parse_node, process_name
 from maxwell.config.table import Source
-from maxwell.engine.core.journal import Journal
-from maxwell.engine.drivers.wasm.calibration import energy_model
-from maxwell.errors import ConfigError, MaxwellError
-from maxwell.observe.report import Report
-from maxwell.runner.job_control import stops
-from maxwell.runner.loop import FleetRunner
-from maxwell.runner.receipts import enable_receipts
+from maxwell.errors import ConfigError
+from maxwell.runner.fleet import OnOutput, OnView, execute_fleet
+from maxwell.runner.progress_bar import is_interactive, progress_bar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Mapping, Sequence
-    from types import FrameType
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.core.workload import Compiling
-    from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.observe.report import Report
+    from maxwell.records.run import ProcessRecord
     from maxwell.records.view import NodeView, ProcessView
-    from maxwell.runner.trial import Trying
+    from maxwell.runner.loop import FleetRunner
 
 BUDGET_DEFAULT: Final = "60 J"
 FUNDS_UJ_DEFAULT: Final = 5_000_000
 
 Quantity: TypeAlias = str
 """A number with its unit, such as `"5 J"`, `"12 W"`, `"75 s"` or `"64 MiB"`."""
-
-OnView: TypeAlias = "Callable[[NodeView], None]"
-OnOutput: TypeAlias = "Callable[[str, str, bytes, int], None]"
-OnCompile: TypeAlias = "Callable[[Compiling], None]"
-OnTrial: TypeAlias = "Callable[[Trying], None]"
 
 
 class Process:
@@ -156,7 +141,7 @@ class Hypervisor:
         self._out = None if out is None else Path(out)
         self._on_epoch = on_epoch
         self._on_output = on_output
-        self._progress = _is_interactive() if progress is None else progress
+        self._progress = is_interactive() if progress is None else progress
         self._accounts: list[dict[str, object]] = []
         self._sponsors: list[dict[str, object]] = []
         self._rewards: list[dict[str, object]] = []
@@ -201,7 +186,7 @@ class Hypervisor:
             options: resolver settings, such as `pattern` and `direction`.
         """
         if not isinstance(resolver, str):
-            from maxwell.market.resolvers import function_resolver
+            from maxwell.market.function_resolver import function_resolver
 
             own = {key: value for key, value in options.items() if key not in {"results", "trial"}}
             self._resolvers[name] = function_resolver(resolver, own, what=f"reward {name!r}")
@@ -312,7 +297,7 @@ class Hypervisor:
         if not self._processes:
             raise ConfigError("nothing to run", hint="call spawn first")
         with ExitStack() as stack:
-            show = stack.enter_context(_progress_line()) if self._progress else None
+            show = stack.enter_context(progress_bar()) if self._progress else None
 
             def on_view(view: NodeView) -> None:
                 self.last_view = view
@@ -327,7 +312,7 @@ class Hypervisor:
 
                 folder = stack.enter_context(RunDirectory(self._out))
             try:
-                self.report = _run(
+                self.report = execute_fleet(
                     self.fleet(),
                     out=self._out,
                     on_view=on_view,
@@ -388,205 +373,3 @@ class Hypervisor:
 
     def __exit__(self, *_: object) -> None:
         self._closed = True
-
-
-def run_fleet(
-    config: FleetConfig,
-    *,
-    out: Path | None = None,
-    on_view: OnView | None = None,
-    on_output: OnOutput | None = None,
-    resolvers: Mapping[str, Resolver] | None = None,
-    until: Callable[[NodeView], bool] | None = None,
-    on_compile: OnCompile | None = None,
-    on_measure: Callable[[], None] | None = None,
-    on_start: Callable[[], None] | None = None,
-    on_trial: OnTrial | None = None,
-    streams: GuestStreams | None = None,
-) -> Report:
-    """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
-
-    Args:
-        config: a validated configuration; see `maxwell.config`.
-        out: an existing run directory; None disables the event log.
-        on_view: called once per epoch.
-        on_output: called with the process, stream, data and number of bytes dropped before it.
-        resolvers: resolvers by reward name that override the configured ones.
-        until: called once per epoch; True ends the run as if its duration had expired.
-        on_compile: called during startup for each module that is slow to compile.
-        on_measure: called from another thread if the one-time calibration takes over a second.
-        on_start: called after all validation has passed, before any file is written.
-        on_trial: called before each pricing trial.
-        streams: the caller's standard streams, for a single-process fleet.
-
-    Raises:
-        ConfigError: the fleet or directory is invalid. No process has started.
-        GuestError: a module was rejected. No process has started.
-        InternalError: an invariant failed.
-    """
-    return _run(
-        config,
-        out=out,
-        on_view=on_view,
-        on_output=on_output,
-        resolvers=resolvers,
-        until=until,
-        on_compile=on_compile,
-        on_measure=on_measure,
-        on_start=on_start,
-        on_trial=on_trial,
-        streams=streams,
-    )
-
-
-def _run(
-    config: FleetConfig,
-    *,
-    out: Path | None,
-    on_view: OnView | None,
-    on_output: OnOutput | None,
-    resolvers: Mapping[str, Resolver] | None = None,
-    started: Callable[[FleetRunner], None] | None = None,
-    until: Callable[[NodeView], bool] | None = None,
-    on_compile: OnCompile | None = None,
-    on_measure: Callable[[], None] | None = None,
-    on_start: Callable[[], None] | None = None,
-    on_trial: OnTrial | None = None,
-    streams: GuestStreams | None = None,
-) -> Report:
-    config = priced_fleet(
-        config,
-        resolvers=resolvers,
-        on_compile=on_compile,
-        on_measure=on_measure,
-        on_trial=on_trial,
-    )
-
-    def show(view: NodeView) -> None:
-        if on_view is not None:
-            on_view(view)
-        if until is not None and until(view):
-            node.end("what it was run for is done")
-
-    journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
-    enable_receipts(journal, out)
-    try:
-        node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
-        if started is not None:
-            started(node)
-        with _signals(node), stops(node.pause, node.go_on):
-            record = node.run()
-    finally:
-        journal.close()
-    seal = None if journal.receipts is None else journal.receipts.write_summary
-    return Report(record, run_dir=out, seal=seal)
-
-
-def priced_fleet(
-    config: FleetConfig,
-    *,
-    resolvers: Mapping[str, Resolver] | None = None,
-    on_compile: OnCompile | None = None,
-    on_measure: Callable[[], None] | None = None,
-    on_trial: OnTrial | None = None,
-) -> FleetConfig:
-    """Returns the fleet with its reward prices, escrows and budget resolved to credits.
-
-    `run_fleet` calls this automatically. A fleet without relative prices such as `pays = "2x"` is
-    returned unchanged. Trial results are cached per machine.
-
-    Raises:
-        ConfigError: MX1021 if a reward cannot be priced by a trial.
-        GuestError: a module was rejected.
-    """
-    if config.is_priced:
-        return config
-    from tempfile import TemporaryDirectory
-
-    from maxwell.runner.trial import price_fleet
-
-    def run(
-        fleet: FleetConfig, judges: Mapping[str, Resolver], until: Callable[[NodeView], bool]
-    ) -> RunRecord:
-        return _run(
-            fleet,
-            out=None,
-            on_view=None,
-            on_output=None,
-            resolvers=judges,
-            until=until,
-            on_compile=on_compile,
-        ).record
-
-    model = energy_model(config.node, cells=config.node.cells, on_measure=on_measure)
-    with TemporaryDirectory(prefix="maxwell-trial-") as folder:
-        return price_fleet(config, model, run, Path(folder), resolvers=resolvers, on_trial=on_trial)
-
-
-@contextmanager
-def _signals(node: FleetRunner) -> Generator[None]:
-    """Installs handlers that stop the run gracefully on SIGINT, SIGTERM and SIGHUP.
-
-    A second SIGINT or SIGTERM aborts immediately. SIGHUP is not counted, since it often arrives
-    twice.
-    """
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    count = 0
-
-    def stop(number: int, frame: FrameType | None) -> None:
-        nonlocal count
-        del frame
-        count += number != signal.SIGHUP
-        if count > 1:
-            raise KeyboardInterrupt
-        node.interrupt()
-
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # else `nohup` or a program decides
-        numbers.append(signal.SIGHUP)
-    before = {number: signal.signal(number, stop) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
-
-def _is_interactive() -> bool:
-    return sys.stderr.isatty() or "ipykernel" in sys.modules
-
-
-@contextmanager
-def _progress_line() -> Generator[OnView]:
-    """A progress line by rich, on a terminal or in a notebook."""
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
-
-    from maxwell.units import format_energy, format_power
-
-    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("starting", total=None)
-
-        def show(view: NodeView) -> None:
-            alive = sum(process.outcome is None for process in view.processes)
-            text = (
-                f"{alive} of {len(view.processes)} alive, {format_power(view.power_mw)}, "
-                f"{format_energy(view.energy.processes)}, price {view.price_ppm / 1e6:.2f}"
-            )
-            total = None if view.duration_ns is None else view.duration_ns / 1e9
-            progress.update(task, description=text, total=total, completed=view.elapsed_ns / 1e9)
-
-        yield show
-
-
-__all__ = [
-    "Hypervisor",
-    "MaxwellError",
-    "Process",
-    "Report",
-    "energy_model",
-    "run_fleet",
-]

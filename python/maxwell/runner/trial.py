@@ -24,7 +24,7 @@ from maxwell.config.schema import AccountConfig, SponsorConfig
 from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
-from maxwell.market.resolvers import CallableResolver
+from maxwell.market.function_resolver import CallableResolver
 from maxwell.runner.trial_key import Inputs, trial_key
 
 if TYPE_CHECKING:

@@ -6,7 +6,8 @@ import click
 
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data
-from maxwell.errors import EXPLANATIONS, explain
+from maxwell.error_catalog import EXPLANATIONS
+from maxwell.errors import explain
 
 
 @click.command()

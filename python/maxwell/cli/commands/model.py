@@ -107,7 +107,7 @@ def register(
     Prints the model's digest: what its proofs are checked against. With --zk the commitment has a
     secret, which is kept in the store for you alone, and gives a limited number of proofs.
     """
-    from maxwell.proofs.proof import Model
+    from maxwell.proofs.prover import Model
 
     stages = Stages(settings)
     network = import_model(stages, file, calibration, percentile, per_tensor)
@@ -141,7 +141,7 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
 
     For a model whose proofs are used up. Later proofs carry a proof that the weights are the same.
     """
-    from maxwell.proofs.proof import Model
+    from maxwell.proofs.prover import Model
     from maxwell.proofs.store import ModelStore
 
     store = ModelStore()

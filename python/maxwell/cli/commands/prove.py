@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 
-    from maxwell.proofs.proof import Model, Proof
+    from maxwell.proofs.proof import Proof
+    from maxwell.proofs.prover import Model
 
 
 @click.command()
@@ -188,7 +189,7 @@ def _registered(
     """
     from maxwell.proofs.onnx_file import read_bytes
     from maxwell.proofs.profiles import SECURITY_DEFAULT
-    from maxwell.proofs.proof import Model
+    from maxwell.proofs.prover import Model
     from maxwell.proofs.store import ModelStore
 
     store = ModelStore()

@@ -272,7 +272,7 @@ def _single_config(
 def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, json: bool) -> int:
     """Runs one module in the foreground with stdio passed through."""
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.runner.hypervisor import run_fleet
+    from maxwell.runner.fleet import run_fleet
 
     folder = None if out is None else RunDirectory(out)
     replaced = None if folder is None else claim(folder, settings)

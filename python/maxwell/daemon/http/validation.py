@@ -260,7 +260,7 @@ def _priced(fleet: FleetConfig) -> FleetConfig:
         return fleet
     from maxwell.config import parse_node
     from maxwell.config.table import Source
-    from maxwell.runner.hypervisor import priced_fleet
+    from maxwell.runner.fleet import priced_fleet
 
     # The fleet's `[node]` settings do not apply to this daemon.
     node = parse_node({"cells": 1}, source=Source("node"))

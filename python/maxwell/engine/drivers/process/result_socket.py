@@ -10,9 +10,9 @@ import select
 import socket
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.resolver_options import LINE_BYTES_MAX
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.protocol import Reported
-from maxwell.market.resolvers import LINE_BYTES_MAX
 
 if TYPE_CHECKING:
     from pathlib import Path

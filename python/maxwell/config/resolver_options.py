@@ -1,0 +1,282 @@
+"""Parses the options of the `prime`, `regex` and `python:` reward resolvers."""
+
+from __future__ import annotations
+
+from decimal import Decimal, InvalidOperation
+from fractions import Fraction
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+
+from maxwell.config.proof_options import PROOF_RESOLVER
+from maxwell.config.question_options import QUESTION_RESOLVERS
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.util.fixed_point import ONE
+from maxwell.util.primes import PRIME_BOUND
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    import regex
+
+
+Stream: TypeAlias = Literal["report", "stdout", "stderr"]
+"""The source of a line: a `maxwell.report` call or one of the guest's output streams."""
+
+RESOLVERS: Final = ("prime", "regex", "python:module:function", *QUESTION_RESOLVERS, PROOF_RESOLVER)
+"""The resolver names that a reward can use."""
+LINE_BYTES_MAX: Final = 4_096
+"""Maximum length of a result line; the same limit as for `maxwell.report`."""
+_NUMBER_LENGTH_MAX: Final = 64
+_EXPONENT_MAX: Final = 400
+
+_STREAMS: Final[dict[str, frozenset[Stream]]] = {
+    "report": frozenset({"report"}),
+    "stdout": frozenset({"stdout"}),
+    "stderr": frozenset({"stderr"}),
+    "both": frozenset({"stdout", "stderr"}),
+}
+
+
+class PrimeOptions(NamedTuple):
+    """Options of a `prime` resolver. Both bounds are inclusive."""
+
+    streams: frozenset[Stream]
+    low: int
+    high: int
+
+
+class RegexOptions(NamedTuple):
+    """Options of a `regex` resolver; see `maxwell.market.RegexResolver`."""
+
+    streams: frozenset[Stream]
+    pattern: regex.Pattern[str]
+    down: bool
+    first_pays: bool
+    min_step: Fraction
+
+
+class FunctionOptions(NamedTuple):
+    """Options of a `python:` resolver; see `maxwell.market.CallableResolver`."""
+
+    streams: frozenset[Stream]
+    base_rate: int | None
+    once_a_task: bool
+
+
+def check_resolver(resolver: str, options: Mapping[str, object], *, what: str) -> None:
+    """Validates a reward's resolver and options without importing sponsor code.
+
+    Args:
+        resolver: `prime`, `regex` or `python:module:function`.
+        options: resolver-specific options.
+        what: names the reward in error messages.
+
+    Raises:
+        ConfigError: MX1012 for an invalid resolver or value, MX1001 for an unknown option.
+    """
+    if resolver == "prime":
+        parse_prime_options(options, what=what)
+    elif resolver == "regex":
+        parse_regex_options(options, what=what)
+    elif resolver.partition(":")[0] == "python":
+        split_reference(resolver, what=what)
+        parse_function_options(options, what=what)
+    else:
+        raise ConfigError(
+            f"{what}: unknown resolver: {resolver[:80]!r}",
+            code="MX1012",
+            hint=choices_hint(resolver, RESOLVERS),
+        )
+
+
+def parse_prime_options(options: Mapping[str, object], *, what: str) -> PrimeOptions:
+    _check_options(options, ("from", "to", "stream"), kind="prime", what=what)
+    streams = _streams(options, default="report", what=what)
+    low = _integer_option(options, "from", default=2, what=what)
+    high = _integer_option(options, "to", default=PRIME_BOUND - 1, what=what)
+    if not 0 <= low <= high < PRIME_BOUND:
+        raise ConfigError(
+            f"{what}: from {low} to {high} is not a range below {PRIME_BOUND}",
+            code="MX1012",
+            hint="from ≤ to; larger primes cannot be verified without a proof",
+        )
+    return PrimeOptions(streams, low, high)
+
+
+def parse_regex_options(options: Mapping[str, object], *, what: str) -> RegexOptions:
+    _check_options(
+        options,
+        ("pattern", "direction", "stream", "first", "min_step"),
+        kind="regex",
+        required=("pattern", "direction"),
+        what=what,
+    )
+    streams = _streams(options, default="both", what=what)
+    pattern = _compile(options["pattern"], what=what)
+    down = _choice_option(options, "direction", ("down", "up"), default="", what=what) == "down"
+    first_pays = (
+        _choice_option(options, "first", ("pays", "baseline"), default="pays", what=what) == "pays"
+    )
+    min_step = _step_option(options, what=what)
+    return RegexOptions(streams, pattern, down, first_pays, min_step)
+
+
+def parse_function_options(options: Mapping[str, object], *, what: str) -> FunctionOptions:
+    _check_options(options, ("stream", "base_rate", "once_a_task"), kind="python", what=what)
+    return FunctionOptions(
+        streams=_streams(options, default="report", what=what),
+        base_rate=_rate_option(options, what=what),
+        once_a_task=_flag_option(options, "once_a_task", what=what),
+    )
+
+
+def split_reference(reference: str, *, what: str) -> tuple[str, str]:
+    """Splits `python:module:function` into the module and function names.
+
+    Raises:
+        ConfigError: MX1012 if the reference is malformed.
+    """
+    parts = reference.split(":")
+    if (
+        len(parts) != 3
+        or parts[0] != "python"
+        or not all(name.isidentifier() for name in parts[1].split("."))
+        or not parts[2].isidentifier()
+    ):
+        raise ConfigError(
+            f"{what}: not a reference to a function: {reference[:120]!r}",
+            code="MX1012",
+            hint="write python:module:function, such as python:checks:is_prime",
+        )
+    return parts[1], parts[2]
+
+
+def _check_options(
+    options: Mapping[str, object],
+    known: tuple[str, ...],
+    *,
+    kind: str,
+    what: str,
+    required: tuple[str, ...] = (),
+) -> None:
+    for key in options:
+        if key not in known:
+            raise ConfigError(
+                f"{what}: unknown option {key!r} of a {kind} resolver",
+                code="MX1001",
+                hint=choices_hint(key, known),
+            )
+    for key in required:
+        if key not in options:
+            raise ConfigError(
+                f"{what}: option {key!r} is missing",
+                code="MX1012",
+                hint="a regex reward needs pattern and direction",
+            )
+
+
+def _choice_option(
+    options: Mapping[str, object], key: str, choices: tuple[str, ...], *, default: str, what: str
+) -> str:
+    value = options.get(key, default)
+    if not isinstance(value, str) or value not in choices:
+        raise ConfigError(
+            f"{what}: {key}: {value!r}", code="MX1012", hint=f"one of {', '.join(choices)}"
+        )
+    return value
+
+
+def _streams(options: Mapping[str, object], *, default: str, what: str) -> frozenset[Stream]:
+    word = _choice_option(options, "stream", tuple(_STREAMS), default=default, what=what)
+    return _STREAMS[word]
+
+
+def _integer_option(options: Mapping[str, object], key: str, *, default: int, what: str) -> int:
+    value = options.get(key, default)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return value
+    if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 64:
+        return int(value)
+    raise ConfigError(
+        f"{what}: {key}: not an integer: {str(value)[:64]!r}",
+        code="MX1012",
+        hint=f'such as {key} = 1000000 or {key} = "1000000"',
+    )
+
+
+def _flag_option(options: Mapping[str, object], key: str, *, what: str) -> bool:
+    value = options.get(key, False)
+    if not isinstance(value, bool):
+        raise ConfigError(
+            f"{what}: {key}: {str(value)[:64]!r}",
+            code="MX1012",
+            hint=f"{key} = true, or leave it out",
+        )
+    return value
+
+
+def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
+    """Returns the base rate in units of 2^-32."""
+    value = options.get("base_rate")
+    if value is None:
+        return None
+    text = repr(value) if isinstance(value, float) else str(value)
+    rate = None if isinstance(value, bool) else parse_decimal(text)
+    if rate is None or not 0 < rate < 1:
+        raise ConfigError(
+            f"{what}: base_rate: not a number between 0 and 1: {text[:64]!r}",
+            code="MX1012",
+            hint="the share of tries that would pass by guessing, such as base_rate = 0.05",
+        )
+    return int(rate * ONE)
+
+
+def _step_option(options: Mapping[str, object], *, what: str) -> Fraction:
+    value = options.get("min_step", 0)
+    if isinstance(value, float):
+        value = repr(value)
+    number = (
+        parse_decimal(str(value))
+        if isinstance(value, (int, str, Decimal)) and not isinstance(value, bool)
+        else None
+    )
+    if number is None or number < 0:
+        raise ConfigError(
+            f"{what}: min_step: not a number from 0 on: {str(value)[:64]!r}", code="MX1012"
+        )
+    return number
+
+
+def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
+    if not isinstance(pattern, str) or len(pattern) > LINE_BYTES_MAX:
+        raise ConfigError(f"{what}: pattern: not a text up to 4 KiB", code="MX1012")
+    import regex
+
+    try:
+        compiled = regex.compile(pattern)
+    except (regex.error, RecursionError, OverflowError) as error:
+        raise ConfigError(
+            f"{what}: pattern does not compile: {pattern[:80]!r}: {error}",
+            code="MX1012",
+            hint="single quotes keep backslashes in TOML: pattern = 'wirelen = ([0-9]+)'",
+        ) from error
+    if compiled.groups != 1:
+        raise ConfigError(
+            f"{what}: pattern has {compiled.groups} capture groups: {pattern[:80]!r}",
+            code="MX1012",
+            hint="exactly one group holds the number; write (?:…) for the others",
+        )
+    return compiled
+
+
+def parse_decimal(text: str) -> Fraction | None:
+    """Returns the exact value of a finite decimal number, or None. Bounded in time and size."""
+    stripped = text.strip()
+    if len(stripped) > _NUMBER_LENGTH_MAX or not stripped.isascii():
+        return None
+    try:
+        value = Decimal(stripped)
+    except InvalidOperation:
+        return None
+    if not value.is_finite() or (value and abs(value.adjusted()) > _EXPONENT_MAX):
+        return None
+    return Fraction(value) if value else Fraction(0)

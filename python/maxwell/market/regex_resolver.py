@@ -1,0 +1,135 @@
+"""The `regex` resolver, which rewards improvements of a number in a process's output."""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import TYPE_CHECKING, Final, cast
+
+from maxwell.config.resolver_options import parse_decimal, parse_regex_options
+from maxwell.errors import LedgerError
+from maxwell.market.resolvers import ResolverState, Verdict
+from maxwell.market.result_scoring import ResultScore, SuccessRates
+from maxwell.util.fixed_point import ONE
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+
+REGEX_SECONDS_MAX: Final = 0.05
+"""Timeout for one regex search. A line that times out earns nothing."""
+REGEX_SECONDS_DETERMINISTIC: Final = 5.0
+"""Timeout for one regex search in deterministic mode, where a timeout fails the run."""
+_NO_RESULT: Final = Verdict(accepted=False, why="not a result", silent=True)
+
+
+class RegexResolver(ResolverState):
+    """Accepts lines containing a number that improves on the process's previous best.
+
+    The options are:
+
+    - `pattern`: an unanchored regex with exactly one group, which captures a decimal number.
+    - `direction`: `down` or `up`.
+    - `stream`: `stdout`, `stderr`, `report` or `both`. The default is both output streams, because
+      compilers and solvers log to either.
+    - `first`: `pays` (default) rewards the first number; `baseline` only records it.
+    - `min_step`: the minimum improvement; by default any improvement counts.
+
+    This uses `regex` instead of `re` for its timeout support. A search that exceeds 50 ms pays
+    nothing and is reported. The timeout is wall-clock time, so it depends on machine load. In
+    deterministic mode the timeout is 5 s and fails the run, so that no verdict depends on load.
+
+    The last of n randomly ordered numbers is the best with probability 1 / n, so a new best across
+    all processes is scored in bits against 1 / n. A number that beats only the process's own best
+    is paid but scores no bits.
+    """
+
+    def __init__(
+        self, options: Mapping[str, object], *, what: str, deterministic: bool = False
+    ) -> None:
+        self._what = what
+        self._deterministic = deterministic
+        parsed = parse_regex_options(options, what=what)
+        self.streams = parsed.streams
+        self._pattern = parsed.pattern
+        self._down = parsed.down
+        self._first_pays = parsed.first_pays
+        self._min_step = parsed.min_step
+        super().__init__()
+        self._best: dict[int | str, Fraction] = {}
+        self._seen = 0
+        """Count of numbers seen across all processes."""
+        self._overall_best: Fraction | None = None
+        self._success_rates = SuccessRates()
+
+    def recall(self, known: Mapping[str, str]) -> None:
+        """Restores the best value of each process, keyed by process ID."""
+        for process, best in known.items():
+            self._best[int(process)] = Fraction(best)
+            self._observe(int(process), Fraction(best), is_result=False)
+
+    def keep_only(self, processes: Collection[int]) -> None:
+        for process in set(self._best).difference(processes):
+            self.forget(process)
+
+    def succeed(self, process: int | str, successor: int | str) -> None:
+        """Carries a process's best value and success rate over to its restarted successor."""
+        self._success_rates.transfer(process, successor)
+        best = self._best.get(process)
+        if best is not None:
+            self._set_best(successor, best)
+
+    def forget(self, process: int | str) -> None:
+        self._success_rates.forget(process)
+        if self._best.pop(process, None) is not None:
+            self._record_change(process, None)
+
+    def _set_best(self, process: int | str, best: Fraction) -> None:
+        self._best[process] = best
+        self._record_change(process, best)
+
+    def _improves(self, value: Fraction, best: Fraction) -> bool:
+        gain = best - value if self._down else value - best
+        return gain > 0 and gain >= self._min_step
+
+    def _observe(
+        self, process: int | str, value: Fraction, *, is_result: bool
+    ) -> ResultScore | None:
+        """Records a value; returns its score if it is a result and a new overall best."""
+        self._seen += 1
+        best, public = self._overall_best, ONE // self._seen
+        if best is None:
+            self._overall_best = value
+            return None  # the first value is trivially the best
+        if not self._improves(value, best):
+            self._success_rates.record_failure(process, public)
+            return None
+        self._overall_best = value
+        return self._success_rates.record_success(process, public) if is_result else None
+
+    def judge(self, process: int | str, line: str) -> Verdict:
+        """Accepts a line whose number improves on the process's own best by `min_step`."""
+        limit_s = REGEX_SECONDS_DETERMINISTIC if self._deterministic else REGEX_SECONDS_MAX
+        try:
+            match = self._pattern.search(line, timeout=limit_s)
+        except TimeoutError as error:
+            if self._deterministic:
+                raise LedgerError(
+                    f"{self._what}: the pattern took longer than {limit_s} s on a line of process "
+                    f"{process!r}: {line[:80]!r}",
+                    code="MX1305",
+                    hint="write a pattern that does not backtrack, or run without --deterministic",
+                ) from error
+            why = f"the pattern took longer than {REGEX_SECONDS_MAX} s"
+            return Verdict(accepted=False, why=why, unjudged=True)
+        if match is None:
+            return _NO_RESULT
+        text = cast("str | None", match.group(1))
+        value = None if text is None else parse_decimal(text)
+        if value is None:
+            return Verdict(accepted=False, why=f"not a decimal number: {(text or '')[:64]!r}")
+        best = self._best.get(process)
+        is_result = self._first_pays if best is None else self._improves(value, best)
+        worth = self._observe(process, value, is_result=is_result)
+        if best is None or is_result:
+            self._set_best(process, value)
+        return Verdict(accepted=True, worth=worth) if is_result else _NO_RESULT

@@ -1,0 +1,371 @@
+"""Commits to a model's weights and proves its inferences."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from maxwell.errors import ProofError
+from maxwell.proofs import native_backend, semantics
+from maxwell.proofs.hiding_commitment import (
+    HidingCommitment,
+    can_extend_lineage,
+    encode_lineage,
+    first_header,
+)
+from maxwell.proofs.html_table import html_table
+from maxwell.proofs.importer import Network, load_onnx
+from maxwell.proofs.input_opening import InputOpening
+from maxwell.proofs.model import BATCH_MAX
+from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left, refresh_reserve
+from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
+from maxwell.proofs.proof import Proof
+from maxwell.proofs.store import ModelStore
+
+if TYPE_CHECKING:
+    import numpy as np
+    from numpy.typing import NDArray
+
+    from maxwell.proofs.calibrate import Options
+    from maxwell.proofs.hiding_commitment import Lineage
+
+
+class Model:
+    """A network with a commitment to its weights, identified by a digest.
+
+    Args:
+        network: Network to register.
+        hiding: Whether proofs hide weights and activations (tier T4). A hiding model has a secret
+            seed and a limited number of proofs; `save` persists the seed and the count.
+        openings: Openings allowed per hiding commitment. Two are reserved for refreshes.
+        security: 100 or 128 bits. A false statement is accepted with probability at most
+            2^-security. Each level produces a different digest.
+
+    Raises:
+        ProofError: MX1703 if the security level is unsupported.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        *,
+        hiding: bool = False,
+        openings: int = TOTAL_DEFAULT,
+        security: int = SECURITY_DEFAULT,
+    ) -> None:
+        check_security(security)
+        self._initialize(network, HidingCommitment.new(openings) if hiding else None, security)
+
+    def _initialize(self, network: Network, hidden: HidingCommitment | None, security: int) -> None:
+        self.network = network
+        self.security = security
+        self._hidden = hidden
+        self._store: ModelStore | None = None
+        # Keeps the opening counter and the commitment consistent.
+        self._lock = threading.RLock()
+        self._registered = (
+            native_backend.register(network.proof_model, security=security)
+            if hidden is None
+            else native_backend.register(
+                network.proof_model,
+                seed=hidden.seed,
+                openings=hidden.openings.total,
+                security=security,
+                opened=opened_before(hidden.openings),
+            )
+        )
+
+    @classmethod
+    def from_onnx(
+        cls,
+        path: str | Path,
+        *,
+        calibration: NDArray[np.floating] | None = None,
+        options: Options | None = None,
+        hiding: bool = False,
+        openings: int = TOTAL_DEFAULT,
+        security: int = SECURITY_DEFAULT,
+    ) -> Model:
+        """Imports an ONNX file (`maxwell.proofs.load_onnx`) and registers it."""
+        check_security(security)
+        network = load_onnx(path, calibration=calibration, options=options)
+        return cls(network, hiding=hiding, openings=openings, security=security)
+
+    @classmethod
+    def stored(cls, digest: str, store: ModelStore | None = None) -> Model:
+        """Loads a stored model, including the seed and opening counter of a hiding model.
+
+        Raises:
+            ProofError: MX1707 if the model is not found; MX1715 if it does not match its digest.
+        """
+        model_store = ModelStore() if store is None else store
+        model = cls.__new__(cls)
+        hides = model_store.about(digest).hiding
+        hidden, header = (
+            HidingCommitment.load(model_store.folder / digest) if hides else (None, b"")
+        )
+        model._initialize(model_store.load(digest), hidden, model_store.security(digest))
+        model._store = model_store
+        if model.digest != digest or (hides and model.header != header):
+            raise ProofError(
+                f"model {digest[:16]}… of the store has other weights than its digest says",
+                code="MX1715",
+                hint="remove its folder and register the model again",
+            )
+        return model
+
+    @property
+    def hiding(self) -> bool:
+        """Whether this model's proofs hide its weights."""
+        return self._hidden is not None
+
+    @property
+    def openings(self) -> int:
+        """The number of openings allowed per commitment, or 0 for a non-hiding model."""
+        return 0 if self._hidden is None else self._hidden.openings.total
+
+    @property
+    def proofs_left(self) -> int | None:
+        """The number of proofs left before a refresh is needed, or None for a non-hiding model."""
+        return None if self._hidden is None else proofs_left(self._hidden.openings)
+
+    @property
+    def digest(self) -> str:
+        """The hexadecimal digest (D_M) that proofs are verified against. Unchanged by a refresh."""
+        lineage = () if self._hidden is None else self._hidden.lineage
+        return native_backend.digest(first_header(lineage, self.header)).hex()
+
+    @property
+    def header(self) -> bytes:
+        """The public header of the current commitment, which verifiers need."""
+        return self._registered.header
+
+    @property
+    def headers(self) -> tuple[bytes, ...]:
+        """The headers of all the model's commitments, newest first."""
+        lineage = () if self._hidden is None else self._hidden.lineage
+        return (self.header, *(header for header, _ in reversed(lineage)))
+
+    def save(self, store: ModelStore | None = None) -> Path:
+        """Saves the model to the store. A hiding model and its seed get owner-only permissions.
+
+        Raises:
+            ProofError: MX1715 if the directory is not writable, or if a hiding model is already in
+                another store or was refreshed before being saved. Its openings must be counted in
+                one place, starting from the first commitment.
+        """
+        model_store = ModelStore() if store is None else store
+        with self._lock:
+            if self._hidden is not None:
+                if (
+                    self._store is not None
+                    and self._store.folder.resolve() != model_store.folder.resolve()
+                ):
+                    raise ProofError(
+                        f"the model is in {self._store.folder}, and a second count of its openings "
+                        "could give its weights away",
+                        code="MX1715",
+                        hint="register the ONNX file there, which makes another digest",
+                    )
+                if self._store is None and self._hidden.lineage:
+                    raise ProofError(
+                        "the model was refreshed before it was saved",
+                        code="MX1715",
+                        hint="save a hiding model first",
+                    )
+            folder = model_store.add(
+                self.network, self.header, self.digest, hiding=self.hiding, hidden=self._hidden
+            )
+            if self._hidden is not None and self._store is None:
+                self._hidden, _ = HidingCommitment.load(folder)
+                self._store = model_store
+            return folder
+
+    def refresh(self, *, keep_last: bool = False) -> None:
+        """Commits to the weights again with fresh randomness, keeping the same digest.
+
+        Proving that both commitments hold the same weights uses one opening of each. A failed
+        refresh still uses the old commitment's opening.
+
+        Args:
+            keep_last: Fail instead of using the last opening. Set this for automatic refreshes, so
+                that repeated failures on a full disk cannot make the model unusable.
+
+        Raises:
+            ProofError: MX1700 for a non-hiding model; MX1716 if no openings are left or the refresh
+                limit is reached; MX1715 if the store is not writable or another process refreshed
+                the model first.
+        """
+        with self._lock:
+            self._refresh(keep_last=keep_last)
+
+    def _refresh(self, *, keep_last: bool) -> None:
+        old = self._hidden
+        if old is None:
+            raise ProofError("a model that hides nothing needs no refresh")
+        if not can_extend_lineage(old.lineage, self.header):
+            raise ProofError(
+                f"the weights were committed to {len(old.lineage) + 1:,} times, with "
+                f"{len(encode_lineage(old.lineage)):,} bytes of proof of it, and no verifier "
+                "follows more",
+                code="MX1716",
+                hint="register the model again with --zk; --openings N makes refreshes rarer",
+            )
+        total = old.openings.total
+        new = HidingCommitment.new(total)
+        registered = native_backend.register(
+            self.network.proof_model, seed=new.seed, openings=total, security=self.security
+        )
+        old.openings.spend(reserve=refresh_reserve(total) - 1 if keep_last else 0)
+        new.openings.spend(reserve=0)
+        link = native_backend.link(self._registered, registered)
+        new = replace(new, lineage=(*old.lineage, (self.header, link)))
+        if self._store is not None:
+            folder = self._store.folder / self.digest
+            try:
+                new = new.save(folder, registered.header)
+            except OSError as error:
+                raise ProofError(
+                    f"cannot write the refreshed commitment into {folder}: "
+                    f"{error.strerror or error}",
+                    code="MX1715",
+                    hint="if another process has refreshed it, just go on",
+                ) from error
+        self._hidden, self._registered = new, registered
+
+    def run_ints(self, x: NDArray[np.int16]) -> NDArray[np.int16]:
+        """Runs the model natively on quantised input (batch axis first), without a proof.
+
+        Raises:
+            ProofError: MX1705 if the input is invalid.
+        """
+        return native_backend.run(self._registered, x, self.network.proof_model.output_shape)
+
+    def prove(
+        self, x: NDArray[np.generic], *, context: bytes = b"", hide_input: bool = False
+    ) -> Proof:
+        """Runs the model on an input and proves the result.
+
+        Args:
+            x: One input or a batch; see `Network.to_ints`.
+            context: Bytes to bind the proof to, such as `Claim.digest()`.
+            hide_input: Replace the input in the proof with a commitment. The proof's `opening` is
+                then the secret needed to check an input against it.
+
+        Raises:
+            ProofError: MX1705 if the input is invalid, MX1716 if a hiding model has no proofs left,
+                or MX1717 if the model cannot hide its input.
+        """
+        return self.prove_ints(self.network.to_ints(x), context=context, hide_input=hide_input)
+
+    def prove_ints(
+        self, ints: NDArray[np.int16], *, context: bytes = b"", hide_input: bool = False
+    ) -> Proof:
+        """Like `prove`, but takes quantised input of shape `(batch, *input_shape)`."""
+        model = self.network.proof_model
+        lineage: Lineage = ()
+        if hide_input:
+            self.check_hides_input()
+        if not 1 <= len(ints) <= BATCH_MAX:
+            raise ProofError(f"a batch of {len(ints)}; 1 to {BATCH_MAX} are proved", code="MX1705")
+        semantics.check_input(model, ints)
+        with self._lock:
+            if self._hidden is not None:
+                # Record the opening before revealing anything, even though proving may still fail.
+                openings = self._hidden.openings
+                openings.spend(reserve=refresh_reserve(openings.total))
+                lineage = self._hidden.lineage
+            registered = self._registered
+        if hide_input:
+            result = native_backend.prove_hidden_input(registered, ints, context)
+            return Proof(
+                header=registered.header,
+                input=b"",
+                output=result.output,
+                batch=len(ints),
+                context=context,
+                proof=result.proof,
+                lineage=encode_lineage(lineage),
+                input_commitment=result.commitment,
+                opening=InputOpening(
+                    commitment=result.commitment, batch=len(ints), seed=result.seed
+                ),
+                network=self.network,
+            )
+        y, data = native_backend.prove(registered, ints, model.output_shape, context)
+        return Proof(
+            header=registered.header,
+            input=native_backend.to_bytes(ints),
+            output=native_backend.to_bytes(y),
+            batch=len(ints),
+            context=context,
+            proof=data,
+            lineage=encode_lineage(lineage),
+            network=self.network,
+        )
+
+    def check_hides_input(self) -> None:
+        """Checks that this model supports hidden-input proofs.
+
+        Raises:
+            ProofError: MX1717 if the model is non-hiding or its input range excludes zero.
+        """
+        if not self.hiding:
+            raise ProofError(
+                "a model that hides nothing hides no input",
+                code="MX1717",
+                hint="hide its weights as well: zk=True, or `maxwell model register --zk m.onnx`",
+            )
+        lo, hi = self.network.proof_model.input_range
+        if not lo <= 0 <= hi:
+            raise ProofError(
+                f"inputs of {lo} to {hi} cannot be hidden: zero, which pads them, is none of them",
+                code="MX1717",
+                hint="quantise the model anew, with a range that has zero in it",
+            )
+
+    def _repr_html_(self) -> str:
+        """Shows the model in a notebook."""
+        model = self.network.proof_model
+        rows = [
+            ("model", self.network.name),
+            ("digest", self.digest),
+            ("input", f"{model.input_shape} in {model.input_range}"),
+            ("output", f"{self.network.output_shape}"),
+            ("multiplications", f"{model.macs():,}"),
+            ("weights hidden", f"{self.proofs_left} proofs left" if self.hiding else "no"),
+            ("security", f"{self.security} bits"),
+            ("scales from", self.network.calibration),
+        ]
+        return html_table(rows)
+
+
+def prove(
+    model: str | Path | Model | Network,
+    x: NDArray[np.generic],
+    *,
+    context: bytes = b"",
+    zk: bool = False,
+    security: int = SECURITY_DEFAULT,
+    hide_input: bool = False,
+) -> Proof:
+    """Runs a model on an input and proves the result.
+
+    Args:
+        model: An ONNX file path, an imported `Network` or a registered `Model`.
+        x: One input or a batch, as floats or quantised integers.
+        context: Bytes to bind the proof to.
+        zk: Whether to hide weights and activations. Ignored for a registered `Model`.
+        security: 100 or 128 bits. Ignored for a registered `Model`.
+        hide_input: Whether to also hide the input. Requires a hiding model.
+
+    Returns:
+        The proof. Read the output from `result` and check it with `verify`.
+    """
+    if isinstance(model, str | Path):
+        model = load_onnx(model)
+    if isinstance(model, Network):
+        model = Model(model, hiding=zk, security=security)
+    return model.prove(x, context=context, hide_input=hide_input)
