@@ -49,7 +49,7 @@ class Hosts:
             self._in_net("link", "set", switch, "up")
 
     def add(self, name: str) -> None:
-        """Adds a machine."""
+        """Creates a host's network namespace and links it to both bridges."""
         space, number = self.space(name), len(self.addresses) + 1
         own = f"{NETWORK}.{number}"
         _ip("netns", "add", space)
@@ -82,7 +82,7 @@ class Hosts:
             self._in_net("link", "set", _end(name, cable), "up")
 
     def space(self, name: str) -> str:
-        """Returns the namespace of a machine."""
+        """Returns the name of a host's network namespace."""
         return f"{self._name}-{name}"
 
     def on(self, name: str) -> tuple[str, ...]:

@@ -81,7 +81,7 @@ class Member:
 
 
 def tree(pid: int) -> list[int]:
-    """Returns a process with its descendants."""
+    """Returns the PIDs of a process and its descendants."""
     found = [pid]
     for parent in found:
         for task in Path(f"/proc/{parent}/task").iterdir():

@@ -21,7 +21,7 @@ class Ledger:
     def __init__(self, home: FakeMember) -> None:
         self._home = home
 
-    async def ask(self, verb: object, _: type[object]) -> Any:
+    async def request(self, verb: object, _: type[object]) -> Any:
         match verb:
             case messages.MakeGrant():
                 id_ = await self._home.reserve("", 0)

@@ -37,7 +37,7 @@ def where(member: Member) -> dict[str, Process]:
 
 
 def submit(members: Members, count: int, module: str = "leech", **terms) -> list[str]:
-    """Submits jobs at the first node until there are enough, and the second one has some."""
+    """Submits at least `count` jobs to node a, continuing until one runs on node b."""
     client = members[0].client
     names: list[str] = []
     while len(names) < count or "b" not in {where(members[0])[name].node for name in names}:

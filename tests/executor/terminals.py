@@ -58,7 +58,7 @@ class Terminal:
         os.write(self._ours, data)
 
     def resize(self, rows: int, columns: int) -> None:
-        """Changes the window's size."""
+        """Resizes the terminal window."""
         fcntl.ioctl(self._ours, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
     def run(self, line: str) -> str:

@@ -1,4 +1,4 @@
-"""Confined code calls models with the official client, unchanged, and reaches nothing else."""
+"""A sandboxed OpenAI client reaches its provider only through the model gateway."""
 
 from __future__ import annotations
 

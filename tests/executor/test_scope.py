@@ -61,7 +61,7 @@ def stand_in(folder: Path, session: Path, refusal: str = "") -> None:
 
 
 def metered() -> object:
-    """Makes a group, has a child use it, and removes it."""
+    """Meters a child in a temporary cgroup; returns None if no cgroup can be created."""
     group = create_cgroup(100, "cgroup-v2")
     if group is None:
         return None

@@ -52,5 +52,5 @@ def test_billed_cpu_time_never_decreases(meter: str) -> None:
 
 
 def _is_quiet(keeping: SupervisorHandle, report: tuple[object, ...]) -> bool:
-    """Whether the children have ended: one process is left."""
+    """Returns whether the workload's children have exited, leaving one process."""
     return keeping.cpu_ns >= SEEN_NS and report[3] == 1

@@ -40,7 +40,7 @@ signal.signal(signal.SIGCONT, lambda *_: print("it goes on", flush=True))
 try:
     print("working", flush=True)
     while True:
-        time.sleep(0.01)  # Python hears a signal that comes right before a sleep after it
+        time.sleep(0.01)  # A signal just before a sleep is handled only after it.
 except KeyboardInterrupt:
     print("interrupted", flush=True)
     raise SystemExit(9)

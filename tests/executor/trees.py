@@ -15,7 +15,7 @@ def counted():
     return sum(u.ru_utime + u.ru_stime for u in map(resource.getrusage, kinds))
 
 def say(seconds):
-    # Ends at once: what an interpreter does at its end would not be counted.
+    # Exit immediately, since interpreter shutdown would not be counted.
     os.write(1, str(seconds).encode())
     os._exit(0)
 """

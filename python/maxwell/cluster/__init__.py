@@ -1,5 +1,6 @@
 """Schedules jobs across nodes by energy price, with shared state in NATS JetStream.
 
-`core` makes decisions without I/O, `jetstream` stores the state, and `member` connects both to the
-local engine. A standalone node does not import this package.
+`core` makes decisions without I/O, `transport` stores the state, `jobs` runs jobs locally, `http`
+routes client requests, and `member` connects them to the local engine. A job's home node is the one
+that received the submission and pays for it. A standalone node does not import this package.
 """

@@ -334,7 +334,7 @@ class Member:
             await asyncio.sleep(METRICS_INTERVAL_S)
 
     async def _prune_jobs(self) -> None:
-        """Drops the oldest jobs that have ended."""
+        """Deletes this node's oldest finished jobs once the cluster has over `ENDED_MAX`."""
         assert self._rows is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
         own = [row for row in ended if row.home == self.name and not (row.grants or row.folder_at)]

@@ -13,7 +13,7 @@ NODES: Final = f"{API}/nodes"
 
 
 class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
-    """A node of a cluster."""
+    """A cluster node's status, as returned by the API."""
 
     name: str
     state: Literal["up", "draining", "fenced", "left"]

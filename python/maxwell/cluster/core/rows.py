@@ -99,7 +99,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     folder_at: str = ""
     """The directory's path on the home node; cleared after write-back."""
     warnings: tuple[str, ...] = ()
-    """Files that were skipped when its directory was sent, saved or written back."""
+    """Warnings about files skipped when the job's directory was sent, saved or written back."""
     restart: Restart = "never"
     made_at: str = ""
     """The submission time in UTC, ISO 8601."""
@@ -126,4 +126,4 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The usage that the next attempt starts from: exact after an attempt has ended, an upper
     bound while one with a lifetime limit runs."""
     checkpoint: tuple[int, int] = (0, 0)
-    """The fence and the version of the last checkpoint that was written to `usage`."""
+    """The fencing token and version of the last checkpoint written to `usage`."""

@@ -68,7 +68,7 @@ _ORDER: Final = ("waiting", "reserved", "running", "ended")
 
 
 def is_later(one: JobRow, other: JobRow | None) -> bool:
-    """Returns whether a row of a job was written after another one."""
+    """Returns whether the first job row is newer than the second."""
     if other is None or one.id != other.id:
         return other is None or one.made_at > other.made_at
     return (one.fence, _ORDER.index(one.state)) > (other.fence, _ORDER.index(other.state))

@@ -1,1 +1,1 @@
-"""HTTP handlers that route requests to the node that has the job."""
+"""HTTP handlers that route each request to the node running the job."""

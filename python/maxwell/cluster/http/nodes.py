@@ -35,7 +35,7 @@ class NodeHandlers:
         ]
 
     async def nodes(self, request: Request) -> Response:
-        """Lists the nodes."""
+        """Lists the cluster's nodes, sorted by name."""
         del request
         core = self._member.core
         return json_response([self._record(core.nodes[name]) for name in sorted(core.nodes)])

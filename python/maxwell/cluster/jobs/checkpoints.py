@@ -22,7 +22,7 @@ TIMEOUT_S: Final = 10.0
 async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
-    """Stores a checkpoint and confirms it, unless the job has passed to another attempt."""
+    """Persists and acknowledges a job's usage checkpoint, unless its attempt is superseded."""
     core, name = member.core, checkpoint.name
     guest = core.guests.get(name)
     if guest is None:

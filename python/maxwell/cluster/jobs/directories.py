@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
 
 FOLDER: Final = "jobs"
-"""Relative to the node's state directory."""
+"""The parent of the jobs' working directories, relative to the node's state directory."""
 RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""
 FREE_BYTES_MIN: Final = 64 << 20

@@ -30,7 +30,7 @@ CLEANUP_S: Final = 60.0
 """Unused files are unpinned after this much uninterrupted cluster membership."""
 STALL_TIMEOUT_S: Final = 60.0
 WARNINGS_MAX: Final = 20
-"""A job's row keeps its most recent warnings."""
+"""Maximum number of warnings stored per job; the oldest are dropped."""
 UNREACHABLE: Final = "MX2031"
 PATH: Final = "/v1/cluster/files/"
 

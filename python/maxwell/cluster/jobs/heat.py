@@ -125,7 +125,10 @@ class ThermalMigration:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def migrate_remaining(self) -> None:
-        """Migrates a sleeping node's remaining jobs, which are too small to need a reservation."""
+        """Migrates the jobs left on a node that is sleeping to cool down.
+
+        These jobs draw too little power for the thermal controller to reserve capacity for them.
+        """
         core = self._member.core
         for name, guest in core.guests.items():
             row = core.jobs.get(name)

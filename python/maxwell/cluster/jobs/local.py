@@ -40,7 +40,7 @@ _PERMANENT_ERRORS: Final = ("MX10", "MX11", "MX12", "MX15")
 _INSUFFICIENT_FUNDS: Final = "MX1301"
 """Insufficient funds. On a job's home node, this error is returned to the submitter."""
 _BUSY: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
-"""Codes of conditions that a queued job waits out: no funds, name in use, admission paused."""
+"""Transient errors that leave a job queued: no funds, name in use, admission paused."""
 START_RETRY_S: Final = 600.0
 """A job that this node cannot prepare is retried for at most this long."""
 

@@ -30,7 +30,7 @@ class PinnedProcesses:
         self._member = member
         self._engine = engine
         self._living: set[str] = set()
-        """All processes of this node, jobs included."""
+        """The names of all live processes on this node, including cluster jobs."""
         self._claimed: set[str] = set()
         """Names claimed by submissions in progress."""
 

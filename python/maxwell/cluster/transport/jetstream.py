@@ -39,7 +39,7 @@ lease.
 """
 REPLICAS: Final = 3
 ROW_BYTES_MAX: Final = 512 << 10
-"""A job's row includes its arguments and environment. The NATS message limit is 1 MiB."""
+"""Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
 _CONSUMER_TTL_S: Final = 300.0
 """The server deletes a consumer that is inactive for this long."""
 STALL_CHECK_S: Final = 4.0
