@@ -138,10 +138,10 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
-        verb = SUBCOMMANDS.get(cmd_name)
-        if verb is None:
+        subcommand = SUBCOMMANDS.get(cmd_name)
+        if subcommand is None:
             return None
-        command = import_module(verb.module).command
+        command = import_module(subcommand.module).command
         assert isinstance(command, click.Command)
         return command
 
@@ -172,18 +172,20 @@ class LazyGroup(click.Group):
         """Completes subcommand names without importing their modules."""
         from click.shell_completion import CompletionItem
 
-        verbs = [
-            CompletionItem(name, help=verb.help)
-            for name, verb in SUBCOMMANDS.items()
+        subcommands = [
+            CompletionItem(name, help=subcommand.help)
+            for name, subcommand in SUBCOMMANDS.items()
             if name.startswith(incomplete)
         ]
-        return verbs + click.Command.shell_complete(self, ctx, incomplete)
+        return subcommands + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists subcommands in the help without importing their modules."""
         del ctx
         with formatter.section("Verbs"):
-            formatter.write_dl([(name, verb.help) for name, verb in SUBCOMMANDS.items()])
+            formatter.write_dl(
+                [(name, subcommand.help) for name, subcommand in SUBCOMMANDS.items()]
+            )
 
 
 class UnknownSubcommand(click.UsageError):
@@ -233,16 +235,16 @@ def run_command_line(arguments: Sequence[str]) -> int:
     except click.exceptions.Exit as stop:
         return stop.exit_code
     except click.ClickException as error:
-        return _usage(error, arguments)
+        return _report_usage_error(error, arguments)
     except MaxwellError as error:
         return _report_error(error, settings)
     except Exception as error:
-        return _report_resource_error(error, settings) or _bug(error, settings)
+        return _report_resource_error(error, settings) or _report_bug(error, settings)
     return code if isinstance(code, int) else 0
 
 
-def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
-    """Reports a command line that does not parse."""
+def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -> int:
+    """Prints a command-line usage error and returns its exit code."""
     from maxwell.cli.ui.console import print_error
 
     message = error.format_message()
@@ -252,8 +254,8 @@ def _usage(error: click.ClickException, arguments: Sequence[str]) -> int:
     message = message.rstrip(".")
     hint = getattr(error, "hint", None)
     if hint is None:
-        verb = next((word for word in arguments if word in SUBCOMMANDS), "")
-        hint = f"`{' '.join(filter(None, ('maxwell', verb, '--help')))}` lists the options"
+        subcommand = next((word for word in arguments if word in SUBCOMMANDS), "")
+        hint = f"`{' '.join(filter(None, ('maxwell', subcommand, '--help')))}` lists the options"
     print_error(message[:1].lower() + message[1:], str(hint), code="MX1019")
     return EXIT_USAGE
 
@@ -274,21 +276,21 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
     """Reports a missing system resource; returns None for any other error."""
     from maxwell.cli.ui.console import print_error
 
-    words = str(error)
+    message = str(error)
     if isinstance(error, FileNotFoundError) and not _cwd_exists():
         code, exit_code = "MX1000", EXIT_USAGE
         text, hint = "the current folder does not exist any more", "go to one that does, with `cd`"
-    elif isinstance(error, FileNotFoundError) and "temporary directory" in words:
+    elif isinstance(error, FileNotFoundError) and "temporary directory" in message:
         code, exit_code = "MX1901", EXIT_OURS
         text = "no folder for temporary files can be written to"
         hint = "free some space, or name another one in TMPDIR"
     elif (
         isinstance(error, MemoryError)
         or (isinstance(error, OSError) and error.errno in EXHAUSTED)
-        or (isinstance(error, RuntimeError) and "new thread" in words)
+        or (isinstance(error, RuntimeError) and "new thread" in message)
     ):
         code, exit_code = "MX1901", EXIT_OURS
-        text = f"the system gives no more: {words or 'out of memory'}"
+        text = f"the system gives no more: {message or 'out of memory'}"
         hint = "end other programs, or raise the limit that `ulimit -a` shows"
     else:
         return None
@@ -307,7 +309,7 @@ def _cwd_exists() -> bool:
     return True
 
 
-def _bug(error: Exception, settings: Settings) -> int:
+def _report_bug(error: Exception, settings: Settings) -> int:
     """Reports an unexpected exception as a bug."""
     from maxwell.cli.ui.console import print_error
 

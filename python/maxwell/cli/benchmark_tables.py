@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 FIGURES: Final = Path(str(files("maxwell"))).joinpath("docs/measurements/bench.jsonl")
 MACHINE: Final = "machine"
-"""Name of the line that describes the machine."""
+"""The `bench` value that marks a host record."""
 
 _SCALES: Final = {
     "ns": (1.0, ("ns", "µs", "ms", "s")),
@@ -31,10 +31,10 @@ _SCALES: Final = {
 }
 """Maps a unit to its size in base units and the unit names in steps of 1,000."""
 
-_WORDS: Final = {"times": "×", "1/s": "a second"}
+_UNIT_LABELS: Final = {"times": "×", "1/s": "a second"}
 
 
-class Figure(msgspec.Struct, frozen=True):
+class Measurement(msgspec.Struct, frozen=True):
     """One benchmark measurement. Benchmark-specific keys are ignored."""
 
     of: str
@@ -62,95 +62,100 @@ class Machine(msgspec.Struct, frozen=True):
     took_s: int
 
 
-class _Kind(msgspec.Struct):
+class _RecordHeader(msgspec.Struct):
     of: str
     bench: str
 
 
 def measured(name: str, file: Path | None = None) -> Iterator[str]:
-    """Yields the tables of one bench, and where, when and how it ran."""
-    machine, figures = _read(name, file or FIGURES)
+    """Yields a benchmark's Markdown tables, followed by its command, date and host."""
+    machine, measurements = _read(name, file or FIGURES)
     if machine is None:
         yield f"*Not measured yet: `make bench BENCH={name}` in a checkout writes its table here.*"
         yield ""
         return
-    compared = [figure for figure in figures if figure.row is not None]
-    for group in dict.fromkeys(_group(figure) for figure in compared):
-        yield from _comparison([figure for figure in compared if _group(figure) == group])
-    yield from _list([figure for figure in figures if figure.row is None])
-    on = day_and_machine(machine.date, machine.cpu, machine.cores)
-    yield f"`{machine.command}`, {on}, load {machine.load_1_5_15[0]:g} before, {machine.took_s} s."
+    compared = [measurement for measurement in measurements if measurement.row is not None]
+    for group in dict.fromkeys(_group(measurement) for measurement in compared):
+        yield from _comparison(
+            [measurement for measurement in compared if _group(measurement) == group]
+        )
+    yield from _list([measurement for measurement in measurements if measurement.row is None])
+    host = day_and_machine(machine.date, machine.cpu, machine.cores)
+    load = machine.load_1_5_15[0]
+    yield f"`{machine.command}`, {host}, load {load:g} before, {machine.took_s} s."
     yield ""
 
 
-def _read(name: str, file: Path) -> tuple[Machine | None, list[Figure]]:
+def _read(name: str, file: Path) -> tuple[Machine | None, list[Measurement]]:
     """Loads a benchmark's host record and measurements."""
-    machine, figures = None, list[Figure]()
+    machine, measurements = None, list[Measurement]()
     for line in file.read_bytes().splitlines() if file.exists() else ():
-        kind = msgspec.json.decode(line, type=_Kind)
+        kind = msgspec.json.decode(line, type=_RecordHeader)
         if kind.of != name:
             continue
         if kind.bench == MACHINE:
             machine = msgspec.json.decode(line, type=Machine)
         else:
-            figures.append(msgspec.json.decode(line, type=Figure))
-    return machine, figures
+            measurements.append(msgspec.json.decode(line, type=Measurement))
+    return machine, measurements
 
 
-def _group(figure: Figure) -> str:
+def _group(measurement: Measurement) -> str:
     """Returns a measurement's table name: the prefix before the first dot."""
-    before, dot, _ = figure.bench.partition(".")
+    before, dot, _ = measurement.bench.partition(".")
     return before if dot else ""
 
 
-def _comparison(figures: Sequence[Figure]) -> Iterator[str]:
+def _comparison(measurements: Sequence[Measurement]) -> Iterator[str]:
     """Yields a comparison table with baseline values in parentheses."""
     peers: dict[str, dict[str, None]] = {}
     cells: dict[str, dict[str, list[str]]] = {}
-    for figure in figures:
-        named = peers.setdefault(figure.what, {})
-        cell = cells.setdefault(figure.row or "", {}).setdefault(figure.what, [_own(figure)])
-        if figure.peer is not None and figure.peer_value is not None:
-            named[figure.peer] = None
-            cell.append(quantity(figure.peer_value, figure.unit))
+    for measurement in measurements:
+        peer_names = peers.setdefault(measurement.what, {})
+        cell = cells.setdefault(measurement.row or "", {}).setdefault(
+            measurement.what, [_format_value(measurement)]
+        )
+        if measurement.peer is not None and measurement.peer_value is not None:
+            peer_names[measurement.peer] = None
+            cell.append(quantity(measurement.peer_value, measurement.unit))
     yield from _table(
-        ["", *(_bracketed([what, *named]) for what, named in peers.items())],
+        ["", *(_bracketed([what, *peer_names]) for what, peer_names in peers.items())],
         [[row, *(_bracketed(of.get(what, [""])) for what in peers)] for row, of in cells.items()],
     )
 
 
 def _bracketed(parts: Sequence[str]) -> str:
-    """Returns the first part, and the others in brackets."""
+    """Formats `parts` as `first (second; third)`."""
     return parts[0] + (f" ({'; '.join(parts[1:])})" if parts[1:] else "")
 
 
-def _list(figures: Sequence[Figure]) -> Iterator[str]:
+def _list(measurements: Sequence[Measurement]) -> Iterator[str]:
     """Yields a table of measurements with their baselines and targets."""
-    if not figures:
+    if not measurements:
         return
     rows: list[list[str]] = []
-    for figure in figures:
-        beside = ratio = ""
-        if figure.peer is not None and figure.peer_value is not None:
-            beside = f"{quantity(figure.peer_value, figure.unit)}, {figure.peer}"
-            if figure.value is not None and figure.peer_value > 0:
-                ratio = f"{number(figure.value / figure.peer_value)} ×"
-        bound = ""
-        if figure.target_times_peer is not None:
-            bound = f"≤ {number(figure.target_times_peer)} ×"
-        elif figure.target is not None:
-            bound = f"≤ {quantity(figure.target, figure.unit)}"
-        rows.append([figure.what, _own(figure), beside, ratio, bound])
+    for measurement in measurements:
+        baseline = ratio = ""
+        if measurement.peer is not None and measurement.peer_value is not None:
+            baseline = f"{quantity(measurement.peer_value, measurement.unit)}, {measurement.peer}"
+            if measurement.value is not None and measurement.peer_value > 0:
+                ratio = f"{number(measurement.value / measurement.peer_value)} ×"
+        target = ""
+        if measurement.target_times_peer is not None:
+            target = f"≤ {number(measurement.target_times_peer)} ×"
+        elif measurement.target is not None:
+            target = f"≤ {quantity(measurement.target, measurement.unit)}"
+        rows.append([measurement.what, _format_value(measurement), baseline, ratio, target])
     yield from _table(["", "measured", "beside it", "ratio", "bound"], rows)
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Yields a table, without columns that are empty."""
-    kept = [place for place in range(len(head)) if any(row[place] for row in rows)]
-    yield _line([head[place] for place in kept])
-    yield "|" + "---|" * len(kept)
+    """Yields the lines of a Markdown table, omitting empty columns."""
+    used_columns = [index for index in range(len(head)) if any(row[index] for row in rows)]
+    yield _line([head[index] for index in used_columns])
+    yield "|" + "---|" * len(used_columns)
     for row in rows:
-        yield _line([row[place] for place in kept])
+        yield _line([row[index] for index in used_columns])
     yield ""
 
 
@@ -158,27 +163,27 @@ def _line(cells: Sequence[str]) -> str:
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
 
 
-def _own(figure: Figure) -> str:
-    """Returns the measured value, marked when it is beyond its bound."""
-    shown = "none" if figure.value is None else quantity(figure.value, figure.unit)
-    return shown if figure.ok else f"{shown}, **missed**"
+def _format_value(measurement: Measurement) -> str:
+    """Formats a measured value and flags it if it missed its target."""
+    shown = "none" if measurement.value is None else quantity(measurement.value, measurement.unit)
+    return shown if measurement.ok else f"{shown}, **missed**"
 
 
 def quantity(value: float, unit: str) -> str:
-    """Returns a value with its unit, scaled to the size that reads best."""
+    """Formats a value with its unit, scaling times and sizes for readability."""
     if unit == "ratio" or unit.startswith("share"):
         return f"{number(value * 100)} %"
     if unit in _SCALES:
         factor, names = _SCALES[unit]
-        value, place = value * factor, 0
-        while abs(value) >= 1e3 and place < len(names) - 1:
-            value, place = value / 1e3, place + 1
-        return f"{number(value)} {names[place]}"
-    return f"{number(value)} {_WORDS.get(unit, unit)}".rstrip()
+        value, index = value * factor, 0
+        while abs(value) >= 1e3 and index < len(names) - 1:
+            value, index = value / 1e3, index + 1
+        return f"{number(value)} {names[index]}"
+    return f"{number(value)} {_UNIT_LABELS.get(unit, unit)}".rstrip()
 
 
 def number(value: float) -> str:
-    """Returns three significant digits, never as a power of ten."""
+    """Formats a number to at least three significant digits, without an exponent."""
     if abs(value) >= 100:
         return f"{value:,.0f}"
     return f"{float(f'{value:.3g}'):.12f}".rstrip("0").rstrip(".")

@@ -68,11 +68,11 @@ def print_json(data: object) -> None:
 
 def rebid(process: SyncProcess, price: float | None, urgency: float | None = None) -> Process:
     """Changes a process's bid and returns its updated state."""
-    answer = process.bid(price, urgency=urgency)
+    response = process.bid(price, urgency=urgency)
     if price is None:
-        return answer
+        return response
     # The response still has the old bid; the new one applies from the next slice.
-    return msgspec.structs.replace(answer, bid_ppm=round(price * 1_000_000))
+    return msgspec.structs.replace(response, bid_ppm=round(price * 1_000_000))
 
 
 def print_process(process: Process, *, json: bool) -> None:
@@ -94,22 +94,22 @@ def print_names(processes: list[Process], *, json: bool) -> None:
         sys.stdout.write(f"{process.name}\n")
 
 
-def for_each(names: tuple[str, ...], do: Callable[[str], Process]) -> tuple[list[Process], int]:
+def for_each(names: tuple[str, ...], action: Callable[[str], Process]) -> tuple[list[Process], int]:
     """Applies an action to each process, continuing after per-process errors.
 
     Returns the successful results and the last error's exit code, or 0.
     """
     from maxwell.cli.ui.console import print_maxwell_error
 
-    done: list[Process] = []
+    results: list[Process] = []
     code = 0
     for name in names:
         try:
-            done.append(do(name))
+            results.append(action(name))
         except MaxwellError as error:
             if error.code == "MX2001" or len(names) == 1:
                 raise
             sys.stdout.flush()
             print_maxwell_error(error)
             code = error.exit_code
-    return done, code
+    return results, code

@@ -32,7 +32,7 @@ SHARED_MEMORY_BYTES_MIN: Final = 16 << 20
 """Minimum free shared memory: a 512-byte slot per process, plus headroom."""
 
 CACHE_BYTES_MIN: Final = 512 << 20
-"""A large module compiles to about 200 MiB."""
+"""Minimum free space for the cache. A large module compiles to about 200 MiB."""
 
 CLOCK_READS: Final = 10_000
 CLOCK_NS_MAX: Final = 1_000
@@ -50,19 +50,19 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
     """Runs all checks in display order."""
-    where = HostPaths() if host is None else host
+    paths = HostPaths() if host is None else host
     checks: tuple[Callable[[], Check], ...] = (
         check_engine,
         check_cores,
-        lambda: check_rapl(where),
-        lambda: check_hwmon(where),
-        lambda: check_temperature(where),
+        lambda: check_rapl(paths),
+        lambda: check_hwmon(paths),
+        lambda: check_temperature(paths),
         check_model,
         lambda: check_kvm(Path("/dev/kvm")),
-        lambda: check_clock(where),
+        lambda: check_clock(paths),
         check_open_files,
         lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
-        lambda: check_cgroup(where),
+        lambda: check_cgroup(paths),
         check_confine,
         check_samples,
         check_cache,
@@ -91,8 +91,8 @@ def check_engine() -> Check:
 def check_cores() -> Check:
     """Reports how many cores are available for cells."""
     usable = sorted(os.sched_getaffinity(0))
-    everyone = os.cpu_count() or len(usable)
-    detail = f"{len(usable)} of {everyone} cores usable: at most {len(usable)} cells"
+    total = os.cpu_count() or len(usable)
+    detail = f"{len(usable)} of {total} cores usable: at most {len(usable)} cells"
     if len(usable) == 1:
         return Check(
             name="cores",
@@ -120,13 +120,13 @@ def check_rapl(host: HostPaths) -> Check:
             hint = f"without a figure just now, so that joules are modelled: {reading.gaps[0]}"
             return Check(name="RAPL", status="note", detail=detail, hint=hint)
         return Check(name="RAPL", status="ok", detail=detail)
-    folder = host.powercap
-    hidden = [entry for entry in _entries(folder) if entry.name.startswith("intel-rapl")]
+    directory = host.powercap
+    hidden = [entry for entry in _entries(directory) if entry.name.startswith("intel-rapl")]
     if hidden:
         return Check(
             name="RAPL",
             status="note",
-            detail=f"present but not readable: {folder}",
+            detail=f"present but not readable: {directory}",
             hint="reading it takes root; without it joules are modelled",
         )
     return Check(
@@ -139,9 +139,9 @@ def check_rapl(host: HostPaths) -> Check:
 def check_hwmon(host: HostPaths) -> Check:
     """Lists hwmon power and energy sensors."""
     found = [
-        _text(folder / "name") or folder.name
-        for folder in _entries(host.sysfs / "class" / "hwmon")
-        if any(folder.glob("power*_input")) or any(folder.glob("energy*_input"))
+        _text(directory / "name") or directory.name
+        for directory in _entries(host.sysfs / "class" / "hwmon")
+        if any(directory.glob("power*_input")) or any(directory.glob("energy*_input"))
     ]
     if not found:
         return Check(name="hwmon", status="note", detail="no power or energy sensor")
@@ -187,11 +187,13 @@ def model_text(found: Calibration) -> str:
     from maxwell.cli.run_fleet import format_timestamp
     from maxwell.engine.drivers.wasm.calibration import is_cached
 
-    kept = "and kept" if is_cached(found) else "and not kept, as the cache cannot be written to"
+    cache_status = (
+        "and kept" if is_cached(found) else "and not kept, as the cache cannot be written to"
+    )
     model = found.model(cells=len(os.sched_getaffinity(0)))
     return (
         f"{model.provenance}, ±{model.relative_interval_ppm / 10_000:.0f} %: {model.source}; "
-        f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {kept}: "
+        f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {cache_status}: "
         f"α {model.alpha_pj_per_fuel} pJ/fuel, β {model.beta_pj_per_ns} pJ/ns, "
         f"{model.picoseconds_per_fuel} ps/fuel, switch {model.switch_pj / 1e6:.2f} µJ"
     )
@@ -238,14 +240,14 @@ def check_open_files() -> Check:
     return Check(name="open files", status="ok", detail=detail)
 
 
-def check_shared_memory(folder: Path) -> Check:
+def check_shared_memory(directory: Path) -> Check:
     """Checks free space for the slots shared between the parent and its cells."""
     try:
-        free = shutil.disk_usage(folder).free
+        free = shutil.disk_usage(directory).free
     except OSError as error:
-        detail = f"{folder}: {error.strerror}"
+        detail = f"{directory}: {error.strerror}"
         return Check(name="shared memory", status="failed", detail=detail, hint="mount a tmpfs")
-    detail = f"{format_bytes(free)} free in {folder}"
+    detail = f"{format_bytes(free)} free in {directory}"
     if free < SHARED_MEMORY_BYTES_MIN:
         hint = "in a container: `--shm-size=64m`"
         return Check(name="shared memory", status="warning", detail=detail, hint=hint)
@@ -310,9 +312,9 @@ def check_cache() -> Check:
     from maxwell.errors import ConfigError
     from maxwell.util.cache_dir import CACHE_VARIABLE, cache_dir, make_cache
 
-    folder = cache_dir(os.environ)
-    existing = next((path for path in (folder, *folder.parents) if path.exists()), Path("/"))
-    detail = f"{folder}, {format_bytes(shutil.disk_usage(existing).free)} free"
+    directory = cache_dir(os.environ)
+    existing = next((path for path in (directory, *directory.parents) if path.exists()), Path("/"))
+    detail = f"{directory}, {format_bytes(shutil.disk_usage(existing).free)} free"
     try:
         make_cache(existing)
     except ConfigError as error:
@@ -325,10 +327,10 @@ def check_cache() -> Check:
     return Check(name="cache", status="ok", detail=detail)
 
 
-def _entries(folder: Path) -> list[Path]:
+def _entries(directory: Path) -> list[Path]:
     """Lists a directory, or returns an empty list if it is unreadable."""
     try:
-        return sorted(folder.iterdir())
+        return sorted(directory.iterdir())
     except OSError:
         return []
 

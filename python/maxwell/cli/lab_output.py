@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def prepare_folder(folder: Path, names: Iterable[str]) -> None:
+def prepare_folder(directory: Path, names: Iterable[str]) -> None:
     """Creates and checks the output directory before a long experiment starts.
 
     Raises:
@@ -21,17 +21,17 @@ def prepare_folder(folder: Path, names: Iterable[str]) -> None:
     from maxwell.records.overwrite_check import check_files
 
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"cannot make folder: {folder}: {error.strerror}",
+            f"cannot make folder: {directory}: {error.strerror}",
             code="MX1002",
             hint="give a folder that you may write to",
         ) from error
-    check_files(folder, names, what="cannot write the results")
+    check_files(directory, names, what="cannot write the results")
 
 
-def save_files(folder: Path, files: Mapping[str, bytes]) -> None:
+def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
     """Writes result files, replacing earlier results.
 
     Raises:
@@ -39,13 +39,13 @@ def save_files(folder: Path, files: Mapping[str, bytes]) -> None:
     """
     from maxwell.util.files import write_file
 
-    prepare_folder(folder, files)
+    prepare_folder(directory, files)
     try:
         for name, data in files.items():
-            write_file(folder / name, data)
+            write_file(directory / name, data)
     except OSError as error:
         raise ConfigError(
-            f"cannot write to {folder}: {error.strerror}",
+            f"cannot write to {directory}: {error.strerror}",
             code="MX1002",
             hint="give a folder that you may write to",
         ) from error

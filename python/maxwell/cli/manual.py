@@ -24,7 +24,7 @@ _DIRECTIVE: Final = re.compile(r"^```\{([a-z-]+)\}[ ]?(.*?)\n(.*?)^```$", re.MUL
 
 
 def page_text(file: Path) -> str:
-    """Returns a page as Markdown that needs no Sphinx."""
+    """Returns a manual page as plain Markdown, with Sphinx directives expanded."""
 
     def plain(match: re.Match[str]) -> str:
         name, argument, body = match.groups()
@@ -63,16 +63,16 @@ def command_line() -> Iterator[str]:
 
 def _help(command: click.Command, name: str, parent: click.Context) -> Iterator[str]:
     """Yields the help text of a command and its subcommands."""
-    own = click.Context(command, info_name=name, parent=parent)
-    yield f"**{own.command_path}**"
+    context = click.Context(command, info_name=name, parent=parent)
+    yield f"**{context.command_path}**"
     yield ""
     yield "```text"
-    yield from command.get_help(own).splitlines()
+    yield from command.get_help(context).splitlines()
     yield "```"
     yield ""
     if isinstance(command, click.Group):
-        for below, subcommand in command.commands.items():
-            yield from _help(subcommand, below, own)
+        for child_name, subcommand in command.commands.items():
+            yield from _help(subcommand, child_name, context)
 
 
 def report_schema() -> Iterator[str]:
@@ -87,7 +87,7 @@ def report_schema() -> Iterator[str]:
 
 
 def _keys(title: str, schema: Mapping[str, Any]) -> Iterator[str]:
-    """Yields the keys of one object as a table."""
+    """Yields a Markdown table of a JSON Schema object's properties."""
     yield f"**{title}**"
     yield ""
     yield "| key | type | meaning |"
@@ -98,7 +98,7 @@ def _keys(title: str, schema: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _type(value: Mapping[str, Any]) -> str:
-    """Names a key's type in a word."""
+    """Returns a readable name for a JSON Schema property's type."""
     reference = str(value.get("$ref", ""))
     if reference.endswith("decimal"):
         return "decimal string"

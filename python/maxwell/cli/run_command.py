@@ -32,10 +32,10 @@ _REFUSED: Final = {
 
 
 def run_words(context: click.Context, settings: Settings) -> int:
-    """Runs the command that the command line names; returns its exit code, or ours.
+    """Runs the command given after `--` and returns the CLI's exit code.
 
     Raises:
-        ConfigError: An option's value is not usable.
+        ConfigError: An option value is invalid.
         MaxwellError: The command cannot be executed.
     """
     options = cast("dict[str, object]", context.params)
@@ -45,11 +45,11 @@ def run_words(context: click.Context, settings: Settings) -> int:
 
 
 def run_script(context: click.Context, settings: Settings) -> int:
-    """Runs a Python file confined, on the user's own Python; returns its exit code, or ours.
+    """Runs a script in the sandbox with the user's Python; returns the CLI's exit code.
 
     Raises:
-        ConfigError: An option's value is not usable.
-        MaxwellError: There is no such file, or no Python.
+        ConfigError: An option value is invalid.
+        MaxwellError: The script or the interpreter was not found.
     """
     from maxwell.cli.run_script import find_python, find_script
     from maxwell.config import process_name

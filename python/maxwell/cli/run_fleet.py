@@ -45,22 +45,22 @@ HINTS_MAX: Final = 3
 """Maximum number of `maxwell why` hints per report."""
 
 OnOutput = Callable[[str, str, bytes, int], None]
-"""Takes process, stream, data, and how many bytes were lost before it."""
+"""Output callback: process name, stream name, data and bytes dropped before the data."""
 
 
 def run_and_show(
     config: FleetConfig,
     name: str,
-    folder: RunDirectory,
+    run_dir: RunDirectory,
     settings: Settings,
     *,
     json: bool,
     metrics: Path | None = None,
 ) -> int:
-    """Runs a fleet with a run folder, shows it, and returns the exit code.
+    """Runs a fleet with live progress, saves and prints its report, returns the exit code.
 
     Raises:
-        ConfigError: The folder cannot be written to; nothing has run then.
+        ConfigError: The run directory is not writable. Raised before any process starts.
     """
     from maxwell.runner.fleet import priced_fleet, run_fleet
 
@@ -69,14 +69,14 @@ def run_and_show(
         from maxwell.observe.prometheus import PrometheusFile
 
         exported = PrometheusFile(metrics)
-    replaced = claim(folder, settings)
+    replaced = claim(run_dir, settings)
     title = header(name, len(config.processes), config.node.duration_ns)
     if replaced is not None and settings.progress:
         title = f"{replaced}\n{title}"
-    outputs = OutputFiles(folder)
+    outputs = OutputFiles(run_dir)
 
     def start() -> None:
-        folder.clear()
+        run_dir.clear()
         if replaced is not None and not settings.progress:
             print_note(replaced)
 
@@ -96,7 +96,7 @@ def run_and_show(
             )
             report = run_fleet(
                 config,
-                out=folder.path,
+                out=run_dir.path,
                 on_view=on_view,
                 on_output=outputs.write,
                 on_compile=observer.on_compile,
@@ -107,13 +107,13 @@ def run_and_show(
             if exported is not None:
                 exported.on_end(report.record)
     except BaseException:
-        folder.remove_unused()
+        run_dir.remove_unused()
         raise
     finally:
         outputs.close()
     report = report.with_warnings(outputs.warnings())
-    saved = save(report, folder.path)
-    folder.release()
+    saved = save(report, run_dir.path)
+    run_dir.release()
     show_report(
         report,
         settings,
@@ -125,21 +125,21 @@ def run_and_show(
 
 
 def fleet_folder(out: Path | None, name: str) -> RunDirectory:
-    """Returns the folder that was named, or the next number of `runs/NAME-N`."""
+    """Returns `out` as the run directory, or the next unused `runs/NAME-N`."""
     return RunDirectory(out) if out is not None else next_run_directory(RUNS_FOLDER, name)
 
 
-def claim(folder: RunDirectory, settings: Settings) -> str | None:
+def claim(run_dir: RunDirectory, settings: Settings) -> str | None:
     """Creates and locks a run directory; returns a notice if it replaces a run.
 
     Raises:
         ConfigError: The directory is unusable.
     """
-    earlier_ns = folder.earlier_run_ns()
-    folder.claim()
+    earlier_ns = run_dir.earlier_run_ns()
+    run_dir.claim()
     if earlier_ns is None or settings.quiet:
         return None
-    return f"{folder.path}: replacing the run of {format_timestamp(earlier_ns)}"
+    return f"{run_dir.path}: replacing the run of {format_timestamp(earlier_ns)}"
 
 
 def format_timestamp(time_ns: int) -> str:
@@ -173,15 +173,15 @@ def rewards_text(config: FleetConfig) -> str | None:
     return "; ".join(parts) or None
 
 
-def save(report: Report, folder: Path | None) -> bool:
+def save(report: Report, run_dir: Path | None) -> bool:
     """Saves a report. On failure, prints the error and returns False.
 
     It does not raise, so the caller can still show the run's cost.
     """
-    if folder is None:
+    if run_dir is None:
         return True
     try:
-        report.save(folder)
+        report.save(run_dir)
     except MaxwellError as error:
         print_maxwell_error(error)
         return False

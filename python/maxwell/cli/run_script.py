@@ -75,11 +75,11 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
     from maxwell.util.cache_dir import cache_dir, make_cache
 
     script = _existing(name)
-    folder = Path(os.path.realpath(script.parent))
-    check_folder(folder, os.environ)
-    if not str(folder).isprintable():
+    directory = Path(os.path.realpath(script.parent))
+    check_folder(directory, os.environ)
+    if not str(directory).isprintable():
         raise ConfigError(
-            f"--wasm: the name of the script's folder is not plain text: {str(folder)!r}",
+            f"--wasm: the name of the script's folder is not plain text: {str(directory)!r}",
             code="MX1060",
             hint="rename the folder",
         )
@@ -94,7 +94,7 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
         module=f"cache:{_MODULE}",
         args=("-S", "-B", _argument(script.name), *args),
         env=(f"PYTHONHOME={_HOME}",),
-        dirs=(f"{folder}:/:ro", f"cache:{Path(_LIBRARY).parent}:{_HOME}/lib:ro"),
+        dirs=(f"{directory}:/:ro", f"cache:{Path(_LIBRARY).parent}:{_HOME}/lib:ro"),
     )
 
 
@@ -106,8 +106,8 @@ def _existing(name: str) -> Path:
     hint = f"the working folder is {Path.cwd()}"
     if close is not None:
         hint = f"did you mean {str(path.with_name(close))!r}?"
-    what = "not a file" if path.exists() else "no such file"
-    raise ModuleError(f"{what}: {name}", code="MX1105", hint=hint)
+    problem = "not a file" if path.exists() else "no such file"
+    raise ModuleError(f"{problem}: {name}", code="MX1105", hint=hint)
 
 
 def _argument(name: str) -> str:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 P = ParamSpec("P")
-_ASKED: Final = "maxwell.service"
+_FLAGS_KEY: Final = "maxwell.service"
 
 
 def service_options(command: Callable[P, int]) -> Callable[P, int]:
@@ -25,7 +25,7 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
     @wraps(command)
     def run(*args: P.args, **kwargs: P.kwargs) -> int:
         context = click.get_current_context()
-        asked: set[str] = context.meta.get(_ASKED, set())
+        asked: set[str] = context.meta.get(_FLAGS_KEY, set())
         if "board" in asked:
             from maxwell.observe.grafana_dashboard import dashboard_json
 
@@ -43,21 +43,23 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
         ("--system", "With --unit: one for the machine, and not for your login."),
         ("--unit", "Print a systemd unit that starts a node with these options."),
     ):
-        option = click.option(name, is_flag=True, expose_value=False, callback=_note, help=text)
+        option = click.option(
+            name, is_flag=True, expose_value=False, callback=_record_flag, help=text
+        )
         run = option(run)
     return run
 
 
-def _note(context: click.Context, parameter: click.Parameter, given: bool) -> None:
+def _record_flag(context: click.Context, parameter: click.Parameter, given: bool) -> None:
     if given:
-        asked: set[str] = context.meta.setdefault(_ASKED, set())
-        asked.add(str(parameter.name))
+        flags: set[str] = context.meta.setdefault(_FLAGS_KEY, set())
+        flags.add(str(parameter.name))
 
 
 def _print_unit(context: click.Context, *, system: bool) -> None:
     from maxwell.daemon.systemd_unit import unit_text
 
-    options = [*_settings(context.find_object(Settings)), *_given(context)]
+    options = [*_settings(context.find_object(Settings)), *_given_arguments(context)]
     text = unit_text(options, system=system, has_state="--state" in options)
     sys.stdout.write(text)
 
@@ -68,7 +70,7 @@ def _settings(settings: Settings | None) -> Iterator[str]:
         yield f"-{'v' * min(settings.verbose, 2)}"
 
 
-def _given(context: click.Context) -> Iterator[str]:
+def _given_arguments(context: click.Context) -> Iterator[str]:
     """Reconstructs the command-line arguments with absolute paths."""
     for option in context.command.params:
         name = option.name
@@ -86,10 +88,10 @@ def _given(context: click.Context) -> Iterator[str]:
             yield word if value else option.secondary_opts[0]
             continue
         values = cast("tuple[object, ...]", value) if option.multiple else (value,)
-        for one in values:
+        for item in values:
             is_path = isinstance(option.type, click.Path)
             yield word
-            yield os.path.abspath(str(one)) if is_path else str(one)
+            yield os.path.abspath(str(item)) if is_path else str(item)
 
 
 def is_journal() -> bool:

@@ -45,20 +45,20 @@ class InterruptHandler:
         """Registers the processes to kill; kills them now if a signal already arrived."""
         self._processes = processes
         if self.interrupted:
-            self._end()
+            self._kill_all()
 
     @contextmanager
     def installed(self) -> Generator[None]:
         """Installs temporary handlers for SIGINT, SIGTERM and SIGHUP."""
         before = {number: signal.getsignal(number) for number in _SIGNALS}
         # Preserve ignored signals, for example in a background job.
-        heard = [number for number, handler in before.items() if handler != signal.SIG_IGN]
-        for number in heard:
+        handled = [number for number, handler in before.items() if handler != signal.SIG_IGN]
+        for number in handled:
             signal.signal(number, self._on_signal)
         try:
             yield
         finally:
-            for number in heard:
+            for number in handled:
                 signal.signal(number, before[number])
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
@@ -68,9 +68,9 @@ class InterruptHandler:
         self.interrupted = True
         if self._processes is not None:
             # Use a thread: the signal may have interrupted a response read.
-            threading.Thread(target=self._end, daemon=True).start()
+            threading.Thread(target=self._kill_all, daemon=True).start()
 
-    def _end(self) -> None:
+    def _kill_all(self) -> None:
         for process in self._processes or ():
             with suppress(MaxwellError):  # The process already exited.
                 process.kill("interrupted by its owner")
@@ -82,34 +82,34 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
     Returns the exit code that `maxwell run` would return for the same target.
     """
     is_fleet = work.fleet is not None
-    reads = work.process is not None and "stdin" not in work.process and _has_input()
-    if reads and work.carry:
+    forwards_stdin = work.process is not None and "stdin" not in work.process and _has_input()
+    if forwards_stdin and work.carry:
         # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
-        reads = not stat.S_ISCHR(os.fstat(0).st_mode)
-        if reads:
+        forwards_stdin = not stat.S_ISCHR(os.fstat(0).st_mode)
+        if forwards_stdin:
             print_warning(
                 "--carry is ignored because --wait passes standard input through; "
                 "use --input FILE, or redirect from /dev/null"
             )
     interruption = InterruptHandler()
     with interruption.installed():
-        processes = node.send(msgspec.structs.replace(work, attach=reads))
+        processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
         interruption.watch(processes)
         if not settings.quiet:
             announce(node, work, [process.name for process in processes], settings)
-        is_read = True
+        output_delivered = True
         if not is_fleet:
-            if reads:
-                threading.Thread(target=_feed, args=(processes[0],), daemon=True).start()
-            is_read = _pass_output(processes[0])
-        endings = [process.wait() for process in processes]
-    for ending in endings:
-        print_bill(node, ending, settings)
-    if not is_read:
+            if forwards_stdin:
+                threading.Thread(target=_forward_stdin, args=(processes[0],), daemon=True).start()
+            output_delivered = _forward_output(processes[0])
+        results = [process.wait() for process in processes]
+    for exited in results:
+        print_bill(node, exited, settings)
+    if not output_delivered:
         return EXIT_PIPE
     if interruption.interrupted:
         return EXIT_INTERRUPTED
-    return 0 if is_fleet else returncode(endings[0]) or 0
+    return 0 if is_fleet else returncode(results[0]) or 0
 
 
 def _has_input() -> bool:
@@ -120,7 +120,7 @@ def _has_input() -> bool:
         return False
 
 
-def _feed(process: SyncProcess) -> None:
+def _forward_stdin(process: SyncProcess) -> None:
     def pieces() -> Iterator[bytes]:
         with suppress(OSError):  # Treat a read error as EOF.
             while data := fdio.read(0, _READ_BYTES):
@@ -134,7 +134,7 @@ def _feed(process: SyncProcess) -> None:
         print_maxwell_error(error)
 
 
-def _pass_output(process: SyncProcess) -> bool:
+def _forward_output(process: SyncProcess) -> bool:
     """Forwards process output; on a broken pipe, kills it and returns False."""
     targets = {STDOUT: sys.stdout.fileno(), STDERR: sys.stderr.fileno()}
     for stream, data in process.output():

@@ -13,7 +13,7 @@ from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
 
 
-def folder_of(node: str | None) -> Path:
+def state_directory(node: str | None) -> Path:
     """Returns the state directory of the selected node.
 
     Raises:
@@ -48,7 +48,7 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
     from maxwell.receipts.key import format_public_key
 
     target = file or Path(time.strftime("maxwell-%Y%m%d-%H%M%S.db"))
-    public_key = back_up(folder_of(node), target.absolute())
+    public_key = back_up(state_directory(node), target.absolute())
     if not settings.quiet:
         for line in (
             f"backed up accounts, grants, usage and jobs to {target} (mode 0600)",
@@ -92,7 +92,9 @@ def restore(
 
     if key is not None and new_key:
         raise click.UsageError("--key and --new-key are mutually exclusive")
-    since, until, moved = backups.restore(folder_of(node), file, key_file=key, new_key=new_key)
+    since, until, moved = backups.restore(
+        state_directory(node), file, key_file=key, new_key=new_key
+    )
     if new_key:
         print_warning(f"grants that were not signed with {key_path()} are no longer valid")
     if moved is not None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.energy.calibrate import Calibration
 
 PERIOD_S: Final = 1.0
-HALF_S: Final = 30
+PHASE_S: Final = 30
 """Duration of each alternating load and idle phase that varies the temperature."""
 
 SECONDS: Final = 180
@@ -92,7 +92,7 @@ def command(
     power_w: list[float] = []
     while (elapsed := time.monotonic() - start) < seconds:
         cpu = time.process_time()
-        busy = int(elapsed) // HALF_S % 2 == 0
+        busy = int(elapsed) // PHASE_S % 2 == 0
         until = time.monotonic() + PERIOD_S
         while time.monotonic() < until:
             if not busy:
@@ -120,19 +120,19 @@ def command(
     return 0
 
 
-def _show_energy(found: Calibration, *, json: bool) -> None:
+def _show_energy(result: Calibration, *, json: bool) -> None:
     if json:
         import msgspec
 
-        data = {"schema": "maxwell.calibration/1", **msgspec.to_builtins(found)}
-        data["model"] = found.model()
+        data = {"schema": "maxwell.calibration/1", **msgspec.to_builtins(result)}
+        data["model"] = result.model()
         click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
         return
     from maxwell.cli.doctor_checks import model_text
     from maxwell.engine.drivers.wasm.calibration import is_cached
 
-    print_data(model_text(found))
-    if found.disturbed and is_cached(found):
+    print_data(model_text(result))
+    if result.disturbed and is_cached(result):
         print_warning(
             "others worked on this machine meanwhile: the figures hold for an hour, then a run "
             "measures again"

@@ -19,7 +19,7 @@ def command(settings: Settings, *, shell: str) -> int:
       bash   eval "$(maxwell completion bash)"     in ~/.bashrc
       zsh    eval "$(maxwell completion zsh)"      in ~/.zshrc
       fish   maxwell completion fish > ~/.config/fish/completions/maxwell.fish
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.cli.app import program
 
     del settings

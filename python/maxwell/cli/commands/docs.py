@@ -57,7 +57,7 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
         return 0
     from maxwell.cli.manual import page_text
 
-    text = section(page_text(file), MOVED.get(_name(page), ("", ""))[1])
+    text = section(page_text(file), MOVED.get(_base_name(page), ("", ""))[1])
     if stdout_console().is_terminal:
         from rich.markdown import Markdown
 
@@ -68,9 +68,9 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
 
 
 def pages(root: Path) -> dict[str, Path]:
-    """Returns every page by its name, such as `reference/fleet-file`."""
+    """Maps page names such as `reference/fleet-file` to their files, in display order."""
     found = {file.relative_to(root).with_suffix("").as_posix(): file for file in root.rglob("*.md")}
-    order = {section: place for place, section in enumerate(SECTIONS)}
+    order = {section: index for index, section in enumerate(SECTIONS)}
     names = [name for name in found if name.count("/") <= 1 and not name.endswith("index")]
     names.sort(key=lambda name: (order.get(name.partition("/")[0], len(order)), name))
     return {name: found[name] for name in names}
@@ -82,27 +82,27 @@ def title(file: Path) -> str:
         return next((line[2:].strip() for line in lines if line.startswith("# ")), file.stem)
 
 
-def find(wanted: str, root: Path) -> Path:
+def find(query: str, root: Path) -> Path:
     """Finds a page by path or base name; `docs/` and `.md` are optional.
 
     Raises:
         ConfigError: MX1019 if the name is unknown or ambiguous.
     """
     known = pages(root)
-    name = wanted.removeprefix("docs/").removesuffix(".md")
+    name = query.removeprefix("docs/").removesuffix(".md")
     if name in known:
         return known[name]
-    if _name(wanted) in MOVED:
-        return known[MOVED[_name(wanted)][0]]
-    named = [one for one in known if one.rpartition("/")[2] == name]
-    if len(named) == 1:
-        return known[named[0]]
+    if _base_name(query) in MOVED:
+        return known[MOVED[_base_name(query)][0]]
+    matches = [candidate for candidate in known if candidate.rpartition("/")[2] == name]
+    if len(matches) == 1:
+        return known[matches[0]]
     raise ConfigError(
-        f"several pages are named {name!r}" if named else f"no such page: {wanted!r}",
+        f"several pages are named {name!r}" if matches else f"no such page: {query!r}",
         code="MX1019",
-        hint="choose one: " + ", ".join(named)
-        if named
-        else choices_hint(name, [one.rpartition("/")[2] for one in known]),
+        hint="choose one: " + ", ".join(matches)
+        if matches
+        else choices_hint(name, [candidate.rpartition("/")[2] for candidate in known]),
     )
 
 
@@ -115,6 +115,6 @@ def section(text: str, heading: str) -> str:
     return text[start:] if end < 0 else text[start : end + 1]
 
 
-def _name(wanted: str) -> str:
-    """Returns the last part of a page's name."""
-    return wanted.removesuffix(".md").rpartition("/")[2]
+def _base_name(query: str) -> str:
+    """Returns a page name without its directory and `.md` suffix."""
+    return query.removesuffix(".md").rpartition("/")[2]

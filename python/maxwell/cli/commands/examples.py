@@ -48,7 +48,7 @@ def command(settings: Settings, *, folder: Path | None, inputs: bool) -> int:
 
 
 def headline(fleet: Path) -> str:
-    """Returns the first words of the comment that a fleet file begins with, up to `.` or `:`."""
+    """Returns a fleet file's leading comment up to the first `.` or `:`."""
     comment: list[str] = []
     for line in fleet.read_text(encoding="utf-8").splitlines():
         if not line.startswith("# "):
@@ -58,10 +58,10 @@ def headline(fleet: Path) -> str:
 
 
 def write(source: Path, folder: Path) -> None:
-    """Copies the examples into a folder that is new or empty.
+    """Copies the examples into a new or empty directory.
 
     Raises:
-        ConfigError: MX1019 when files are there already, or the folder cannot be written.
+        ConfigError: MX1019 if the directory is not empty or not writable.
     """
     try:
         if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):

@@ -38,7 +38,7 @@ def command() -> None:
     \b
       maxwell grant new 50J --for alice --expires 7d
       MAXWELL_GRANT=… maxwell submit --wait agent.wasm
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
 
 
 @command.command()
@@ -80,11 +80,11 @@ def new(
         modules=list(modules),
     )
     with connect(node) as client:
-        made = client.make_grant(terms)
+        created = client.make_grant(terms)
     if json:
-        print_json(made)
+        print_json(created)
     else:
-        sys.stdout.write(f"{made.token}\n")
+        sys.stdout.write(f"{created.token}\n")
     return 0
 
 
@@ -112,16 +112,16 @@ def narrow(
     from maxwell.grants.token import narrow as narrowed
     from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
-    lasts_ns = None if expires is None else parse_duration_ns(expires, what="--expires")
+    ttl_ns = None if expires is None else parse_duration_ns(expires, what="--expires")
     terms = Terms(
         energy_uj=None if energy is None else parse_energy_uj(energy, what="--energy"),
         cost_microusd=(
             None if spend_max is None else parse_cost_microusd(spend_max, what="--spend-max")
         ),
-        expires_s=None if lasts_ns is None else int(time.time() + lasts_ns / 1e9),
+        expires_s=None if ttl_ns is None else int(time.time() + ttl_ns / 1e9),
         modules=read_modules(modules),
     )
-    sys.stdout.write(f"{narrowed(_given(token), terms)}\n")
+    sys.stdout.write(f"{narrowed(_resolve_token(token), terms)}\n")
     return 0
 
 
@@ -136,18 +136,18 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
     from maxwell.client.sync import SyncNode
     from maxwell.grants.token import read_grant
 
-    text = _given(token)
+    text = _resolve_token(token)
     grant = read_grant(text)
-    standing, refusal = None, ""
+    status, refusal = None, ""
     try:
         with SyncNode(find_node(node)._replace(grant=text)) as client:
-            (standing,) = client.grants()
+            (status,) = client.grants()
     except MaxwellError as error:
         refusal = error.message
     if json:
-        print_json({"token": grant, "node": standing, "refusal": refusal or None})
+        print_json({"token": grant, "node": status, "refusal": refusal or None})
     else:
-        sys.stdout.writelines(f"{line}\n" for line in _lines(grant, standing, refusal))
+        sys.stdout.writelines(f"{line}\n" for line in _lines(grant, status, refusal))
     return 0
 
 
@@ -179,15 +179,15 @@ def revoke(*, grant: str, json: bool, node: str | None) -> int:
     The token of a narrowed one ends that part alone.
     """
     with connect(node) as client:
-        ended = client.revoke_grant(grant)
+        revoked = client.revoke_grant(grant)
     if json:
-        print_json(ended)
+        print_json(revoked)
     else:
-        sys.stdout.write(f"{ended.id}\n")
+        sys.stdout.write(f"{revoked.id}\n")
     return 0
 
 
-def _given(token: str | None) -> str:
+def _resolve_token(token: str | None) -> str:
     from maxwell.api.state_dir import GRANT_VARIABLE
 
     text = token or os.environ.get(GRANT_VARIABLE, "")
@@ -198,22 +198,22 @@ def _given(token: str | None) -> str:
     return text.strip()
 
 
-def _lines(grant: Grant, standing: Standing | None, refusal: str) -> list[str]:
+def _lines(grant: Grant, status: Standing | None, refusal: str) -> list[str]:
     from maxwell.grants.token import common_modules
     from maxwell.units import format_cost, format_energy
 
     modules = common_modules(grant.blocks)
     cost = grant.cost_microusd
-    ends = datetime.fromtimestamp(grant.expires_s, UTC).isoformat(sep=" ", timespec="minutes")
+    expiry = datetime.fromtimestamp(grant.expires_s, UTC).isoformat(sep=" ", timespec="minutes")
     parts = len(grant.blocks) - 1
     lines = [
         f"grant    {grant.id}, for {grant.holder}"
         + (f", narrowed {parts} time{'s' * (parts > 1)}" if parts else ""),
         f"energy   at most {format_energy(grant.energy_uj)}",
         f"models   {'no limit of their own' if cost is None else f'at most {format_cost(cost)}'}",
-        f"until    {ends}",
+        f"until    {expiry}",
         f"runs     {'anything' if modules is None else ', '.join(modules) or 'nothing'}",
     ]
-    if standing is None:
+    if status is None:
         return [*lines, f"left     unknown: {refusal}"]
-    return [*lines, f"left     {format_energy(standing.left_uj)}"]
+    return [*lines, f"left     {format_energy(status.left_uj)}"]

@@ -32,7 +32,7 @@ def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
     \b
       maxwell guest report 2000000000003
       python search.py | maxwell guest report
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     del settings
     # The variable name and size limit are duplicated from the node's result listener, which is slow
     # to import.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 STATUS = click.Path(dir_okay=False, path_type=Path)
 STATUS_BYTES_MAX: Final = 1 << 20
-"""A view of 52 nodes takes 15 KiB."""
+"""Size limit for the status file. A status that lists 52 nodes takes 15 KiB."""
 
 
 @click.group(invoke_without_command=True)
@@ -36,58 +36,60 @@ def command(
         return None
     if status is None:
         raise click.UsageError("no status file: give --status FILE, as to `maxwell heat node`")
-    seen = _read(status)
+    snapshot = _read(status)
     if json:
         import msgspec
 
-        sys.stdout.write(msgspec.json.format(msgspec.json.encode(seen), indent=2).decode() + "\n")
+        sys.stdout.write(
+            msgspec.json.format(msgspec.json.encode(snapshot), indent=2).decode() + "\n"
+        )
     elif prometheus:
         import msgspec
 
         from maxwell.heat.counters import HeatCounters, prometheus_lines
 
-        counters = msgspec.convert(seen["counters"], HeatCounters)
-        lines = prometheus_lines(counters, cast("dict[str, float]", seen["figures"]))
+        counters = msgspec.convert(snapshot["counters"], HeatCounters)
+        lines = prometheus_lines(counters, cast("dict[str, float]", snapshot["figures"]))
         sys.stdout.write("\n".join(lines) + "\n")
     else:
-        _show(seen)
+        _show(snapshot)
     return 0
 
 
 def _read(path: Path) -> dict[str, Any]:
-    """Reads a node's status.
+    """Reads a heat node's status file.
 
     Raises:
-        HeatError: MX1803 when there is none.
+        HeatError: MX1803 if the file is missing or invalid.
     """
     import msgspec
 
     try:
-        seen = msgspec.json.decode(read_file(path, STATUS_BYTES_MAX), type=dict[str, Any])
+        snapshot = msgspec.json.decode(read_file(path, STATUS_BYTES_MAX), type=dict[str, Any])
     except (OSError, msgspec.DecodeError) as error:
         raise HeatError(
             f"no status of a heat node: {path}",
             code="MX1803",
             hint="start one with `maxwell heat node --status FILE`",
         ) from error
-    if seen.get("schema") != "maxwell.heat.status/1":
+    if snapshot.get("schema") != "maxwell.heat.status/1":
         raise HeatError(f"not the status of a heat node: {path}", code="MX1803")
-    return seen
+    return snapshot
 
 
-def _show(seen: Mapping[str, Any]) -> None:
+def _show(snapshot: Mapping[str, Any]) -> None:
     from rich.table import Table
 
-    figures: dict[str, float] = seen["figures"]
+    metrics: dict[str, float] = snapshot["figures"]
     print_data(
-        f"node {seen['node']}  {seen['state']}  {figures['temperature_celsius']:.1f} °C "
-        f"(in 20 s {figures['predicted_celsius']:.1f})  {figures['load_watts']:.0f} W load  "
-        f"{figures['headroom_watts']:.0f} W room  ln price {figures['ln_price']:+.2f}"
+        f"node {snapshot['node']}  {snapshot['state']}  {metrics['temperature_celsius']:.1f} °C "
+        f"(in 20 s {metrics['predicted_celsius']:.1f})  {metrics['load_watts']:.0f} W load  "
+        f"{metrics['headroom_watts']:.0f} W room  ln price {metrics['ln_price']:+.2f}"
     )
     table = Table(box=None, padding=(0, 2, 0, 0))
     for name in ("node", "state", "zone", "°C", "in 20 s", "W", "room W", "ln price", "age s"):
         table.add_column(name, justify="left" if name in ("node", "state") else "right")
-    for row in sorted(seen["view"], key=lambda r: -float(r["t_hat_c"])):
+    for row in sorted(snapshot["view"], key=lambda r: -float(r["t_hat_c"])):
         price = float(row["ln_price"])
         table.add_row(
             row["node"], row["state"], str(row["zone"]), f"{row['t_c']:.1f}",

@@ -1,4 +1,4 @@
-"""`maxwell key`: the public key that this node signs its receipts with."""
+"""`maxwell key`: prints the public half of the node's receipt signing key."""
 
 from __future__ import annotations
 

@@ -124,15 +124,15 @@ def scientist_vs_leech_command(
     plan = _plan(leeches=leeches, seed=seed, kind=kind, joules=given, cores=cores)
     plan = _with_bids(plan, scientists_bid)
     with _interruptible(), _progress(settings) as (on_side, on_joules):
-        found = scientist_vs_leech(plan, sides=_sides(sides), on_side=on_side, on_joules=on_joules)
+        result = scientist_vs_leech(plan, sides=_sides(sides), on_side=on_side, on_joules=on_joules)
     if json:
-        _print_json(found.to_json())
+        _print_json(result.to_json())
     else:
-        print_data(experiment_table(found))
+        print_data(experiment_table(result))
         print_data("")
-        for line in summary(found):
+        for line in summary(result):
             print_data(line)
-    return EXIT_INTERRUPTED if found.interrupted else 0
+    return EXIT_INTERRUPTED if result.interrupted else 0
 
 
 @command.command("leech-sweep")
@@ -190,7 +190,7 @@ def leech_sweep_command(
             )
 
     with _interruptible():
-        found = leech_sweep(
+        result = leech_sweep(
             plan,
             leeches=_numbers("--leeches", leeches),
             seeds=_numbers("--seeds", seeds),
@@ -198,18 +198,18 @@ def leech_sweep_command(
             sides=_sides(sides),
             on_run=on_run,
         )
-    _save_sweep(out, found)
+    _save_sweep(out, result)
     if json:
-        _print_json(found.to_json())
+        _print_json(result.to_json())
     else:
         from maxwell.lab.sweep import markdown
 
-        click.echo(markdown(found), nl=False)
-    interrupted = any(run.interrupted for run in found.runs)
+        click.echo(markdown(result), nl=False)
+    interrupted = any(run.interrupted for run in result.runs)
     return EXIT_INTERRUPTED if interrupted else 0
 
 
-def experiment_table(found: Experiment) -> Table:
+def experiment_table(result: Experiment) -> Table:
     """Builds a table with one row per scheduler."""
     from rich.table import Table
 
@@ -217,8 +217,8 @@ def experiment_table(found: Experiment) -> Table:
     for title in ("side", "results", "joules", "results/J", "parasites", "ours over it"):
         table.add_column(title, justify="left" if title == "side" else "right", no_wrap=True)
     table.add_column("outcomes")
-    for name, side in found.sides.items():
-        ratio = found.ratios.get(name)
+    for name, side in result.sides.items():
+        ratio = result.ratios.get(name)
         table.add_row(
             name,
             f"{side.results:,}",
@@ -235,27 +235,28 @@ def _outcomes(side: Side) -> str:
     """Formats outcome counts by guest kind."""
     parts: list[str] = []
     for kind, counts in side.outcomes.items():
-        said = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
-        parts.append(f"{kind}: {said}")
+        text = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
+        parts.append(f"{kind}: {text}")
     return "; ".join(parts)
 
 
-def summary(found: Experiment) -> list[str]:
+def summary(result: Experiment) -> list[str]:
     """Returns a short text summary of the experiment."""
     lines: list[str] = []
-    ratio = found.results_per_joule_ratio
+    ratio = result.results_per_joule_ratio
     if ratio is not None:
         lines.append(
             f"results per joule: {ratio:.3f} times the metered baseline; the ceiling with "
-            f"{found.leeches} leeches per scientist is {found.ceiling:g}"
+            f"{result.leeches} leeches per scientist is {result.ceiling:g}"
         )
-    if found.leeches == 0 and ratio is not None:
+    if result.leeches == 0 and ratio is not None:
         lines.append(f"without leeches the market itself costs {1 - ratio:.2%} of the results")
     lines.append(
-        f"joules are {found.provenance} (±{found.relative_interval_ppm / 1e6:.0%}, the same factor "
-        f"on all sides): {found.source}"
+        f"joules are {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}, the same "
+        f"factor "
+        f"on all sides): {result.source}"
     )
-    if found.interrupted:
+    if result.interrupted:
         lines.append("interrupted: only finished sides are shown")
     return lines
 
@@ -294,7 +295,7 @@ def _sides(given: tuple[str, ...]) -> tuple[SideName, ...]:
 
 
 def _numbers(option: str, text: str) -> list[int]:
-    """Reads a list such as `0,1,3`."""
+    """Parses a comma-separated list of integers, such as `0,1,3`."""
     words = [word.strip() for word in text.split(",") if word.strip()]
     if not words or not all(word.isascii() and word.isdigit() for word in words):
         raise ConfigError(
@@ -303,12 +304,12 @@ def _numbers(option: str, text: str) -> list[int]:
     return [int(word) for word in words]
 
 
-def _save_sweep(folder: Path, found: Sweep) -> None:
+def _save_sweep(folder: Path, result: Sweep) -> None:
     from maxwell.lab.sweep import markdown
     from maxwell.lab.sweep_plot import figure_svg
 
-    figures, table = _json_text(found.to_json()), markdown(found)
-    contents = (figures.encode(), table.encode(), figure_svg(found))
+    json_text, table = _json_text(result.to_json()), markdown(result)
+    contents = (json_text.encode(), table.encode(), figure_svg(result))
     save_files(folder, dict(zip(SWEEP_FILES, contents, strict=True)))
 
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.heat.sim.metrics import HeatReport
 
 EXIT_MISSED: Final = 0
-"""A missed target is a result, not a failure of the program."""
+"""Exit code even if the simulation misses a target, which is a result and not an error."""
 
 
 @click.command()
@@ -90,10 +90,10 @@ def command(
 
 
 def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> None:
-    """Writes the files that were asked for.
+    """Writes the trace and the plot, if their paths are given.
 
     Raises:
-        ConfigError: one cannot be written.
+        ConfigError: A file cannot be written.
     """
     from maxwell.errors import ConfigError
     from maxwell.util.files import write_file
@@ -128,8 +128,8 @@ def _print(report: HeatReport) -> None:
     for name, value in msgspec.to_builtins(report).items():
         target = TARGETS.get(name)
         shown = "–" if value is None else str(value)
-        wanted = "" if target is None else target.text(report)
-        table.add_row(name, shown, wanted)
+        target_text = "" if target is None else target.text(report)
+        table.add_row(name, shown, target_text)
     print_data(table)
 
 

@@ -125,8 +125,8 @@ def _run(
 ) -> int:
     start_logging(settings)
     words = [word.strip() for word in seeds.split(",") if word.strip()]
-    fits = all(word.isascii() and word.isdigit() and len(word) <= 9 for word in words)
-    if not fits or not 1 <= len(words) <= SEEDS_MAX:
+    is_valid = all(word.isascii() and word.isdigit() and len(word) <= 9 for word in words)
+    if not is_valid or not 1 <= len(words) <= SEEDS_MAX:
         raise ConfigError(
             f"--seeds: not a list of numbers: {seeds[:80]!r}", code="MX1006", hint="such as 1,2,3"
         )
@@ -137,38 +137,38 @@ def _run(
         if settings.progress and not settings.quiet:
             print_note(f"lab: {case}, seed {seed}")
 
-    found = experiment([int(word) for word in words], on_run=on_run, **keys)
-    figures = _json_text(found)
+    result = experiment([int(word) for word in words], on_run=on_run, **keys)
+    json_text = _json_text(result)
     if out is not None:
         from maxwell.lab.finding_plot import figure_svg
 
-        contents = (figures.encode(), found.markdown().encode(), figure_svg(found))
+        contents = (json_text.encode(), result.markdown().encode(), figure_svg(result))
         save_files(out, dict(zip(FILES, contents, strict=True)))
     if json:
-        sys.stdout.write(figures)
+        sys.stdout.write(json_text)
         return 0
-    print_data(table(found))
+    print_data(table(result))
     print_data("")
-    for line in found.says:
+    for line in result.says:
         print_data(line)
-    for line in found.limits:
+    for line in result.limits:
         print_data(f"limit: {line}")
     return 0
 
 
-def table(found: Finding) -> Table:
+def table(result: Finding) -> Table:
     from rich.table import Table
 
-    made = Table(box=None, pad_edge=False)
-    made.add_column("", no_wrap=True)
-    for column in found.columns:
-        made.add_column(column.title, justify="right")
-    for cells in found.cells():
-        made.add_row(*cells)
-    return made
+    grid = Table(box=None, pad_edge=False)
+    grid.add_column("", no_wrap=True)
+    for column in result.columns:
+        grid.add_column(column.title, justify="right")
+    for cells in result.cells():
+        grid.add_row(*cells)
+    return grid
 
 
-def _json_text(found: Finding) -> str:
+def _json_text(result: Finding) -> str:
     import msgspec
 
-    return msgspec.json.format(msgspec.json.encode(found.to_json()), indent=2).decode() + "\n"
+    return msgspec.json.format(msgspec.json.encode(result.to_json()), indent=2).decode() + "\n"

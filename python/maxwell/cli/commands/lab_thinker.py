@@ -81,24 +81,24 @@ def command(
         if not settings.quiet:
             print_note(f"seed {seed}")
 
-    found = thinker_vs_miner(
+    result = thinker_vs_miner(
         seeds=[int(word) for word in words], tier=tier, seconds=seconds, cells=cells, on_run=on_run
     )
     if out is not None:
-        _save(out, found)
+        _save(out, result)
     if json:
-        sys.stdout.write(_json_text(found))
+        sys.stdout.write(_json_text(result))
     else:
-        print_data(table(found))
+        print_data(table(result))
         print_data("")
         print_data(
-            f"joules are {found.provenance} (±{found.relative_interval_ppm / 1e6:.0%}); claims "
-            f"are of tier {found.tier}"
+            f"joules are {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}); claims "
+            f"are of tier {result.tier}"
         )
-    return 0 if all(run.conservation_ok for run in found.runs) else 125
+    return 0 if all(run.conservation_ok for run in result.runs) else 125
 
 
-def rows(found: ThinkerVsMiner) -> list[tuple[str, ...]]:
+def rows(result: ThinkerVsMiner) -> list[tuple[str, ...]]:
     """Returns one table row per guest and seed."""
     from maxwell.observe.number_format import joules, seconds
 
@@ -116,7 +116,7 @@ def rows(found: ThinkerVsMiner) -> list[tuple[str, ...]]:
             f"{guest.claims_refused:,}",
             joules(guest.returned_credits),
         )
-        for run in found.runs
+        for run in result.runs
         for guest in run.guests
     ]
 
@@ -127,33 +127,33 @@ TITLES: Final = (
 )  # fmt: skip
 
 
-def table(found: ThinkerVsMiner) -> Table:
+def table(result: ThinkerVsMiner) -> Table:
     from rich.table import Table
 
-    made = Table(box=None, pad_edge=False)
+    grid = Table(box=None, pad_edge=False)
     for title in TITLES:
         left = title in {"seed", "guest", "outcome"}
-        made.add_column(title, justify="left" if left else "right", no_wrap=True)
-    for row in rows(found):
-        made.add_row(*row)
-    return made
+        grid.add_column(title, justify="left" if left else "right", no_wrap=True)
+    for row in rows(result):
+        grid.add_row(*row)
+    return grid
 
 
-def markdown(found: ThinkerVsMiner) -> str:
+def markdown(result: ThinkerVsMiner) -> str:
     """Formats the results as Markdown, with the date and host."""
-    lines = [TITLES, tuple("---" for _ in TITLES), *rows(found)]
+    lines = [TITLES, tuple("---" for _ in TITLES), *rows(result)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     return f"{table}\nMeasured {here()}.\n"
 
 
-def _save(folder: Path, found: ThinkerVsMiner) -> None:
+def _save(folder: Path, result: ThinkerVsMiner) -> None:
     from maxwell.lab.thinker_vs_miner_plot import figure_svg
 
-    contents = (_json_text(found).encode(), markdown(found).encode(), figure_svg(found))
+    contents = (_json_text(result).encode(), markdown(result).encode(), figure_svg(result))
     save_files(folder, dict(zip(FILES, contents, strict=True)))
 
 
-def _json_text(found: ThinkerVsMiner) -> str:
+def _json_text(result: ThinkerVsMiner) -> str:
     import msgspec
 
-    return msgspec.json.format(msgspec.json.encode(found.to_json()), indent=2).decode() + "\n"
+    return msgspec.json.format(msgspec.json.encode(result.to_json()), indent=2).decode() + "\n"

@@ -39,22 +39,22 @@ def command(
     keeps 16 MiB of each, a node 16 MiB of both; a single module's output is passed through and not
     kept.
     """
-    living = process_of_node(process, run, node, settings)
-    if living is not None:
+    daemon_process = process_of_node(process, run, node, settings)
+    if daemon_process is not None:
         writers = {STDOUT: Writer(sys.stdout), STDERR: Writer(sys.stderr)}
-        for stream, data in living.output(follow=follow):
+        for stream, data in daemon_process.output(follow=follow):
             writers.get(stream, writers[STDERR]).write(data)
         for writer in writers.values():
             writer.finish()
         return 0
     if follow:
         raise click.UsageError("--follow is for a process of a node; a run's output is in files")
-    folder = chosen_run(run, settings)
-    files = [(folder.output_file(process, name), name) for name in ("stdout", "stderr")]
-    kept = [(file, name) for file, name in files if file.is_file()]
-    if not kept:
-        raise _nothing(folder, process)
-    for file, name in kept:
+    run_dir = chosen_run(run, settings)
+    files = [(run_dir.output_file(process, name), name) for name in ("stdout", "stderr")]
+    existing = [(file, name) for file, name in files if file.is_file()]
+    if not existing:
+        raise _no_output_error(run_dir, process)
+    for file, name in existing:
         _copy(file, sys.stdout if name == "stdout" else sys.stderr)
     return 0
 
@@ -89,20 +89,22 @@ def _copy(file: Path, target: TextIO) -> None:
     writer.finish()
 
 
-def _nothing(folder: RunDirectory, process: str) -> ConfigError:
+def _no_output_error(run_dir: RunDirectory, process: str) -> ConfigError:
     """Builds the error for a process that has no output or does not exist."""
     from maxwell.observe.report import Report
 
-    if folder.report.is_file():
-        Report.load(folder.path).process(process)
+    if run_dir.report.is_file():
+        Report.load(run_dir.path).process(process)
         return ConfigError(
-            f"no output of {process!r} in {folder.path}: it wrote nothing, or it ran as a single "
+            f"no output of {process!r} in {run_dir.path}: it wrote nothing, or it ran as a single "
             "module, whose output is passed through",
             hint=f"`maxwell why {process}` tells its life",
         )
-    wrote = sorted(file.stem for file in folder.output.glob("*.std*"))
+    with_output = sorted(file.stem for file in run_dir.output.glob("*.std*"))
     return ConfigError(
-        f"no output of {process!r} in {folder.path}",
+        f"no output of {process!r} in {run_dir.path}",
         code="MX1001",
-        hint=choices_hint(process, wrote) if wrote else "no process of this run wrote anything",
+        hint=choices_hint(process, with_output)
+        if with_output
+        else "no process of this run wrote anything",
     )

@@ -32,7 +32,7 @@ def ls(*, json: bool, node: str | None) -> int:
     """List the nodes: what a joule costs there, what they can take in, how many jobs they run."""
     from maxwell.cluster.node_api import nodes
 
-    found = _ask(node, nodes())
+    found = _cluster_request(node, nodes())
     if json:
         print_json(found)
     else:
@@ -53,21 +53,21 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
 
     Others stay until they have ended: `maxwell ps` shows where each one is.
     """
-    from maxwell.cluster.node_api import drain as asked
+    from maxwell.cluster.node_api import drain as drain_request
 
-    there = _ask(node, asked(name, on=not off))
+    member = _cluster_request(node, drain_request(name, on=not off))
     if json:
-        print_json(there)
+        print_json(member)
     else:
-        sys.stdout.write(f"{there.name} is {there.state}\n")
+        sys.stdout.write(f"{member.name} is {member.state}\n")
     return 0
 
 
-def _ask(node: str | None, call: ApiRequest[T]) -> T:
+def _cluster_request(node: str | None, call: ApiRequest[T]) -> T:
     """Sends a cluster request; raises `NodeError` if the node is standalone."""
-    with connect(node) as there:
+    with connect(node) as client:
         try:
-            return there.ask(call)
+            return client.ask(call)
         except MaxwellError as error:
             if error.code != "MX1001":
                 raise

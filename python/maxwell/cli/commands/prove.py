@@ -79,13 +79,13 @@ def command(
         raise click.UsageError("'--opening' and '--out' name one file")
     secret = opening or out.with_name(out.name + ".opening")
     if hide_input and opening is None:
-        _check_unnamed(secret)
+        _check_default_opening_path(secret)
     stages = Stages(settings)
     bound_to = parse_hex(context, "--context")
     data = load_array(x)
-    how = (calibration, percentile, per_tensor)
-    registered = _registered(
-        stages, model, data, how, zk=zk, security=security, hide_input=hide_input
+    import_args = (calibration, percentile, per_tensor)
+    registered = _resolve_model(
+        stages, model, data, import_args, zk=zk, security=security, hide_input=hide_input
     )
     network = registered.network
     with stages.stage("prove", f"proving {network.proof_model.macs():,} multiplications"):
@@ -126,7 +126,7 @@ def command(
     return 0
 
 
-def _check_unnamed(secret: Path) -> None:
+def _check_default_opening_path(secret: Path) -> None:
     """Checks that the default opening path would not overwrite an unrelated file.
 
     Raises:
@@ -145,10 +145,10 @@ def _check_unnamed(secret: Path) -> None:
 
 
 def _save(proof: Proof, out: Path, secret: Path) -> None:
-    """Writes a proof and its secret; when the proof cannot be written, the old pair stays.
+    """Saves a proof and its input opening, restoring the old opening if that fails.
 
     Raises:
-        ProofError: MX1700 when one cannot be written.
+        ProofError: MX1700 if either file cannot be written.
     """
     from maxwell.util.files import write_file
 
@@ -166,11 +166,11 @@ def _save(proof: Proof, out: Path, secret: Path) -> None:
         raise
 
 
-def _registered(
+def _resolve_model(
     stages: Stages,
-    word: str,
+    reference: str,
     data: NDArray[np.generic],
-    how: tuple[Path | None, float | None, bool],
+    import_args: tuple[Path | None, float | None, bool],
     *,
     zk: bool,
     security: int | None,
@@ -180,9 +180,9 @@ def _registered(
 
     Args:
         stages: Progress display.
-        word: Model name, digest or path.
+        reference: Model name, digest or path.
         data: Input to validate against the model.
-        how: Calibration file, percentile and per-tensor flag for an import.
+        import_args: Calibration file, percentile and per-tensor flag for an import.
         zk: Whether weights must be hidden.
         security: Minimum security in bits, or None for any.
         hide_input: Whether the proof will hide the input.
@@ -193,24 +193,24 @@ def _registered(
     from maxwell.proofs.store import ModelStore
 
     store = ModelStore()
-    path = Path(word)
-    known = None
-    if not (word.endswith(".onnx") or path.is_file()):
-        known = store.find(word)
-        if zk and not store.about(known).hiding:
+    path = Path(reference)
+    digest = None
+    if not (reference.endswith(".onnx") or path.is_file()):
+        digest = store.find(reference)
+        if zk and not store.about(digest).hiding:
             raise ProofError(
-                f"model {known[:16]}… was registered without hiding its weights",
+                f"model {digest[:16]}… was registered without hiding its weights",
                 hint="`maxwell model register --zk m.onnx` registers it anew",
             )
-        if security is not None and store.security(known) < security:
+        if security is not None and store.security(digest) < security:
             raise ProofError(
-                f"model {known[:16]}… was registered for {store.security(known)} bits",
+                f"model {digest[:16]}… was registered for {store.security(digest)} bits",
                 hint=f"`maxwell model register --security {security} m.onnx` registers it anew",
             )
-    elif how == (None, None, False):
+    elif import_args == (None, None, False):
         source = hashlib.sha256(read_bytes(path)).hexdigest()
-        known = store.find_source(source, hiding=zk, security=security or 0)
-    hides = zk if known is None else store.about(known).hiding
+        digest = store.find_source(source, hiding=zk, security=security or 0)
+    hides = zk if digest is None else store.about(digest).hiding
     if hide_input and not hides:
         raise ProofError(
             "a model that hides nothing hides no input",
@@ -218,11 +218,11 @@ def _registered(
             hint="give --zk as well, which registers the model's file with hidden weights",
         )
     # Validate the input before the slow commitment step to fail early.
-    if known is not None:
-        store.load(known).to_ints(data)
+    if digest is not None:
+        store.load(digest).to_ints(data)
         with stages.stage("commit", "committing to the weights"):
-            return Model.stored(known, store)
-    network = import_model(stages, path, *how)
+            return Model.stored(digest, store)
+    network = import_model(stages, path, *import_args)
     network.to_ints(data)
     with stages.stage("commit", "committing to the weights"):
         model = Model(network, hiding=zk, security=security or SECURITY_DEFAULT)

@@ -1,4 +1,4 @@
-"""`maxwell ps`: the processes of a node."""
+"""`maxwell ps`: lists a node's processes."""
 
 from __future__ import annotations
 

@@ -59,14 +59,16 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     if single is not None:
         from maxwell.receipts.single import verify_standalone
 
-        one = verify_standalone(single, key=public_key, what=str(path))
+        standalone = verify_standalone(single, key=public_key, what=str(path))
         found = {
             "receipts": 1,
-            "key": format_public_key(one.opening.public_key),
-            **_plain(one.receipt),
+            "key": format_public_key(standalone.opening.public_key),
+            **_receipt_json(standalone.receipt),
         }
-        text = f"receipt {one.receipt.number} of {one.receipt.identity.name!r} verifies"
-        spent = spent_by([one.receipt])
+        text = (
+            f"receipt {standalone.receipt.number} of {standalone.receipt.identity.name!r} verifies"
+        )
+        spent = spent_by([standalone.receipt])
     else:
         from maxwell.audit.node import format_timestamp
         from maxwell.receipts.store import read_file
@@ -134,8 +136,8 @@ def show(
             raise ConfigError("--number and --out need a process", hint="name it after the file")
         data = read_file(path)
         if is_standalone(data):
-            one = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
-            _show_all([one], json=True) if json else _show_one(one)
+            standalone = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
+            _show_all([standalone], json=True) if json else _show_one(standalone)
             return 0
         found = iter_receipts(data, what=str(path))
         last = {placed.receipt.identity.process: placed.receipt for placed in found}
@@ -152,14 +154,14 @@ def show(
         if not settings.quiet:
             print_note(f"receipt {receipt.number} of {process!r}: {out}")
     if json:
-        _echo_json({"schema": "maxwell.receipt/1", **_plain(receipt)})
+        _echo_json({"schema": "maxwell.receipt/1", **_receipt_json(receipt)})
     elif out is None:
         _show_one(receipt)
     return 0
 
 
 def _files(path: Path) -> list[Path]:
-    """Returns the receipt files of a folder, the newest first, or the file itself."""
+    """Returns a directory's receipt files, newest first, or `[path]` for a file."""
     if not path.is_dir():
         return [path]
     from maxwell.audit.node import segment_files
@@ -170,10 +172,10 @@ def _files(path: Path) -> list[Path]:
 
 
 def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt, bytes]:
-    """Returns a receipt of a process and its standalone form, out of the newest file with it.
+    """Returns a process's receipt and its standalone encoding, searching newest first.
 
     Raises:
-        ConfigError: MX1001 when there is no such receipt.
+        ConfigError: MX1001 if there is no such receipt.
     """
     from maxwell.errors import ConfigError
     from maxwell.receipts.single import find_receipt
@@ -207,7 +209,7 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
     from maxwell.units import format_energy
 
     if json:
-        rows: list[JsonValue] = [_plain(receipt) for receipt in receipts]
+        rows: list[JsonValue] = [_receipt_json(receipt) for receipt in receipts]
         _echo_json({"schema": "maxwell.receipts/1", "last": rows})
         return
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
@@ -233,17 +235,17 @@ def _show_one(receipt: Receipt) -> None:
     table.add_column(style="bold", no_wrap=True)
     table.add_column(no_wrap=True)
     table.add_column(justify="right")
-    for key, value in _plain(receipt).items():
+    for key, value in _receipt_json(receipt).items():
         if isinstance(value, dict):
-            for name, figure in value.items():
-                table.add_row(key, name, str(figure))
+            for name, amount in value.items():
+                table.add_row(key, name, str(amount))
         else:
             table.add_row(key, "", "" if value is None else str(value))
     print_data(table)
 
 
-def _plain(receipt: Receipt) -> dict[str, JsonValue]:
-    """Returns a receipt as JSON data: integers with a unit are decimal strings."""
+def _receipt_json(receipt: Receipt) -> dict[str, JsonValue]:
+    """Converts a receipt to JSON data, encoding quantities as decimal strings."""
     from maxwell.receipts.fields import BY_KEY
     from maxwell.records.json_integers import to_json
 

@@ -42,7 +42,7 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
 
     \b
       maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json exclude each other")
     first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]

@@ -1,4 +1,4 @@
-"""`maxwell run`: a fleet file, one module, or a command."""
+"""`maxwell run`: runs a fleet file, a module or a command in the foreground."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def command(
       maxwell run agent.wasm --budget 5J -- --verbose input.txt
       maxwell run --budget 50J -- python agent.py
       maxwell run agent.py --budget 50J
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power exclude each other")
@@ -179,7 +179,7 @@ def command(
 
 
 def _with_heat(config: FleetConfig, sensor: str | None) -> FleetConfig:
-    """Replaces the sensor of `[heat]`; its other keys stay."""
+    """Returns `config` with the `[heat]` sensor overridden, if one is given."""
     if sensor is None:
         return config
     import msgspec
@@ -242,10 +242,10 @@ def _single_config(
     energy_max: str | None,
     name: str | None,
 ) -> FleetConfig:
-    """Builds the fleet of one process.
+    """Builds a single-module fleet configuration from command-line options.
 
     Raises:
-        ConfigError: An option's value is not usable.
+        ConfigError: An option value is invalid.
     """
     from maxwell.config import single_module
     from maxwell.config.node import parse_energy_max

@@ -144,7 +144,7 @@ def command(
       maxwell submit agent.wasm --funds 5J -- --verbose input.txt
       maxwell submit --name trainer --funds 50J -- python train.py
       sort < big.txt | maxwell submit --wait filter.wasm
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.client.submission import Terms, fleet_submission, submission
 
     if urgency is not None and bid is not None:

@@ -33,7 +33,7 @@ _BACK: Final = "any key goes back"
 _ENTER: Final = "\x1b[?1049h\x1b[H"
 _LEAVE: Final = "\x1b[?1049l"
 _KEY: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z~]|\x1bO[A-Za-z]|.", re.DOTALL)
-_NAMED: Final = {
+_KEY_NAMES: Final = {
     "\x1b[A": "up", "\x1bOA": "up", "\x1b[B": "down", "\x1bOB": "down",
     "\x1b[5~": "page up", "\x1b[6~": "page down", "\x1b[H": "home", "\x1b[F": "end",
     "\x1b[11~": "?", "\x1bOP": "?", "\x1b[14~": "/", "\x1bOS": "/",
@@ -60,7 +60,7 @@ def _key_lines() -> list[str]:
         ("I", "turn the order round"),
         ("q, F10", "quit"),
     ]
-    return [f"{key:<10}{what}" for key, what in keys]
+    return [f"{key:<10}{description}" for key, description in keys]
 
 
 @click.command()
@@ -129,7 +129,7 @@ class Top:
                     break
                 if 0 in ready:
                     data = os.read(0, 1 << 10)
-                    if not data or not self._press(data.decode("utf-8", "replace")):
+                    if not data or not self._handle_input(data.decode("utf-8", "replace")):
                         break
         if self._failure is not None:
             raise self._failure
@@ -159,10 +159,10 @@ class Top:
             footer = f"{self._prompt[0]}{self._typed}▏"
         self._screen.draw(self._view.draw(width=width, height=height, footer=printable(footer)))
 
-    def _press(self, text: str) -> bool:
+    def _handle_input(self, text: str) -> bool:
         """Handles keyboard input; returns False to quit."""
-        for sent in _KEY.findall(text):
-            key = _NAMED.get(sent) or str(sent)
+        for sequence in _KEY.findall(text):
+            key = _KEY_NAMES.get(sequence) or str(sequence)
             self._status = ""
             if self._page:
                 self._page = ""
@@ -179,13 +179,13 @@ class Top:
         if self._is_yes_or_no:
             self._prompt = None
             if key in ("y", "Y"):
-                self._try(lambda: prompt[1](key))
+                self._run_action(lambda: prompt[1](key))
         elif key == "back":
             self._typed = self._typed[:-1]
         elif key in ("enter", "escape"):
             answer, self._typed, self._prompt = self._typed, "", None
             if key == "enter" and answer:
-                self._try(lambda: prompt[1](answer))
+                self._run_action(lambda: prompt[1](answer))
         elif len(key) == 1 and key.isprintable():
             self._typed += key
 
@@ -198,7 +198,7 @@ class Top:
             view.inverted = not view.inverted
             view.arrange()
         elif key == "/":
-            self._ask("filter: ", self._filter)
+            self._open_prompt("filter: ", self._filter)
         elif key == "escape":
             self._filter("")
         elif key in ("?", "h"):
@@ -206,22 +206,26 @@ class Top:
         elif view.sort_by(key) or name is None:
             return
         elif key == "k":
-            self._ask(f"end {name}? y/n ", lambda _: self._node.process(name).kill(), one_key=True)
+            self._open_prompt(
+                f"end {name}? y/n ", lambda _: self._node.process(name).kill(), one_key=True
+            )
         elif key == "f":
-            self._ask(
+            self._open_prompt(
                 f"energy for {name}, such as 2J: ",
                 lambda answer: self._show_bid(self._node.process(name).fund(answer)),
             )
         elif key == "b":
-            self._ask(
+            self._open_prompt(
                 f"bid of {name} in credits/µJ, such as 1.5: ",
                 lambda answer: self._show_bid(rebid(self._node.process(name), float(answer))),
             )
         elif key in ("w", "enter"):
-            self._try(lambda: self._explain(name))
+            self._run_action(lambda: self._explain(name))
 
-    def _ask(self, question: str, then: Callable[[str], object], *, one_key: bool = False) -> None:
-        self._prompt = question, then
+    def _open_prompt(
+        self, question: str, on_submit: Callable[[str], object], *, one_key: bool = False
+    ) -> None:
+        self._prompt = question, on_submit
         self._is_yes_or_no = one_key
 
     def _show_bid(self, process: Process) -> None:
@@ -230,10 +234,10 @@ class Top:
 
         self._status = bid_text(process)
 
-    def _try(self, do: Callable[[], object]) -> None:
+    def _run_action(self, action: Callable[[], object]) -> None:
         """Runs an action and shows any error in the status line."""
         try:
-            do()
+            action()
         except MaxwellError as error:
             self._status = f"error: {error.message}" + (f" ({error.hint})" if error.hint else "")
         except ValueError:

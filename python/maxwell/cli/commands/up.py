@@ -125,7 +125,7 @@ def command(
     \b
       maxwell up --power 12W
       maxwell submit agent.wasm --funds 5J
-    """  # noqa: D301 - click reads the character, which a raw text would not have
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget exclude each other")
@@ -141,50 +141,53 @@ def command(
         raise click.UsageError("--tls-cert and --tls-key belong together")
     if tls_cert is not None and place is None:
         raise click.UsageError("--tls-cert is for --http")
-    doors = Listeners(
+    listeners = Listeners(
         None if no_page else port,
         None if place is None else parse_bind_address(place),
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
     )
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
-    given = {"power": power, "budget": budget, "cells": cells}
-    fleet = _read_file(file, {key: value for key, value in given.items() if value is not None})
-    folder = StateDirectory(state or default_state_dir())
+    overrides = {"power": power, "budget": budget, "cells": cells}
+    fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})
+    state_dir = StateDirectory(state or default_state_dir())
     try:
 
         def ready(url: str | None) -> None:
             if settings.quiet:
                 return
-            print_note(f"maxwell: node ready: {_terms(server.config)}; its books: {folder.path}")
+            print_note(
+                f"maxwell: node ready: {_describe_limits(server.config)}; its books: "
+                f"{state_dir.path}"
+            )
             if is_journal():
                 return  # Keep tokens out of the systemd journal.
             if url is not None:
                 print_note(f"maxwell: its page: {url}")
-            away = doors.address(load_or_create_token(folder.path / TOKEN_FILE))
+            away = listeners.address(load_or_create_token(state_dir.path / TOKEN_FILE))
             if away is not None:
                 print_note("maxwell: on other machines, type this line first:")
                 # Do not wrap this line: users copy it.
                 sys.stderr.write(f"export MAXWELL_NODE='{away.full_url}'\n")
-            hint = "" if state is None else f" --node {folder.path}"
+            hint = "" if state is None else f" --node {state_dir.path}"
             print_note(f"maxwell: `maxwell submit{hint} …` hands it work; Ctrl-C ends it")
 
-        kept = RetentionPolicy(
+        retention = RetentionPolicy(
             total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS
         )
         server = Daemon(
             fleet.node,
-            folder,
+            state_dir,
             given=fleet,
-            doors=doors,
+            doors=listeners,
             on_ready=ready,
             usage_days=usage_days,
-            records_kept=kept,
-            logs_kept=kept,
+            records_kept=retention,
+            logs_kept=retention,
             cluster=cluster,
         )
         server.run(Path.cwd())
     finally:
-        folder.close()
+        state_dir.close()
     return 0
 
 
@@ -201,20 +204,22 @@ def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
     return {"url": url, "name": name, "state": str(state.absolute())}
 
 
-def _read_file(file: Path | None, given: dict[str, object]) -> FleetConfig:
+def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:
     """Loads the node configuration and applies command-line overrides."""
     if file is not None:
         from maxwell.config.parse import load_fleet
 
-        return load_fleet(file, node_overrides=given, use="node")
+        return load_fleet(file, node_overrides=overrides, use="node")
     from maxwell.config import FleetConfig, parse_node
     from maxwell.config.table import Source
 
-    node = parse_node(given, source=Source("command line"), overridden=given.keys() - {"cells"})
+    node = parse_node(
+        overrides, source=Source("command line"), overridden=overrides.keys() - {"cells"}
+    )
     return FleetConfig(node=node, accounts=(), processes=(), base_dir=Path.cwd())
 
 
-def _terms(config: NodeConfig) -> str:
+def _describe_limits(config: NodeConfig) -> str:
     from maxwell.units import format_energy, format_power
 
     noun = "core" if config.cells == 1 else "cores"

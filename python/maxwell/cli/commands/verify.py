@@ -61,8 +61,8 @@ def command(
     stages = Stages(settings)
     bound_to = parse_hex(context, "--context")
     store = ModelStore()
-    whole = len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower())
-    expected = model if whole else store.find(model)
+    is_digest = len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower())
+    expected = model if is_digest else store.find(model)
     try:
         loaded = Proof.load(proof, store)
         with stages.stage("verify", "verifying"):

@@ -46,7 +46,7 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
                     print_warning(f"{name}: {warning}")
             return ending
 
-        endings, code = for_each(names, wait)
+        exited, code = for_each(names, wait)
     if json:
-        print_json(endings)
-    return code or returncode(endings[-1]) or 0
+        print_json(exited)
+    return code or returncode(exited[-1]) or 0

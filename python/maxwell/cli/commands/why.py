@@ -20,7 +20,7 @@ from maxwell.records.segments import find_records
 if TYPE_CHECKING:
     from maxwell.client.sync import SyncProcess
 
-RUNS_NAMED: Final = 8
+HINT_RUNS_MAX: Final = 8
 """Maximum number of recent runs listed in a hint."""
 
 run_option = click.option(
@@ -40,15 +40,15 @@ def complete_process(
     from maxwell.observe.report import Report
 
     run = context.params.get("run")
-    offered = [] if run is not None else complete_node_process(context, parameter, incomplete)
+    completions = [] if run is not None else complete_node_process(context, parameter, incomplete)
     if context.params.get("node") is not None:
-        return offered
+        return completions
     try:
-        report = Report.load(_run_folder(run).path)
+        report = Report.load(_resolve_run_directory(run).path)
     except MaxwellError:
-        return offered
-    known = {item.value for item in offered}
-    return offered + [
+        return completions
+    known = {item.value for item in completions}
+    return completions + [
         CompletionItem(process.name, help=process.outcome)
         for process in report.record.processes
         if process.name.startswith(incomplete) and process.name not in known
@@ -70,11 +70,11 @@ def command(
     Its outcome, the rule behind it with the figures, its last bids and prices, the course of its
     purse, what it spent, and what would have kept it alive.
     """
-    living = process_of_node(process, run, node, settings)
-    if living is not None:
-        text = living.why()
+    daemon_process = process_of_node(process, run, node, settings)
+    if daemon_process is not None:
+        text = daemon_process.why()
         if json:
-            print_json({"process": living.info(), "why": text})
+            print_json({"process": daemon_process.info(), "why": text})
         else:
             click.echo("\n".join(map(str.rstrip, printable(text).rstrip().split("\n"))))
         return 0
@@ -93,12 +93,12 @@ def command(
 
         explanation = explain_record(*past_process(records, process))
     else:
-        folder = chosen_run(run, settings)
-        if folder.events.is_file() and not folder.report.exists():
-            print_note(f"{folder.path}: no report: the run was killed, or is still under way")
-            explanation = explain_unfinished(folder.events, process)
+        run_dir = chosen_run(run, settings)
+        if run_dir.events.is_file() and not run_dir.report.exists():
+            print_note(f"{run_dir.path}: no report: the run was killed, or is still under way")
+            explanation = explain_unfinished(run_dir.events, process)
         else:
-            explanation = explain_process(Report.load(folder.path), process)
+            explanation = explain_process(Report.load(run_dir.path), process)
     if explanation.log_gap:
         print_warning(explanation.log_gap)
     if json:
@@ -130,23 +130,27 @@ def process_of_node(
     if node is not None:
         process.info()
         return process
-    folder = _newest_run()
+    run_dir = _newest_run()
     try:
         found = process.info()
     except MaxwellError as error:
         # With no run to fall back on, report the error of a running node.
-        if folder is None and error.code != "MX2001":
+        if run_dir is None and error.code != "MX2001":
             raise
-        if folder is not None and error.code == "MX2002" and not _has(folder, name):
-            known = {p.name for p in client.processes(ended=True)} | set(_names(folder))
+        if run_dir is not None and error.code == "MX2002" and not _has_process(run_dir, name):
+            known = {p.name for p in client.processes(ended=True)} | set(_names(run_dir))
             raise NodeError(
-                f"no process {name!r}, neither on the node nor in {folder.path}",
+                f"no process {name!r}, neither on the node nor in {run_dir.path}",
                 code="MX2002",
                 hint=choices_hint(name, sorted(known)),
             ) from error
         return None
     submitted_ns = int(datetime.fromisoformat(found.submitted_at).timestamp() * 1e9)
-    if folder is not None and (folder.earlier_run_ns() or 0) > submitted_ns and _has(folder, name):
+    if (
+        run_dir is not None
+        and (run_dir.earlier_run_ns() or 0) > submitted_ns
+        and _has_process(run_dir, name)
+    ):
         return None
     if not settings.quiet:
         print_note(f"node: {name}, submitted at {format_timestamp(submitted_ns)}")
@@ -155,22 +159,22 @@ def process_of_node(
 
 def _newest_run() -> RunDirectory | None:
     try:
-        folder = _run_folder(None)
+        run_dir = _resolve_run_directory(None)
     except ConfigError:
         return None
-    return None if folder.earlier_run_ns() is None else folder
+    return None if run_dir.earlier_run_ns() is None else run_dir
 
 
-def _has(folder: RunDirectory, name: str) -> bool:
+def _has_process(run_dir: RunDirectory, name: str) -> bool:
     """Returns whether a run contains the process; assumes so if it has no report."""
-    return not folder.report.is_file() or name in _names(folder)
+    return not run_dir.report.is_file() or name in _names(run_dir)
 
 
-def _names(folder: RunDirectory) -> list[str]:
-    """Returns the processes of a run that has a report."""
+def _names(run_dir: RunDirectory) -> list[str]:
+    """Returns the process names in a run's report."""
     from maxwell.observe.report import Report
 
-    return [process.name for process in Report.load(folder.path).record.processes]
+    return [process.name for process in Report.load(run_dir.path).record.processes]
 
 
 def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
@@ -179,16 +183,16 @@ def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
     Raises:
         ConfigError: No run was found (MX1002 if the path was explicit).
     """
-    folder = _run_folder(run)
-    if run is not None and not (folder.report.is_file() or folder.events.is_file()):
-        raise _no_run(run)
-    written_ns = folder.earlier_run_ns()
+    run_dir = _resolve_run_directory(run)
+    if run is not None and not (run_dir.report.is_file() or run_dir.events.is_file()):
+        raise _no_run_error(run)
+    written_ns = run_dir.earlier_run_ns()
     if run is None and written_ns is not None and not settings.quiet:
-        print_note(f"run: {folder.path} ({format_timestamp(written_ns)})")
-    return folder
+        print_note(f"run: {run_dir.path} ({format_timestamp(written_ns)})")
+    return run_dir
 
 
-def _run_folder(run: Path | None) -> RunDirectory:
+def _resolve_run_directory(run: Path | None) -> RunDirectory:
     """Resolves a run directory from its path, one of its files or the default."""
     if run is not None:
         named = RunDirectory(run.parent)
@@ -202,17 +206,17 @@ def _run_folder(run: Path | None) -> RunDirectory:
     return latest_run_directory(Path() if inside else RUNS_FOLDER)
 
 
-def _no_run(named: Path) -> ConfigError:
+def _no_run_error(named: Path) -> ConfigError:
     """Builds the error for an invalid run directory, suggesting sibling runs."""
     if not named.exists():
-        what = f"no such run folder: {named}"
+        message = f"no such run folder: {named}"
     elif named.is_dir():
-        what = f"no run in {named}: it holds neither report.json nor events.jsonl"
+        message = f"no run in {named}: it holds neither report.json nor events.jsonl"
     else:
-        what = f"not a file of a run: {named}"
+        message = f"not a file of a run: {named}"
     parent = named.parent
-    beside = [RunDirectory(entry) for entry in parent.iterdir()] if parent.is_dir() else []
-    runs = sorted((written, str(run.path)) for run in beside if (written := run.earlier_run_ns()))
-    newest = [name for _, name in runs[-RUNS_NAMED:]]
+    siblings = [RunDirectory(entry) for entry in parent.iterdir()] if parent.is_dir() else []
+    runs = sorted((written, str(run.path)) for run in siblings if (written := run.earlier_run_ns()))
+    newest = [name for _, name in runs[-HINT_RUNS_MAX:]]
     hint = choices_hint(str(named), newest) if newest else "name the folder that `--out` named"
-    return ConfigError(what, code="MX1002", hint=hint)
+    return ConfigError(message, code="MX1002", hint=hint)

@@ -23,7 +23,7 @@ _MONTHS: Final = (
     "dec",
 )
 _WEEKDAYS: Final = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
-_WHOLE: Final = re.compile(r"(\d{4})[-/.](\d{1,2})(?:[-/.](\d{1,2}))?(?:[T ].*)?")
+_YEAR_FIRST: Final = re.compile(r"(\d{4})[-/.](\d{1,2})(?:[-/.](\d{1,2}))?(?:[T ].*)?")
 _DOTTED: Final = re.compile(r"(\d{1,2})\.\s*(\d{1,2})\.\s*(\d{4})?")
 _AGO: Final = re.compile(r"(\d{1,4})\s*(d|days?|w|weeks?|m|months?|y|years?)(?:\s+ago)?")
 _DAYS_OF: Final = {"d": 1, "w": 7}
@@ -48,7 +48,11 @@ def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date
     today = today or datetime.now(UTC).date()
     words = " ".join(text.lower().replace(",", " ").split())
     try:
-        found = _relative(words, today) or _numbers(words, today) or _named(words, today)
+        found = (
+            _parse_relative(words, today)
+            or _parse_numeric(words, today)
+            or _parse_month_name(words, today)
+        )
     except (ValueError, OverflowError):  # such as 2026-02-30
         found = None
     if found is None:
@@ -60,12 +64,12 @@ def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date
     return found
 
 
-def _relative(words: str, today: date) -> tuple[date, date] | None:
+def _parse_relative(words: str, today: date) -> tuple[date, date] | None:
     """Parses a date relative to today."""
     if words in ("today", "now"):
         return today, today
     if words == "yesterday":
-        return _alone(today - timedelta(1))
+        return _single_day(today - timedelta(1))
     if words in ("this month", "last month"):
         first = today.replace(day=1)
         return _month(first if words == "this month" else first - timedelta(1))
@@ -76,7 +80,7 @@ def _relative(words: str, today: date) -> tuple[date, date] | None:
         return _year(today.year - (words == "last year"))
     if words[:3] in _WEEKDAYS and words in (words[:3], _full_weekday(words[:3])):
         back = (today.weekday() - _WEEKDAYS.index(words[:3])) % 7
-        return _alone(today - timedelta(back))
+        return _single_day(today - timedelta(back))
     match = _AGO.fullmatch(words)
     if match is None:
         return None
@@ -90,13 +94,13 @@ def _relative(words: str, today: date) -> tuple[date, date] | None:
     return day, day
 
 
-def _numbers(words: str, today: date) -> tuple[date, date] | None:
+def _parse_numeric(words: str, today: date) -> tuple[date, date] | None:
     """Parses a numeric date. Ambiguous forms such as 11/02 are not accepted."""
-    if match := _WHOLE.fullmatch(words.upper()):
+    if match := _YEAR_FIRST.fullmatch(words.upper()):
         year, month = int(match[1]), int(match[2])
         if match[3] is None:
             return _month(date(year, month, 1))
-        return _alone(date(year, month, int(match[3])))
+        return _single_day(date(year, month, int(match[3])))
     if match := _DOTTED.fullmatch(words):
         return _day(int(match[1]), int(match[2]), int(match[3]) if match[3] else None, today)
     if re.fullmatch(r"(19|20)\d\d", words):
@@ -104,8 +108,8 @@ def _numbers(words: str, today: date) -> tuple[date, date] | None:
     return None
 
 
-def _named(words: str, today: date) -> tuple[date, date] | None:
-    """Reads dates with a month's name, in any order."""
+def _parse_month_name(words: str, today: date) -> tuple[date, date] | None:
+    """Parses a date with a month name, accepting day, month and year in any order."""
     month = day = year = None
     for word in words.split():
         if word[:3] in _MONTHS and word.isalpha():
@@ -128,12 +132,12 @@ def _named(words: str, today: date) -> tuple[date, date] | None:
 def _day(day: int, month: int, year: int | None, today: date) -> tuple[date, date]:
     """Returns a one-day range; without a year, uses the most recent occurrence."""
     if year is not None:
-        return _alone(date(year, month, day))
+        return _single_day(date(year, month, day))
     found = date(today.year, month, day)
-    return _alone(found if found <= today else found.replace(year=today.year - 1))
+    return _single_day(found if found <= today else found.replace(year=today.year - 1))
 
 
-def _alone(day: date) -> tuple[date, date]:
+def _single_day(day: date) -> tuple[date, date]:
     return day, day
 
 

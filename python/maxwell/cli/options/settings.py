@@ -17,17 +17,17 @@ class Settings:
     """Values of the common options for one CLI invocation."""
 
     quiet: bool = False
-    """Only data, errors and warnings."""
+    """Whether to print only data, errors and warnings."""
     verbose: int = 0
     """Log verbosity: 1 for INFO, 2 for DEBUG."""
     progress: bool = True
     """Whether to show live progress."""
     debug: bool = False
-    """Whether an error shows its traceback."""
+    """Whether to print tracebacks for errors."""
 
     @classmethod
     def from_environment(cls) -> Settings:
-        """Reads `MAXWELL_DEBUG`, `MAXWELL_QUIET` and `MAXWELL_NO_PROGRESS`; any value counts."""
+        """Enables settings from non-empty `MAXWELL_{DEBUG,QUIET,NO_PROGRESS}` variables."""
         return cls(
             quiet=bool(os.environ.get("MAXWELL_QUIET")),
             progress=not os.environ.get("MAXWELL_NO_PROGRESS"),
@@ -60,7 +60,7 @@ def common_options(command: Command) -> Command:
 
 
 def _set(name: str, value: bool) -> Callable[[click.Context, click.Parameter, bool], None]:
-    """Returns a callback that sets a setting when its flag is given, and leaves it otherwise."""
+    """Returns a click callback that sets a `Settings` attribute if its flag is given."""
 
     def callback(context: click.Context, parameter: click.Parameter, given: bool) -> None:
         del parameter

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _DASHES: Final = "maxwell.words_after_dashes"
 _MODULES: Final = ("pypi:", "samples:", "cache:")
 _WASM_MAGIC: Final = b"\0asm"
-_GIVE: Final = "give a fleet file (.toml), a module (.wasm), or a command after `--`"
+_TARGET_HINT: Final = "give a fleet file (.toml), a module (.wasm), or a command after `--`"
 _HINT_WIDTH: Final = 50
 """Maximum length of a command quoted in a hint."""
 
@@ -36,7 +36,7 @@ class TargetCommand(click.Command):
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
             if first is None or "--" in before:
                 raise
-            raise _misplaced(ctx, args[first:]) from error
+            raise _missing_dashes_error(ctx, args[first:]) from error
 
 
 class HintedUsage(click.UsageError):
@@ -55,7 +55,7 @@ def names_command(context: click.Context, target: str, args: Sequence[str]) -> b
     """
     if context.meta.get(_DASHES) != 1 + len(args):
         if _is_program(target):
-            raise _misplaced(context, (target, *args))
+            raise _missing_dashes_error(context, (target, *args))
         return False
     if target.endswith((".toml", ".wasm")) or target.startswith(_MODULES):
         return False
@@ -66,10 +66,10 @@ def names_command(context: click.Context, target: str, args: Sequence[str]) -> b
         return True
 
 
-def _misplaced(context: click.Context, words: Sequence[str]) -> HintedUsage:
+def _missing_dashes_error(context: click.Context, words: Sequence[str]) -> HintedUsage:
     """Builds the usage error for a command given without `--`."""
-    whole = shlex.join(words)
-    shown = whole if len(whole) <= _HINT_WIDTH else f"{shlex.quote(words[0])} …"
+    command_line = shlex.join(words)
+    shown = command_line if len(command_line) <= _HINT_WIDTH else f"{shlex.quote(words[0])} …"
     return HintedUsage(
         f"{words[0]} is a program: a command stands after `--`",
         f"maxwell {context.info_name} [OPTIONS] -- {shown}",
@@ -108,7 +108,7 @@ def is_fleet(target: str) -> bool:
             raise ModuleError(
                 f"not a regular file: {target}",
                 code="MX1101",
-                hint=_GIVE,
+                hint=_TARGET_HINT,
             )
         with Path(target).open("rb") as file:
             return file.read(len(_WASM_MAGIC)) != _WASM_MAGIC
@@ -116,5 +116,5 @@ def is_fleet(target: str) -> bool:
         raise ModuleError(
             f"cannot read: {target}: {error.strerror}",
             code="MX1101",
-            hint=_GIVE,
+            hint=_TARGET_HINT,
         ) from error

@@ -1,4 +1,4 @@
-"""The option `--env NAME=VALUE`."""
+"""Parses `--env NAME=VALUE` options."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ if TYPE_CHECKING:
 
 
 def parse_variables(texts: Iterable[str]) -> dict[str, str]:
-    """Returns the variables that `--env` names; a later one wins.
+    """Parses `--env` values into a dict; later values override earlier ones.
 
     Raises:
-        ConfigError: MX1004 when one is not `NAME=VALUE`.
+        ConfigError: MX1004 if a value is not of the form `NAME=VALUE`.
     """
     variables: dict[str, str] = {}
     for text in texts:

@@ -26,11 +26,11 @@ def configure_encoding(arguments: Sequence[str]) -> None:
 
     With `--json` in `arguments`, stdout uses UTF-8 regardless of the locale.
     """
-    ours = arguments[: arguments.index("--")] if "--" in arguments else arguments
+    own_arguments = arguments[: arguments.index("--")] if "--" in arguments else arguments
     for stream in (sys.stdout, sys.stderr):
         if not isinstance(stream, TextIOWrapper):
             continue
-        if stream is sys.stdout and "--json" in ours:
+        if stream is sys.stdout and "--json" in own_arguments:
             stream.reconfigure(encoding="utf-8", errors="replace")
         elif stream.errors == "strict":
             stream.reconfigure(errors="replace")
@@ -46,7 +46,7 @@ def stderr_console() -> Console:
 
 
 def _console(*, stderr: bool) -> Console:
-    """Makes a console; rich honours NO_COLOR, TERM and COLUMNS by itself."""
+    """Creates a rich console, which honours NO_COLOR, TERM and COLUMNS."""
     from os import environ
 
     from rich.console import Console
@@ -141,7 +141,7 @@ def print_hint(message: str) -> None:
 
 
 def print_note(message: str) -> None:
-    """Prints a line to standard error; without colours it needs no console."""
+    """Prints an uncoloured line to stderr without creating a rich console."""
     text = printable(message)
     if sys.stderr.isatty():
         text = wrap_text(text, terminal_width(sys.stderr))
@@ -150,14 +150,14 @@ def print_note(message: str) -> None:
 
 
 def _labelled(label: str, style: str, message: str, *, code: str | None = None) -> None:
-    """Prints a line with a coloured label; the label alone carries the meaning."""
+    """Prints `label: message` to stderr. The label's colour is only decorative."""
     from rich.text import Text
 
-    ending = "" if code is None else f" [{code}]"
-    whole = f"{label}: {printable(message)}{ending}"
+    suffix = "" if code is None else f" [{code}]"
+    line = f"{label}: {printable(message)}{suffix}"
     console = stderr_console()
-    text = Text(wrap_text(whole, terminal_width(sys.stderr)) if console.is_terminal else whole)
+    text = Text(wrap_text(line, terminal_width(sys.stderr)) if console.is_terminal else line)
     text.stylize(style, 0, len(label))
     if code is not None:
-        text.stylize("dim", len(text) - len(ending))
+        text.stylize("dim", len(text) - len(suffix))
     console.print(text, soft_wrap=True)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 NS: Final = 1_000_000_000
 
 REFRESH_NS: Final = 200_000_000
-"""The table is drawn five times a second: 3 ms each, 1.5 % of one core."""
+"""Interval between table redraws. Each takes 3 ms, or 1.5 % of one core in total."""
 
 LINE_NS: Final = NS
 """Interval between progress lines when there is no terminal."""
@@ -114,7 +114,7 @@ class LineObserver(SilentObserver):
     def __init__(self, title: str) -> None:
         self._title = title
         self._next_ns = LINE_NS
-        self._dead: set[str] = set()
+        self._exited: set[str] = set()
 
     def on_measure(self) -> None:
         print_note(MEASURING)
@@ -127,12 +127,12 @@ class LineObserver(SilentObserver):
 
     def on_view(self, view: NodeView) -> None:
         self._write_title(view.heat)
-        self._note_deaths(view.elapsed_ns, view.processes)
+        self._print_exits(view.elapsed_ns, view.processes)
         if view.elapsed_ns >= self._next_ns:
             self._next_ns = (view.elapsed_ns // LINE_NS + 1) * LINE_NS
             from maxwell.observe.table import heat_text
 
-            alive = len(view.processes) - len(self._dead)
+            alive = len(view.processes) - len(self._exited)
             print_note(
                 f"{view.elapsed_ns / NS:7.1f} s  price {price(view.price_ppm)}  "
                 f"power {watts(view.power_mw)}  processes {joules(view.energy.processes)}  "
@@ -143,20 +143,20 @@ class LineObserver(SilentObserver):
     def on_end(self, record: RunRecord) -> None:
         """Prints process exits that occurred after the last epoch update."""
         self._write_title()
-        self._note_deaths(record.wall_ns, record.processes)
+        self._print_exits(record.wall_ns, record.processes)
 
     def _write_title(self, heat: HeatView | None = None) -> None:
         if self._title:
             print_note(self._title + sensor_suffix(heat))
             self._title = ""
 
-    def _note_deaths(
+    def _print_exits(
         self, now_ns: int, processes: Sequence[ProcessView] | Sequence[ProcessRecord]
     ) -> None:
         """Prints each process exit that has not been reported yet."""
         for process in processes:
-            if process.outcome is not None and process.name not in self._dead:
-                self._dead.add(process.name)
+            if process.outcome is not None and process.name not in self._exited:
+                self._exited.add(process.name)
                 outcome = ended(process.outcome)
                 reason = f": {process.reason}" if process.reason else ""
                 print_note(f"{now_ns / NS:7.1f} s  {process.name} {outcome}{reason}")
@@ -200,7 +200,7 @@ class TableObserver(SilentObserver):
         self._screen.draw(table)
 
     def on_end(self, record: RunRecord) -> None:
-        """Writes the title of a run that was too short to be drawn."""
+        """Prints the title if the run ended before the first redraw."""
         self._write_title()
 
     def __enter__(self) -> Self:
@@ -214,7 +214,7 @@ class TableObserver(SilentObserver):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Removes the table."""
+        """Erases the live table from the terminal."""
         self._stops.close()
         self._screen.clear()
 
@@ -229,7 +229,7 @@ class WaitingLine:
     """A transient terminal status line shown while a single module starts."""
 
     def __init__(self, settings: Settings) -> None:
-        self._wanted = settings.progress and not settings.quiet
+        self._enabled = settings.progress and not settings.quiet
         self._screen: Screen | None = None
 
     def on_measure(self) -> None:
@@ -239,15 +239,15 @@ class WaitingLine:
         self._draw(compiling(module))
 
     def _draw(self, text: str) -> None:
-        if self._screen is None and self._wanted:
+        if self._screen is None and self._enabled:
             console = stderr_console()
-            self._wanted = console.is_terminal and not console.is_dumb_terminal
-            self._screen = Screen(console) if self._wanted else None
+            self._enabled = console.is_terminal and not console.is_dumb_terminal
+            self._screen = Screen(console) if self._enabled else None
         if self._screen is not None:
             self._screen.draw(text)
 
     def clear(self) -> None:
-        """Removes the line."""
+        """Erases the status line from the terminal."""
         if self._screen is not None:
             self._screen.clear()
 
@@ -265,8 +265,8 @@ def observer_for(settings: Settings, title: str) -> Observer:
 
 def compiling(module: Compiling) -> str:
     """Formats the progress message for a compilation."""
-    kept = "" if module.cache is None else f", kept in {module.cache}"
-    return f"compiling {module.file} ({module.number} of {module.total}{kept})"
+    cache_note = "" if module.cache is None else f", kept in {module.cache}"
+    return f"compiling {module.file} ({module.number} of {module.total}{cache_note})"
 
 
 def trial_message(trial: Trying) -> str:

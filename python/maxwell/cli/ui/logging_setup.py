@@ -1,4 +1,4 @@
-"""Logging for `-v`: plain lines on standard error, none without it."""
+"""Configures logging to stderr from the verbosity options."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 def start_logging(settings: Settings) -> None:
-    """Sends the log records of Maxwell to standard error: with `-v` INFO, with `-vv` all."""
+    """Logs to stderr at WARNING, or INFO with `-v`, DEBUG with `-vv`, ERROR with `-q`."""
     import logging
 
     level = (logging.WARNING, logging.INFO, logging.DEBUG)[min(settings.verbose, 2)]

@@ -28,9 +28,9 @@ class OperationView(msgspec.Struct, frozen=True):
     weights: int
     macs: int
     accumulator_max: str
-    """Largest |acc| over all inputs, a decimal string."""
+    """Largest absolute accumulator value over all inputs, as a decimal string."""
     product_bits: float
-    """Bits of the largest |acc| · multiplier; below 62."""
+    """Bit width of the largest product of accumulator and multiplier; always below 62."""
     multiplier_count: int
     shift: int
     table: int
@@ -39,7 +39,7 @@ class OperationView(msgspec.Struct, frozen=True):
 
 
 class Inspection(msgspec.Struct, frozen=True):
-    """A model as `maxwell.model-inspection/1`."""
+    """A model summary in the `maxwell.model-inspection/1` JSON format."""
 
     schema: str
     name: str

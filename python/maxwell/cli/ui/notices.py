@@ -37,17 +37,17 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
         print_warning(text)
 
 
-def print_bill(node: SyncNode, ending: Process, settings: Settings) -> None:
+def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
     """Prints the bill and the warnings of an exited process."""
     from maxwell.observe.processes import bill_text, ending_text
 
     if not settings.quiet:
         try:
-            lines = node.ask(requests.bill(ending.name)).splitlines()
+            lines = node.ask(requests.bill(process.name)).splitlines()
         except MaxwellError:
             # Its node has stopped or is unreachable.
-            lines = [ending_text(ending), bill_text(ending)]
+            lines = [ending_text(process), bill_text(process)]
         for line in lines:
             print_note(f"maxwell: {line}")
-    for text in ending.warnings:
-        print_warning(f"{ending.name}: {text}")
+    for text in process.warnings:
+        print_warning(f"{process.name}: {text}")

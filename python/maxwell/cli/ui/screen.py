@@ -1,7 +1,7 @@
-"""A block of lines on a terminal that is drawn again in place.
+"""Redraws a block of terminal lines in place without flicker.
 
-Each frame is one write between the marks of synchronised output (terminals that do not know them
-ignore them), and a line is overwritten before its rest is erased, so that nothing flickers.
+Each frame is a single write wrapped in synchronised-output escape sequences, which terminals
+without support ignore. Lines are overwritten first, and only their remainder is erased.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Screen:
         with self._console.capture() as capture:
             self._console.print(renderable, no_wrap=True, overflow="ellipsis")
         lines = capture.get().splitlines()[: max(1, height - 1)]
-        # Erasing at the end of a full line would take its last character.
+        # Erasing at the end of a full-width line would delete its last character.
         ended = [
             line + (ERASE_REST if Text.from_ansi(line).cell_len < width else "") for line in lines
         ]
@@ -52,7 +52,7 @@ class Screen:
         self._drawn_lines = max(1, len(lines))
 
     def clear(self) -> None:
-        """Removes what was drawn and shows the cursor again."""
+        """Erases the last frame and restores the cursor."""
         if self._drawn_lines:
             self._write(self._home() + ERASE_BELOW + SHOW_CURSOR)
             self._drawn_lines = 0

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 STDOUT: Final = 1
 STDERR: Final = 2
 
-PLAINLY: Final = "maxwell.plainly"
-PLAIN: Final = {
+ERROR_HANDLER: Final = "maxwell.plainly"
+ASCII_FALLBACKS: Final = {
     "µ": "u", "±": "+-", "·": "*", "×": "x", "−": "-", "–": "-", "…": "...", "→": "->",
     "≤": "<=", "≥": ">=", "²": "^2", "°": " deg ", "█": "#",
 }  # fmt: skip
@@ -79,35 +79,37 @@ def open_streams() -> None:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     if sys.stdin is None:
         sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115
-    codecs.register_error(PLAINLY, _encode_plainly)
+    codecs.register_error(ERROR_HANDLER, _encode_with_fallback)
     sys.stdout = _text(STDOUT, sys.stdout)
     sys.stderr = _text(STDERR, sys.stderr)
 
 
-def _text(descriptor: int, before: TextIO | None) -> io.TextIOWrapper:
-    """Returns a text stream with the encoding and buffering of `before`, if any."""
-    like = cast("io.TextIOWrapper | None", before if hasattr(before, "write_through") else None)
-    unbuffered = like is not None and like.write_through
+def _text(descriptor: int, original: TextIO | None) -> io.TextIOWrapper:
+    """Returns a text stream with the encoding and buffering of `original`, if any."""
+    template = cast(
+        "io.TextIOWrapper | None", original if hasattr(original, "write_through") else None
+    )
+    unbuffered = template is not None and template.write_through
     raw = _Output(descriptor, unbuffered=unbuffered)
     return io.TextIOWrapper(
         raw if unbuffered else io.BufferedWriter(raw),
-        encoding="utf-8" if like is None else like.encoding,
-        errors=PLAINLY,
+        encoding="utf-8" if template is None else template.encoding,
+        errors=ERROR_HANDLER,
         newline="\n",
-        line_buffering=descriptor == STDERR or (like is not None and like.line_buffering),
+        line_buffering=descriptor == STDERR or (template is not None and template.line_buffering),
         write_through=unbuffered,
     )
 
 
-def _encode_plainly(error: UnicodeError) -> tuple[bytes, int]:
+def _encode_with_fallback(error: UnicodeError) -> tuple[bytes, int]:
     """Codec error handler that preserves file name bytes and falls back to ASCII."""
     assert isinstance(error, UnicodeEncodeError), f"BUG: {error!r}; please report"
-    return b"".join(map(_plain, error.object[error.start : error.end])), error.end
+    return b"".join(map(_fallback_bytes, error.object[error.start : error.end])), error.end
 
 
-def _plain(character: str) -> bytes:
+def _fallback_bytes(character: str) -> bytes:
     """Returns the fallback bytes for an unencodable character."""
     try:
         return character.encode("ascii", "surrogateescape")
     except UnicodeEncodeError:
-        return PLAIN.get(character, character).encode("ascii", "backslashreplace")
+        return ASCII_FALLBACKS.get(character, character).encode("ascii", "backslashreplace")

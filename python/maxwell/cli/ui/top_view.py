@@ -40,8 +40,8 @@ class SortOrder(NamedTuple):
     name: str
     field: str
     """Process attribute to sort by. None sorts as the largest value."""
-    falls: bool = True
-    """Whether the largest comes first."""
+    descending: bool = True
+    """Whether to sort in descending order."""
 
 
 ORDERS: Final = (
@@ -50,8 +50,8 @@ ORDERS: Final = (
     SortOrder("M", "memory", "memory_bytes"),
     SortOrder("T", "time", "age_ms"),
     SortOrder("U", "purse", "balance_credits"),
-    SortOrder("B", "broke in", "bankrupt_in_ms", falls=False),
-    SortOrder("N", "name", "name", falls=False),
+    SortOrder("B", "broke in", "bankrupt_in_ms", descending=False),
+    SortOrder("N", "name", "name", descending=False),
 )
 _NEVER: Final = 1 << 62
 
@@ -96,9 +96,9 @@ class TopView:
             value: int | str | None = getattr(process, order.field)
             return _NEVER if value is None else value
 
-        self._shown.sort(key=rank, reverse=order.falls != self.inverted)
+        self._shown.sort(key=rank, reverse=order.descending != self.inverted)
         if not any(p.name == self.selected for p in self._shown):
-            self._choose(row)
+            self._select(row)
 
     def sort_by(self, key: str) -> bool:
         """Selects the sort order bound to `key`; returns False if there is none."""
@@ -111,7 +111,7 @@ class TopView:
 
     def move(self, rows: int) -> None:
         """Moves the selection by `rows`."""
-        self._choose(self._row() + rows)
+        self._select(self._row() + rows)
 
     def draw(self, *, width: int, height: int, footer: str) -> RenderableType:
         """Renders the header, table and footer."""
@@ -152,14 +152,14 @@ class TopView:
         names = (index for index, p in enumerate(self._shown) if p.name == self.selected)
         return next(names, 0)
 
-    def _choose(self, row: int) -> None:
+    def _select(self, row: int) -> None:
         last = len(self._shown) - 1
         self.selected = self._shown[max(0, min(row, last))].name if self._shown else None
 
 
-def _columns(shown: Sequence[Process], everyone: Sequence[Process]) -> list[Column]:
-    """Makes the columns of a run's live table, and one for memory."""
-    columns = live_columns([_as_view(p) for p in shown], [_as_view(p) for p in everyone])
+def _columns(shown: Sequence[Process], all_processes: Sequence[Process]) -> list[Column]:
+    """Returns the columns of `maxwell run`'s live table, plus a memory column."""
+    columns = live_columns([_as_view(p) for p in shown], [_as_view(p) for p in all_processes])
     memory = [format_bytes(p.memory_bytes) for p in shown]
     columns.insert(-2, Column(title="memory", cells=memory, rank=4, fixed=9))
     return columns
@@ -167,11 +167,11 @@ def _columns(shown: Sequence[Process], everyone: Sequence[Process]) -> list[Colu
 
 def _as_view(process: Process) -> ProcessView:
     """Converts an API process to the live table's row type."""
-    given = {
+    fields = {
         name: getattr(process, name)
         for name in ProcessView.__struct_fields__
         if hasattr(process, name)
     }
-    broke_ms = process.bankrupt_in_ms
-    given["bankrupt_in_s"] = None if broke_ms is None else broke_ms / 1_000
-    return msgspec.convert({"cell": 0, **given}, ProcessView)
+    bankrupt_in_ms = process.bankrupt_in_ms
+    fields["bankrupt_in_s"] = None if bankrupt_in_ms is None else bankrupt_in_ms / 1_000
+    return msgspec.convert({"cell": 0, **fields}, ProcessView)
