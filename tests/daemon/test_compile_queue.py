@@ -13,15 +13,16 @@ class Panic(BaseException):
 
 
 @pytest.mark.parametrize(
-    ("target", "error"), [("resolve_module", RuntimeError), ("Admissions.admit_all", Panic)]
+    ("target", "error"), [("resolve_module", RuntimeError), ("prepare", Panic)]
 )
 def test_unexpected_error_rejects_the_submission(tmp_path, monkeypatch, target, error):
     def fail(*_):
         raise error("injected \udcff")
 
-    monkeypatch.setattr(f"maxwell.daemon.services.compile_queue.{target}", fail)
+    if target != "prepare":
+        monkeypatch.setattr(f"maxwell.daemon.services.compile_queue.{target}", fail)
     process = SimpleNamespace(name="one", module="samples:hello.wasm", command=())
-    with CompileQueue(tmp_path) as admitting:
+    with CompileQueue(tmp_path, fail) as admitting:
         result = admitting.submit(1, [process], tmp_path)
         if result is None:
             select.select([admitting], [], [], 60)

@@ -67,7 +67,7 @@ class EngineHarness:
         for cell in cell_pool:
             for report in cell.take_reports():
                 self.engine.handle_report(report)
-        self.engine.poll()
+        self.engine.poll_subsystems()
         for entry in self.engine.processes.drain_exited():
             self.engine.forget(entry)
 

@@ -94,7 +94,7 @@ class EngineHarness:
         for cell in engine.cell_pool:
             for report in cell.take_reports():
                 engine.handle_report(report)
-        engine.poll()
+        engine.poll_subsystems()
         engine.end_epoch()
         for entry in engine.processes.drain_exited():
             assert entry.death is not None

@@ -169,7 +169,7 @@ class Daemon:
             )
             persistent.track(engine.processes, engine.economy)
             compile_queue = stack.enter_context(
-                CompileQueue(engine.compiled_folder, engine.config.metering)
+                CompileQueue(engine.compiled_folder, engine.prepare)
             )
             metrics = MetricsCollector(engine, startup.usage, startup.store)
             dispatcher = RequestDispatcher(
@@ -239,16 +239,9 @@ class Daemon:
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS
-            cells.wait(min(wait_s, IDLE_S))
-            clock.read()
-            for cell in cells:
-                for report in cell.take_reports():
-                    engine.handle_report(report)
-                if not (cell.is_open or cell.given_up):
-                    engine.handle_cell_crash(cell)
-                    if not cells.open:
-                        raise InternalError("no cell is left")
-            engine.poll()
+            engine.poll(min(wait_s, IDLE_S))
+            if not cells.open:
+                raise InternalError("no cell is left")
             dispatcher.poll()
             now = time.monotonic_ns()
             if now >= next_epoch and not (is_idle and dispatcher.is_idle):
@@ -271,7 +264,9 @@ class Daemon:
         """Returns whether shutdown has drained all commands or timed out."""
         if not drained_ns or time.monotonic_ns() > drained_ns:
             return drained_ns > 0
-        return not any(e.config.command and e.placed for e in engine.processes.current.values())
+        return not any(
+            e.capabilities.graceful_stop and e.placed for e in engine.processes.current.values()
+        )
 
     def _commit(
         self, persistent: PersistentState, dispatcher: RequestDispatcher, *, at_once: bool = False

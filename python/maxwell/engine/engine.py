@@ -1,7 +1,7 @@
 """The engine, which owns a node's processes, ledger and cells.
 
 An event loop (the fleet runner or the daemon) waits for cell reports, passes them to the engine and
-ends an epoch ten times a second. Most features are subsystems, called in the order of `self.parts`.
+ends an epoch ten times a second. Most features are subsystems, called in a fixed order.
 The order matters: thermal control sets prices before placement, requests are answered before
 results are evaluated, receipts are signed after settlement, and metrics are published last.
 """
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config import fleet_warnings
 from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
+from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.hooks import UsageStore
 from maxwell.engine.core.job_limits import admit_credits, apply_limits
@@ -20,23 +21,20 @@ from maxwell.engine.core.process import MOVED, ExitStatus, ProcessEntry
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.protocol import Died, Output, Unknown
 from maxwell.engine.core.workdir import WorkDir, child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.engine.drivers.wasm.calibration import run_model
-from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
-from maxwell.engine.placement import Placement, SpawnResources
+from maxwell.engine.drivers.wasm.driver import WasmDriver
+from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.income import Income
 from maxwell.engine.subsystems.information import Information
 from maxwell.engine.subsystems.outbound import Requests
 from maxwell.engine.subsystems.results import Results
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import GuestError, InternalError
-from maxwell.modules import resolve_module
 from maxwell.records.run import exit_event_fields
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
-from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
     from contextlib import ExitStack
     from pathlib import Path
 
@@ -45,6 +43,7 @@ if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.hooks import Subsystem
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.protocol import CellEvent, EpochReport, Message
@@ -133,30 +132,38 @@ class Engine:
         self.commit: Callable[[], bool] = lambda: True
         """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
         self.usage_store = UsageStore()
-        self.thermal = self._make_climate()
+        self.thermal = self._make_thermal()
         requests = Requests(self, fleet)
-        self._place = stack.enter_context(WorkDir(meters=None if past is None else past.meters))
-        self._folders = self._open_folders(stack, give_up)
+        self._workdir = stack.enter_context(WorkDir(meters=None if past is None else past.meters))
         self.inferences = self._open_inferences(stack, give_up)
-        admitted = self._admit()
+        self.inputs = None if self._is_run else self._open_inputs(stack)
+        self.model_calls: CommandCalls | None = None
+        self._result_sockets: Reports | None = None
+        process_driver = self._open_process_driver(stack)
+        wasm = WasmDriver(
+            self, fleet, self._workdir, streams=streams, inputs=self.inputs, is_cancelled=give_up
+        )
+        stack.callback(wasm.close)
+        self.drivers: dict[str, Driver] = {
+            driver.name: driver for driver in (wasm, process_driver) if driver is not None
+        }
+        for driver in self.drivers.values():
+            driver.probe()
+        admitted = self.prepare(fleet.processes, fleet.base_dir)
         # A process that is placed again gets a new slot; slot 0 stays empty.
         capacity = 1 + 2 * (len(fleet.processes) if places is None else places)
         last_pid = 0 if past is None else past.last_pid
-        self.processes = ProcessTable(self._place.slots, capacity, last_pid=last_pid)
+        self.processes = ProcessTable(self._workdir.slots, capacity, last_pid=last_pid)
         self._results = Results(self, self.processes)
         information = Information(
             self,
             self.processes,
             self._results,
-            self._place.folder,
+            self._workdir.folder,
             reference=config.quality_bits_per_joule,
         )
         for process in fleet.processes:
             self.add(process, admitted[process.name])
-        self.inputs = None if self._is_run else self._open_inputs(stack)
-        self._calls: CommandCalls | None = None
-        self._reports: Reports | None = None
-        self.commands = self._open_commands(stack)
         self.cell_pool = CellPool(clock, self.energy)
         stack.callback(self.cell_pool.close)
         self.placement = Placement(
@@ -164,7 +171,6 @@ class Engine:
             self.processes,
             self.cell_pool,
             config=config,
-            around=SpawnResources(self._place, self._folders, streams, self.commands, self.inputs),
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
         )
         self.stats = StatsSampler(
@@ -186,9 +192,9 @@ class Engine:
             self.placement,
             requests,
             self.inferences,
-            self.commands,
-            self._calls,
-            self._reports,
+            *self.drivers.values(),
+            self.model_calls,
+            self._result_sockets,
             self.inputs,
             signing,
             information,
@@ -216,11 +222,11 @@ class Engine:
     @property
     def compiled_folder(self) -> Path:
         """The directory from which cells load compiled modules."""
-        return self._place.folder
+        return self._workdir.folder
 
     # Initialization.
 
-    def _make_climate(self) -> ThermalSubsystem | None:
+    def _make_thermal(self) -> ThermalSubsystem | None:
         config = self._fleet.heat
         if config is None:
             return None
@@ -229,18 +235,6 @@ class Engine:
         return ThermalSubsystem(
             self, config, self._fleet.node, self.model, power_mw=lambda: self.stats.power_mw
         )
-
-    def _open_folders(
-        self, stack: ExitStack, give_up: Callable[[], bool]
-    ) -> DirectoryCopies | None:
-        """Sets up private copies of writable guest directories for a deterministic run."""
-        if not self.clock.is_virtual:
-            return None
-        folders = DirectoryCopies(
-            self._place.folder, self._fleet.base_dir, self.warn, give_up=give_up
-        )
-        stack.callback(folders.close)
-        return folders
 
     def _open_inferences(self, stack: ExitStack, give_up: Callable[[], bool]) -> Inferences | None:
         """Loads the fleet's models. The inference code is imported only if there are any."""
@@ -253,7 +247,7 @@ class Engine:
             self,
             self._fleet,
             self.model,
-            folder=self._place.folder / "models",
+            folder=self._workdir.folder / "models",
             environ=child_environment(),
             epoch_ns=EPOCH_NS,
             secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
@@ -266,61 +260,48 @@ class Engine:
     def _open_inputs(self, stack: ExitStack) -> Inputs:
         from maxwell.engine.subsystems.stdin import Inputs
 
-        inputs = Inputs(self._place.folder)
+        inputs = Inputs(self._workdir.folder)
         stack.callback(inputs.close)
         return inputs
 
-    def _open_commands(self, stack: ExitStack) -> ProcessDriver | None:
+    def _open_process_driver(self, stack: ExitStack) -> ProcessDriver | None:
         """Creates the process driver, unless this is a fleet run without commands."""
-        if self._is_run and not any(process.command for process in self._fleet.processes):
+        if self._is_run and "process" not in map(driver_name, self._fleet.processes):
             return None
         from maxwell.engine.drivers.process.driver import ProcessDriver
         from maxwell.engine.drivers.process.model_calls import CommandCalls
         from maxwell.engine.drivers.process.result_socket import Reports
 
-        self._calls = CommandCalls(
+        self.model_calls = CommandCalls(
             self,
             has_budget=self.config.budget_uj is not None,
             mode="fleet" if self._is_run else "node",
         )
-        stack.callback(self._calls.close)
-        self._reports = Reports(self, self._place.folder)
-        stack.callback(self._reports.close)
+        stack.callback(self.model_calls.close)
+        self._result_sockets = Reports(self, self._workdir.folder)
+        stack.callback(self._result_sockets.close)
         commands = ProcessDriver(
             self,
             self.model,
             self._fleet.base_dir,
             inputs=self.inputs,
-            calls=self._calls,
-            reports=self._reports,
+            calls=self.model_calls,
+            reports=self._result_sockets,
         )
         stack.callback(commands.close)
         self.energy.watch_trees(lambda: commands.cpu_ns)
         return commands
 
-    def _admit(self) -> dict[str, Admitted]:
-        """Validates and compiles the fleet's modules; returns them by process name."""
-        environ = child_environment()
-        admissions = Admissions(
-            self._place.folder,
-            cache_dir(environ),
-            environ,
-            on_compile=self.journal.compiling,
-            warn=self.warn,
-            metering=self.config.metering,
-        )
-        paths = {
-            process.name: resolve_module(process.module, self._fleet.base_dir)
-            for process in self._fleet.processes
-            if not process.command
-        }
-        modules = admissions.admit_all(paths.items())
-        return {
-            process.name: admitted_command(process)
-            if process.command
-            else modules[paths[process.name]]
-            for process in self._fleet.processes
-        }
+    def driver_of(self, spec: ProcessConfig) -> Driver:
+        return self.drivers[driver_name(spec)]
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        """Prepares each workload with its driver; see `Driver.prepare`."""
+        admitted: dict[str, Admitted] = {}
+        for name, driver in self.drivers.items():
+            if group := [spec for spec in specs if driver_name(spec) == name]:
+                admitted |= driver.prepare(group, base)
+        return admitted
 
     def add(self, process: ProcessConfig, admitted: Admitted) -> ProcessEntry:
         """Registers an admitted process, to be placed on a cell at its start time.
@@ -331,10 +312,7 @@ class Engine:
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
-        if process.command:
-            from maxwell.engine.drivers.process.call_warnings import start_warnings
-
-            entry.warnings = start_warnings(process, command_environment(process))
+        entry.warnings = self.driver_of(process).start_warnings(process)
         self.processes.add(entry)
         return entry
 
@@ -358,7 +336,7 @@ class Engine:
             self.model,
             epoch_ns=EPOCH_NS,
             guests_max=1 + (len(self.processes.known) if self._is_run else GUESTS_PER_CELL_MAX),
-            slots_path=self._place.slots,
+            slots_path=self._workdir.slots,
             rent=(RENT_PER_PROCESS, RENT_PER_MIB),
             dozes=not self._is_run,
         )
@@ -371,7 +349,8 @@ class Engine:
 
     def announce(self) -> None:
         """Opens the run's output files and logs the startup events."""
-        self._copy_folders()
+        for subsystem in self.subsystems:
+            subsystem.before_start()
         self.journal.start()
         node = self._fleet.node
         self.journal.event(
@@ -401,13 +380,6 @@ class Engine:
         self.journal.flush()
         if self.journal.receipts is not None:
             self.journal.receipts.open(self._fleet)
-
-    def _copy_folders(self) -> None:
-        """Copies the directories of processes with no start delay, so errors surface early."""
-        for entry in self.processes.known.values():
-            if entry.config.start_after_ns == 0:
-                for folder in entry.config.dirs:
-                    self.placement.host_dir(entry, folder.host, folder.read_only)
 
     def log_admitted(self, entry: ProcessEntry) -> None:
         """Logs the `admitted` event of a process."""
@@ -445,7 +417,7 @@ class Engine:
     def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Adds credits to a purse; deferred while the process is starting or migrating."""
         credits = admit_credits(self.economy.ledger, entry, credits)
-        if entry.revoking or not entry.is_held:
+        if entry.revoking or not entry.is_scheduled:
             entry.withheld_credits += credits
         else:
             self.send(entry, {"op": "fund", "pid": entry.pid, "credits": credits})
@@ -467,7 +439,21 @@ class Engine:
 
     # Event handling.
 
-    def poll(self) -> None:
+    def poll(self, timeout_s: float) -> None:
+        """Waits for I/O, then handles cell reports, cell crashes and completed work.
+
+        Messages to cells stay queued, so that the daemon can commit before it flushes them.
+        """
+        self.cell_pool.wait(timeout_s)
+        self.clock.read()
+        for cell in self.cell_pool:
+            for report in cell.take_reports():
+                self.handle_report(report)
+            if not (cell.is_open or cell.given_up):
+                self.handle_cell_crash(cell)
+        self.poll_subsystems()
+
+    def poll_subsystems(self) -> None:
         """Polls every subsystem for completed work."""
         for subsystem in self.subsystems:
             subsystem.poll()
@@ -519,8 +505,8 @@ class Engine:
         self.epoch += 1
         for subsystem in self.subsystems:
             subsystem.on_epoch()
-        crowd = self.processes.known if self._is_run else self.processes.current
-        if len(crowd) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS:
+        counted = self.processes.known if self._is_run else self.processes.current
+        if len(counted) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS:
             return
         self.settle_all()
 
@@ -536,24 +522,23 @@ class Engine:
 
     # Process exit and shutdown.
 
-    def end(self, entry: ProcessEntry, death: ExitStatus, t_ns: int) -> None:
+    def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
         """Records the exit of a process that has left its cell or never reached one."""
         if entry.death is not None:
             return
         if not entry.placed:
-            entry.death = death
+            entry.death = status
             self.processes.end(entry)
-            fields = {"process": entry.name, "outcome": death.outcome, "reason": death.reason}
+            fields = {"process": entry.name, "outcome": status.outcome, "reason": status.reason}
             self.journal.event("died", t_ns, **fields)
             return
         entry.update_meter(self.clock.elapsed_ns, self.processes.slot(entry))
         for subsystem in self.subsystems:
             subsystem.before_exit(entry)
-        death = apply_limits(self.economy.ledger, entry, death)
-        entry.returned_credits = self.close_lease(entry, death.outcome, t_ns)
-        if self._folders is not None:
-            self._folders.write_back(entry.name)
-        entry.death = death
+        status = apply_limits(self.economy.ledger, entry, status)
+        entry.returned_credits = self.close_lease(entry, status.outcome, t_ns)
+        self.driver_of(entry.config).destroy(entry)
+        entry.death = status
         entry.ended_ns = t_ns
         self.processes.end(entry)
         self.journal.end_output(t_ns, entry.name)
@@ -574,11 +559,13 @@ class Engine:
         """Handles a cell crash: settles its started processes as `lost` and restarts it."""
         how = self.cell_pool.reap(cell)
         # Commands that are still starting will be sent to the replacement cell.
-        lost = [entry for entry in self.processes if entry.cell == cell.number and entry.is_held]
+        lost = [
+            entry for entry in self.processes if entry.cell == cell.number and entry.is_scheduled
+        ]
         waiting = [
             entry
             for entry in lost
-            if self.processes.slot(entry).state == 0 and not entry.config.command
+            if self.processes.slot(entry).state == 0 and entry.capabilities.movable
         ]
         names = [entry.name for entry in lost if entry not in waiting]
         now_ns = self.clock.elapsed_ns
@@ -623,19 +610,6 @@ class Engine:
         if not self.stats.is_shown:
             # Publish metrics once even if the run ended before its first settlement.
             self.stats.on_settlement({})
-
-
-def admitted_command(process: ProcessConfig) -> Admitted:
-    """Returns a command's program; nothing is compiled, and admission is free."""
-    from maxwell.engine.drivers.process.config import admitted_program
-
-    return admitted_program(process.command[0], command_environment(process))
-
-
-def command_environment(process: ProcessConfig) -> dict[str, str]:
-    """Returns a command's environment before the model gateway changes it."""
-    own = dict(process.env)
-    return own if process.env_only else {**child_environment(), **own}
 
 
 def check_memory(process: ProcessConfig, admitted: Admitted) -> None:

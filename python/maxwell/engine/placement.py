@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from maxwell.config.schema import HORIZON_DIVISOR
-from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.job_limits import energy_exhausted
 from maxwell.engine.core.process import MOVED, ExitStatus
 from maxwell.engine.core.protocol import Revoked, Started
-from maxwell.engine.drivers.wasm.stdio import standard_input
 from maxwell.errors import InsufficientEnergy, InternalError
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
     from maxwell.engine.cells.handle import Cell
@@ -24,25 +20,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.protocol import CellEvent, Message
-    from maxwell.engine.core.workdir import WorkDir
-    from maxwell.engine.drivers.process.driver import ProcessDriver
-    from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
-    from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.engine.subsystems.stdin import Inputs
-
-
-class SpawnResources(NamedTuple):
-    """The directories, streams and process driver needed to start a process."""
-
-    place: WorkDir
-    folders: DirectoryCopies | None
-    """Private copies of writable directories, in deterministic mode."""
-    streams: GuestStreams | None
-    """The caller's standard streams, in a single-process run."""
-    commands: ProcessDriver | None
-    """The process driver, or None for a fleet without commands."""
-    inputs: Inputs | None
-    """Standard input supplied by daemon clients."""
 
 
 class Placement(Subsystem):
@@ -56,19 +33,17 @@ class Placement(Subsystem):
 
     def __init__(
         self,
-        host: EngineContext,
-        living: ProcessTable,
-        crew: CellPool,
+        engine: EngineContext,
+        processes: ProcessTable,
+        cells: CellPool,
         *,
         config: NodeConfig,
-        around: SpawnResources,
         horizon_uj: int | None,
     ) -> None:
-        self._host = host
-        self._living = living
-        self._crew = crew
+        self._engine = engine
+        self._processes = processes
+        self._cells = cells
         self._config = config
-        self._around = around
         self._horizon_uj = horizon_uj
         self._kills: list[tuple[str, str]] = []
         self._cell_of: dict[int, int] = {}
@@ -81,8 +56,8 @@ class Placement(Subsystem):
     def on_epoch(self) -> None:
         """Applies pending kill requests and places processes whose start time has come."""
         self.apply_kills()
-        now_ns = self._host.clock.elapsed_ns
-        for entry in list(self._living.current.values()):
+        now_ns = self._engine.clock.elapsed_ns
+        for entry in list(self._processes.current.values()):
             if entry.placed:
                 continue
             entry.seen_ns = now_ns
@@ -91,36 +66,32 @@ class Placement(Subsystem):
 
     def apply_kills(self) -> None:
         """Applies pending kill requests, deferring those for migrating processes."""
-        later: list[tuple[str, str]] = []
+        deferred: list[tuple[str, str]] = []
         for name, reason in self._kills:
-            entry = self._living.by_name.get(name)
+            entry = self._processes.by_name.get(name)
             if entry is None or entry.death is not None:
                 continue
             if not entry.placed:
-                death = ExitStatus(outcome="killed", reason=reason)
-                self._host.end(entry, death, self._host.clock.elapsed_ns)
-            elif entry.config.command:
-                assert self._around.commands is not None
-                self._around.commands.end(entry, reason)
+                status = ExitStatus(outcome="killed", reason=reason)
+                self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             elif entry.revoking:
-                later.append((name, reason))
+                deferred.append((name, reason))
             else:
-                end: Message = {"op": "kill", "pid": entry.pid, "outcome": "killed"}
-                self._host.send(entry, {**end, "reason": reason})
-        self._kills = later
+                self._engine.driver_of(entry.config).stop(entry, reason)
+        self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
         """Places a process on the least loaded cell, if its account can fund it."""
-        cells = self._crew.open
+        cells = self._cells.open
         if not cells:
             return
         if reason := energy_exhausted(entry):
             entry.limit_reached = True
-            self._host.end(
-                entry, ExitStatus(outcome="bankrupt", reason=reason), self._host.clock.elapsed_ns
+            self._engine.end(
+                entry, ExitStatus(outcome="bankrupt", reason=reason), self._engine.clock.elapsed_ns
             )
             return
-        economy = self._host.economy
+        economy = self._engine.economy
         try:
             credits = economy.place(entry)
         except InsufficientEnergy as error:
@@ -130,14 +101,14 @@ class Placement(Subsystem):
             entry.limit_reached = (
                 limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
             )
-            death = ExitStatus(outcome="bankrupt", reason=f"it could not be placed: {error}")
-            self._host.end(entry, death, self._host.clock.elapsed_ns)
+            status = ExitStatus(outcome="bankrupt", reason=f"it could not be placed: {error}")
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         entry.placed = True
         self.send(entry, credits, min(cells, key=self._load_of))
-        self._host.journal.event(
+        self._engine.journal.event(
             "spawned",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
             account=entry.config.account,
             cell=entry.cell,
@@ -155,7 +126,7 @@ class Placement(Subsystem):
             self._placed[before] -= 1
 
     def _load_of(self, cell: Cell) -> tuple[int, int]:
-        placed, load = self._placed[cell.number], self._crew.loads[cell.number]
+        placed, load = self._placed[cell.number], self._cells.loads[cell.number]
         return (load, placed) if load else (0, placed)
 
     def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
@@ -167,90 +138,48 @@ class Placement(Subsystem):
         horizon = (
             config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
         )
-        # Add the expected auction rate, (bid/reserve)^(1/T), so later placements see the load.
+        # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
-        self._crew.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
             "slot": entry.slot_index,
-            "account": self._host.economy.bidder_number(entry),
+            "account": self._engine.economy.bidder_number(entry),
             "artifact": str(entry.admitted.artifact),
             "args": [entry.name, *config.args],
-            "credits": credits,
             "urgency_millis": config.urgency_millis,
             "bid_ppm": config.bid_ppm,
             "horizon_uj": horizon,
             "memory_bytes_max": config.memory_max_bytes,
             "deadline_ns": config.deadline_ns,
-            **self._host.spawn_fields(entry),
+            **self._engine.spawn_fields(entry),
         }
-        if config.command:
-            self._start(entry, credits, cell, common)
-            return
-        seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
-        place = self._around.place
-        cell.queue(
-            {
-                **common,
-                "env": [list(pair) for pair in config.env],
-                "dirs": [
-                    {
-                        "guest": d.guest,
-                        "host": place.text_of(self.host_dir(entry, d.host, d.read_only)),
-                        "read_only": d.read_only,
-                    }
-                    for d in config.dirs
-                ],
-                "stdin": self._input(entry),
-                "random_seed": seed,
-                "rewards_open": entry.rewards_open,
-            }
-        )
 
-    def _input(self, entry: ProcessEntry) -> Message | None:
-        inputs, place = self._around.inputs, self._around.place
-        path = None if inputs is None else inputs.path_of(entry)
-        if path is not None:
-            return {"socket": str(path)}
-        return standard_input(entry.config, self._around.streams, place)
-
-    def _start(self, entry: ProcessEntry, credits: int, cell: Cell, common: Message) -> None:
-        """Starts a command asynchronously and registers it with its cell once it is ready."""
-        commands = self._around.commands
-        assert commands is not None, "a fleet with commands has what starts them"
-
-        def spawn(tree: Message) -> None:
+        def spawn(driver_fields: Message) -> None:
             purse, entry.withheld_credits = credits + entry.withheld_credits, 0
-            entry.is_held = True
-            rest: Message = {"env": [], "dirs": [], "random_seed": None, "rewards_open": False}
-            cell.queue({**common, **rest, "credits": purse, "tree": tree})
+            entry.is_scheduled = True
+            cell.queue({**common, **driver_fields, "credits": purse})
 
-        # Mark the command as started so that it is never migrated.
-        self._living.begin(entry)
-        entry.is_held = False
-        commands.start(entry, cell.core, spawn)
-
-    def host_dir(self, entry: ProcessEntry, host: Path, read_only: bool) -> Path:
-        """Returns the directory to mount; deterministic runs get a copy if it is writable."""
-        if self._around.folders is None or read_only:
-            return host.resolve()
-        return self._around.folders.copy_of(entry.name, host)
+        if not entry.capabilities.movable:
+            self._processes.begin(entry)  # Started processes are never migrated.
+        entry.is_scheduled = False
+        self._engine.driver_of(config).start(entry, cell.core, spawn)
 
     # Work stealing.
 
     def steal_work(self, idle: Cell) -> None:
         """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
-        if not self._living.has_room:
+        if not self._processes.has_room:
             return
-        for entry in self._living:
+        for entry in self._processes:
             if entry.started or entry.revoking or entry.cell in {None, idle.number}:
                 continue
             assert entry.cell is not None
-            if self._is_busy(self._crew.cells[entry.cell]):
+            if self._is_busy(self._cells.cells[entry.cell]):
                 entry.revoking = True
-                self._host.send(entry, {"op": "revoke", "pid": entry.pid})
+                self._engine.send(entry, {"op": "revoke", "pid": entry.pid})
                 return
 
     @staticmethod
@@ -261,9 +190,9 @@ class Placement(Subsystem):
         """Handles a process starting, or being released by its cell for migration."""
         match event:
             case Started():
-                self._living.begin(entry)
+                self._processes.begin(entry)
                 self._cancel_migration(entry)
-                self._host.journal.event("started", event.t_ns, process=entry.name)
+                self._engine.journal.event("started", event.t_ns, process=entry.name)
             case Revoked():
                 self._move(entry)
             case _:
@@ -276,23 +205,23 @@ class Placement(Subsystem):
         entry.revoking = False
         credits, entry.withheld_credits = entry.withheld_credits, 0
         if credits:
-            self._host.fund(entry, credits)
+            self._engine.fund(entry, credits)
 
     def _move(self, entry: ProcessEntry) -> None:
         """Places a released process again, with a new pid and the same balance."""
-        economy, now_ns = self._host.economy, self._host.clock.elapsed_ns
-        credits = self._host.close_lease(entry, MOVED, now_ns)
+        economy, now_ns = self._engine.economy, self._engine.clock.elapsed_ns
+        credits = self._engine.close_lease(entry, MOVED, now_ns)
         entry.revoking = False
         entry.withheld_credits = 0
-        cells, reason = self._crew.open, self._host.stopping
+        cells, reason = self._cells.open, self._engine.stopping
         if reason is not None or not cells:
             entry.placed = False
             entry.returned_credits = credits
             why = reason if reason is not None else "no cell is left"
-            death = ExitStatus(outcome="deadline", reason=f"it had not started: {why}")
-            self._host.end(entry, death, now_ns)
+            status = ExitStatus(outcome="deadline", reason=f"it had not started: {why}")
+            self._engine.end(entry, status, now_ns)
             return
-        self._living.move(entry)
+        self._processes.move(entry)
         credits, entry.parked_credits = credits - entry.parked_credits, 0
         self.send(entry, economy.lease_again(entry, credits), min(cells, key=_runnable))
 

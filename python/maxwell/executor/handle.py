@@ -20,7 +20,7 @@ from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
 from maxwell.executor.protocol import MessageReader, send
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.executor.protocol import Message
 
@@ -61,13 +61,13 @@ class SupervisorHandle:
         streams: Streams = (None, None, None),
         inherits: bool = False,
     ) -> None:
-        orders, self._orders = os.pipe()
+        requests, self._requests = os.pipe()
         reports, report_writer = os.pipe()
-        self._inbox = MessageReader(reports)
+        self._reports = MessageReader(reports)
         self.cpu_ns = 0
-        self._is_gone = False
+        self._has_exited = False
         try:
-            for descriptor in (orders, report_writer):
+            for descriptor in (requests, report_writer):
                 os.set_inheritable(descriptor, True)
             self._group: Cgroup | None = None
             root = str(Path(__file__).resolve().parents[2])
@@ -78,7 +78,7 @@ class SupervisorHandle:
                 "-c",
                 _BOOT,
                 root,
-                str(orders),
+                str(requests),
                 str(report_writer),
             ]
             self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
@@ -89,15 +89,15 @@ class SupervisorHandle:
                 env=environ,
                 cwd=cwd,
                 close_fds=not inherits,
-                pass_fds=() if inherits else (orders, report_writer),
+                pass_fds=() if inherits else (requests, report_writer),
                 process_group=0,
             )
         except OSError:
-            os.close(self._orders)
+            os.close(self._requests)
             os.close(reports)
             raise
         finally:
-            os.close(orders)
+            os.close(requests)
             os.close(report_writer)
 
     def prepare(
@@ -124,7 +124,7 @@ class SupervisorHandle:
             cell_core: the core of the cell that hosts the command.
             is_held: whether a cell schedules the command instead of the supervisor.
         """
-        order = {
+        request = {
             "argv": list(argv),
             "environ": None if environ is None else dict(environ),
             # Only a standalone command receives terminal signals.
@@ -136,21 +136,21 @@ class SupervisorHandle:
             "files_max": _FILES_MAX,
             "meter": meter,
         }
-        self._send(order)
+        self._send(request)
 
     def fileno(self) -> int:
         """Returns the report pipe's descriptor, for `select`."""
-        return self._inbox.fileno()
+        return self._reports.fileno()
 
     @property
     def closed(self) -> bool:
         """Whether the supervisor has closed the report pipe."""
-        return self._inbox.closed
+        return self._reports.closed
 
     def read(self) -> list[Message]:
         """Blocks until the supervisor sends reports, and returns them."""
         reports: list[Message] = []
-        for report in self._inbox.read():
+        for report in self._reports.read():
             match report:
                 case ("group", int(version), str(account), freezer, limits):
                     others = cast("tuple[str | None, str | None]", (freezer, limits))
@@ -196,40 +196,53 @@ class SupervisorHandle:
         """Sends a signal to the command, or to its whole tree."""
         self._send("signal", int(number), everybody)
 
+    def signal_tree(self, numbers: Iterable[int]) -> None:
+        """Sends signals to the whole tree, in order."""
+        for number in numbers:
+            if number == signal.SIGKILL:
+                self.kill()
+            else:
+                self.signal(number, everybody=True)
+
     def kill(self) -> None:
         """Kills the whole tree."""
         self._send("kill")
 
-    def close(self, patience_s: float | None = None) -> bool:
+    def close(
+        self, timeout_s: float | None = None, on_report: Callable[[Message], None] | None = None
+    ) -> bool:
         """Closes the request pipe, which kills the tree, and waits for the supervisor.
 
         Args:
-            patience_s: the timeout, or None to wait indefinitely.
+            timeout_s: the timeout, or None to wait indefinitely.
+            on_report: receives the remaining reports.
 
         Returns:
             Whether the supervisor has exited. If not, call this again.
         """
-        if self._is_gone:
+        if self._has_exited:
             return True
-        if self._orders >= 0:
-            os.close(self._orders)
-            self._orders = -1
-        end = None if patience_s is None else time.monotonic() + patience_s
+        if self._requests >= 0:
+            os.close(self._requests)
+            self._requests = -1
+        end = None if timeout_s is None else time.monotonic() + timeout_s
         while not self.closed:
             if end is not None:
                 poller = select.poll()
-                poller.register(self._inbox, select.POLLIN)
+                poller.register(self._reports, select.POLLIN)
                 if not poller.poll(max(0, end - time.monotonic()) * 1_000):
                     return False
-            self.read()
-        os.close(self._inbox.fileno())
+            for report in self.read():
+                if on_report is not None:
+                    on_report(report)
+        os.close(self._reports.fileno())
         self.process.wait()
-        self._is_gone = True
+        self._has_exited = True
         return True
 
     def _send(self, *message: object) -> None:
         with suppress(BrokenPipeError):  # The supervisor's last report explains its exit.
-            send(self._orders, *message)
+            send(self._requests, *message)
 
 
 def chosen_meter() -> str:

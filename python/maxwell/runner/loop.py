@@ -129,25 +129,16 @@ class FleetRunner:
             )
 
     def _run_wall(self, engine: Engine) -> None:
-        clock, crew = self._clock, engine.cell_pool
+        clock, cells = self._clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
         engine.placement.on_epoch()
-        crew.flush()
+        cells.flush()
         while not self._is_over(engine):
-            now = time.monotonic_ns()
-            if now < next_epoch:
-                crew.wait((next_epoch - now) / NS)
-            clock.read()
-            for cell in crew:
-                for report in cell.take_reports():
-                    engine.handle_report(report)
-                if not (cell.is_open or cell.given_up):
-                    engine.handle_cell_crash(cell)
-            engine.poll()
+            engine.poll(max(0, next_epoch - time.monotonic_ns()) / NS)
             if time.monotonic_ns() >= next_epoch:
                 next_epoch += EPOCH_NS * max(1, (time.monotonic_ns() - next_epoch) // EPOCH_NS + 1)
                 engine.end_epoch()
-            crew.flush()
+            cells.flush()
 
     def _run_virtual(self, engine: Engine) -> None:
         engine.placement.on_epoch()
@@ -157,7 +148,7 @@ class FleetRunner:
             self._clock.set((engine.epoch + 1) * EPOCH_NS)
             for report in reports:
                 engine.handle_report(report)
-            engine.poll()
+            engine.poll_subsystems()
             engine.end_epoch()
             if self._is_over(engine):
                 break
@@ -171,12 +162,12 @@ class FleetRunner:
 
     def _await_reports(self, engine: Engine) -> list[EpochReport]:
         """Waits for every cell's epoch reports and returns them in cell order."""
-        crew = engine.cell_pool
-        reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in crew}
+        cells = engine.cell_pool
+        reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
         complete: set[int] = set()
-        while waiting := [c for c in crew if c.number not in complete and not c.given_up]:
-            crew.wait(0.1)
-            crew.flush()
+        while waiting := [c for c in cells if c.number not in complete and not c.given_up]:
+            cells.wait(0.1)
+            cells.flush()
             for cell in waiting:
                 for report in cell.take_reports():
                     reports[cell.number].append(report)

@@ -21,6 +21,7 @@ from maxwell.config.prices import settle_prices
 from maxwell.config.proof_options import is_proof
 from maxwell.config.question_options import is_question
 from maxwell.config.schema import AccountConfig, SponsorConfig
+from maxwell.engine.core.driver import capabilities_of
 from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
@@ -155,7 +156,7 @@ def _worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
     is_command = False
     for process in fleet.processes:
         if reward.name in process.rewards and reward.trial in ("", process.name):
-            if process.command:
+            if not capabilities_of(process).deterministic:
                 is_command = True
                 continue
             if process.requests:

@@ -224,7 +224,7 @@ def _announce_commands(config: FleetConfig) -> None:
         fleet_wide,
         start_warnings,
     )
-    from maxwell.engine.engine import command_environment
+    from maxwell.engine.drivers.process.launch_spec import command_environment
 
     for note in fleet_wide((process.name, budget_notes(process)) for process in commands):
         print_note(note)

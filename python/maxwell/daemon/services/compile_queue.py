@@ -8,19 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from maxwell.engine.core.workdir import child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
-from maxwell.engine.engine import admitted_command
 from maxwell.errors import InternalError, MaxwellError
 from maxwell.modules import resolve_module
-from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.config.schema import Metering
     from maxwell.engine.core.workload import Admitted
 
 CACHE_SIZE: Final = 1_024
@@ -55,19 +50,22 @@ class CompileQueue:
     """The daemon's compile queue. `fileno` becomes readable when `take_results` has results.
 
     Args:
-        folder: the node's private directory for compiled code.
-        metering: the metering mode to compile for.
+        directory: the node's private directory for compiled code.
+        prepare: prepares workloads with their drivers; see `Driver.prepare`.
 
     Attributes:
         has_stale_artifacts: whether changed or evicted modules have left compiled code for `sweep`
             to delete.
     """
 
-    def __init__(self, folder: Path, metering: Metering = "counted") -> None:
-        environ = child_environment()
-        self._folder = folder
+    def __init__(
+        self,
+        directory: Path,
+        prepare: Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]],
+    ) -> None:
+        self._directory = directory
         self.has_stale_artifacts = False
-        self._admissions = Admissions(folder, cache_dir(environ), environ, metering=metering)
+        self._prepare = prepare
         self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
         self._done: deque[CompileResult] = deque()
         self._cache: dict[Path, _CacheEntry] = {}
@@ -78,22 +76,21 @@ class CompileQueue:
         return self._read
 
     def submit(
-        self, number: int, processes: Sequence[ProcessConfig], folder: Path
+        self, number: int, processes: Sequence[ProcessConfig], directory: Path
     ) -> CompileResult | None:
         """Queues a submission's modules, or returns a cached result or an error immediately.
 
-        `number` identifies the submission in the result. Relative paths resolve against `folder`.
+        `number` identifies the submission in the result. Paths resolve against `directory`.
         """
         try:
-            paths = {p.name: resolve_module(p.module, folder) for p in processes if p.module}
-            commands = {p.name: admitted_command(p) for p in processes if p.command}
+            paths = {p.name: resolve_module(p.module, directory) for p in processes if p.module}
+            cached = {name: hit for name, path in paths.items() if (hit := self._cache_get(path))}
+            if len(cached) == len(paths):
+                others = [p for p in processes if p.name not in cached]
+                return CompileResult(number, cached | self._prepare(others, directory), None)
         except Exception as error:
             return _failed(number, error)
-        cached = {name: self._cache_get(path) for name, path in paths.items()}
-        ready = {name: admitted for name, admitted in cached.items() if admitted is not None}
-        if len(ready) == len(cached):
-            return CompileResult(number, ready | commands, None)
-        self._pool.submit(self._admit, number, paths, commands)
+        self._pool.submit(self._compile, number, tuple(processes), directory)
         return None
 
     def take_results(self) -> list[CompileResult]:
@@ -108,11 +105,9 @@ class CompileQueue:
                 self._cache_put(admitted)
         return completed
 
-    def _admit(self, number: int, paths: dict[str, Path], commands: dict[str, Admitted]) -> None:
+    def _compile(self, number: int, processes: Sequence[ProcessConfig], directory: Path) -> None:
         try:
-            admitted = self._admissions.admit_all(paths.items())
-            modules = {name: admitted[path] for name, path in paths.items()}
-            completed = CompileResult(number, modules | commands, None)
+            completed = CompileResult(number, self._prepare(processes, directory), None)
         except BaseException as error:  # A Rust panic is not an `Exception`.
             completed = _failed(number, error)
         self._done.append(completed)
@@ -147,7 +142,7 @@ class CompileQueue:
     def sweep(self, used: Iterable[Path]) -> None:
         """Deletes compiled code that is neither used nor cached. The queue must be idle."""
         kept = {cached.admitted.artifact for cached in self._cache.values()} | set(used)
-        for file in self._folder.glob("*.cwasm"):
+        for file in self._directory.glob("*.cwasm"):
             if file not in kept:
                 file.unlink(missing_ok=True)
         self.has_stale_artifacts = False

@@ -216,7 +216,7 @@ class RequestDispatcher:
             "the node is being stopped", hint="submit again when it is back: `maxwell up`"
         )
         for entry in self._engine.processes.current.values():
-            if entry.config.command and entry.placed:
+            if entry.capabilities.graceful_stop and entry.placed:
                 self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
         self._engine.placement.apply_kills()
 
@@ -276,7 +276,7 @@ class RequestDispatcher:
                 return messages.Done()
             case messages.Replicated(pid=pid, version=version):
                 self._checkpoints.confirm(pid, version)
-                self._engine.poll()  # releases the calls that waited for it
+                self._engine.poll_subsystems()  # releases the calls that waited for it
                 return messages.Done()
             case messages.ListAccounts():
                 return messages.AccountList(self._accounts.records())

@@ -358,8 +358,8 @@ class GrantManager:
         """Returns an environment that lets a command delegate its grant to child jobs."""
         from maxwell.gateway.environment import with_providers
 
-        commands = self._engine.commands
-        caller = None if commands is None else commands.caller_of(env)
+        calls = self._engine.model_calls
+        caller = None if calls is None else calls.caller_of(env)
         if caller is not None:
             env = with_providers(env, caller)
         return {**env, GRANT_VARIABLE: text, NODE_VARIABLE: str(self._state)}

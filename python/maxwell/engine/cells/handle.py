@@ -103,9 +103,10 @@ class Cell:
         self.failure: str | None = None
 
     @property
-    def core(self) -> object:
+    def core(self) -> int | None:
         """The CPU core that the cell is pinned to, or None."""
-        return self._config.get("core")
+        core = self._config.get("core")
+        return core if isinstance(core, int) else None
 
     @property
     def pid(self) -> int:

@@ -12,8 +12,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell._native import Slot
+    from maxwell.config import ProcessConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process import ExitStatus, ProcessEntry
@@ -79,6 +81,14 @@ class EngineContext(Protocol):
         """Returns the fields that subsystems add to a process's spawn message."""
         ...
 
+    def warn(self, text: str) -> None:
+        """Records a warning for the run report."""
+        ...
+
+    def driver_of(self, spec: ProcessConfig) -> Driver:
+        """Returns the driver that runs a process."""
+        ...
+
     def settle(self, entry: ProcessEntry) -> Slot:
         """Posts a live process's spending to the ledger and returns its meter slot."""
         ...
@@ -91,7 +101,7 @@ class EngineContext(Protocol):
         """Dispatches a process event that did not arrive through a cell."""
         ...
 
-    def end(self, entry: ProcessEntry, death: ExitStatus, t_ns: int) -> None:
+    def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
         """Records the exit of a process that has left its cell or never reached one."""
         ...
 
@@ -121,6 +131,9 @@ class Subsystem:
     def poll_fd(self) -> int | None:
         """A file descriptor that wakes the event loop when it is readable, or None."""
         return None
+
+    def before_start(self) -> None:
+        """Performs setup that may fail, before the run's output files are created."""
 
     def on_start(self) -> None:
         """Logs the subsystem's startup events."""

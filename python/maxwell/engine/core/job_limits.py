@@ -24,10 +24,16 @@ GRACE_NS: Final = 5_000_000_000
 
 def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
     """Returns the credits that this attempt has received for its purse, spent or not."""
-    books = ledger.statement(entry.pid)
-    received = books.leased + books.rewards + books.received - books.sent - books.stakes_lost
+    statement = ledger.statement(entry.pid)
+    received = (
+        statement.leased
+        + statement.rewards
+        + statement.received
+        - statement.sent
+        - statement.stakes_lost
+    )
     # A process that changed cells before it started paid for admission under its first lease.
-    received += entry.admitted.admission_credits - books.admission
+    received += entry.admitted.admission_credits - statement.admission
     from_account = 0 if entry.calls is None else entry.calls.energy.account_paid
     return received - from_account - entry.parked_credits
 
@@ -71,14 +77,14 @@ def energy_exhausted(entry: ProcessEntry) -> str:
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
         return ""
-    reserve_uj = limit_uj // SHUTDOWN_DIVISOR if entry.config.command else 0
+    reserve_uj = limit_uj // SHUTDOWN_DIVISOR if entry.capabilities.graceful_stop else 0
     return _energy_reason(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else ""
 
 
 def _energy_reason(entry: ProcessEntry, limit_uj: int) -> str:
     used_uj = entry.usage.used_uj
     text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
-    has_reserve = entry.config.command and used_uj < limit_uj
+    has_reserve = entry.capabilities.graceful_stop and used_uj < limit_uj
     return f"{text} (the rest is reserved for shutdown)" if has_reserve else text
 
 
@@ -95,7 +101,7 @@ def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
     return "" if entry.calls is None else entry.calls.stop_reason(now_ns)
 
 
-def apply_limits(ledger: Ledger, entry: ProcessEntry, death: ExitStatus) -> ExitStatus:
+def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     """Returns the final exit status of a process, and sets `entry.limit_reached`.
 
     Call it after the gateway is closed and before the lease is.
@@ -104,17 +110,17 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, death: ExitStatus) -> Exit
     overrun = "" if calls is None else calls.overrun_reason
     refusal = None if calls is None else calls.refusal
     entry.limit_reached = bool(overrun or energy_exhausted(entry))
-    if death.outcome not in {"finished", "bankrupt"}:
-        return death
+    if status.outcome not in {"finished", "bankrupt"}:
+        return status
     if calls is not None and refusal is not None and refusal.is_final:
         # A job that handled one oversized call may still have most of its limit.
-        entry.limit_reached |= bool(death.exit_code) or calls.is_exhausted
+        entry.limit_reached |= bool(status.exit_code) or calls.is_exhausted
     if overrun:
         reason = overrun
-    elif refusal is not None and (death.exit_code or death.reason == refusal.reason):
+    elif refusal is not None and (status.exit_code or status.reason == refusal.reason):
         reason = refusal.reason
     elif (
-        death.outcome == "bankrupt"
+        status.outcome == "bankrupt"
         and limit_uj is not None
         and (entry.limit_reached or refill_max(ledger, entry) == 0)
     ):
@@ -122,5 +128,5 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, death: ExitStatus) -> Exit
     else:
         if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
             entry.warnings.append("it reached its lifetime limit and will not be restarted")
-        return death
-    return replace(death, outcome="bankrupt", reason=reason, exit_code=None)
+        return status
+    return replace(status, outcome="bankrupt", reason=reason, exit_code=None)

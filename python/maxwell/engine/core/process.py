@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
@@ -68,12 +69,13 @@ class ProcessEntry:
         """The node lease epoch under which a cluster job may run; 0 for other processes."""
         self.config = config
         self.admitted = admitted
+        self.capabilities: Final = capabilities_of(config)
         self.cell: int | None = None
         self.placed = False
         self.started = False
         self.metered_by = ""
         """The mechanism that measures a command's CPU time."""
-        self.is_held = True
+        self.is_scheduled = True
         """Whether the process is registered with its cell; False while a command starts."""
         self.revoking = False
         self.withheld_credits = 0
@@ -185,7 +187,7 @@ class ProcessEntry:
     @property
     def local_uj(self) -> int:
         """This attempt's charges other than model calls, including energy it could not pay for."""
-        calls_credits = self.request_credits if self.config.command else 0
+        calls_credits = self.request_credits if self.capabilities.model_gateway else 0
         uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
         return self.paid_credits - calls_credits + uncollected_uj
 
@@ -262,10 +264,10 @@ class ProcessEntry:
         slot = self.slot
         death = self.death or ExitStatus(outcome="killed", reason="it never started")
 
-        def figure(name: str) -> int:
+        def counter(name: str) -> int:
             return 0 if slot is None else cast("int", getattr(slot, name))
 
-        freed_bits, discarded_bits = 8 * figure("freed_bytes"), 8 * figure("discarded_bytes")
+        freed_bits, discarded_bits = 8 * counter("freed_bytes"), 8 * counter("discarded_bytes")
         record = ProcessRecord(
             name=self.name,
             account=self.config.account,
@@ -274,32 +276,32 @@ class ProcessEntry:
             exit_code=death.exit_code,
             module_digest=self.admitted.digest,
             energy_uj=self.energy_uj,
-            uncollected_uj=figure("uncollected_uj") + self.inference_uncollected_uj,
+            uncollected_uj=counter("uncollected_uj") + self.inference_uncollected_uj,
             paid_credits=self.paid_credits,
             earned_credits=self.earned_credits,
-            rent_credits=figure("rent"),
-            tax_credits=figure("tax"),
-            premium_credits=figure("premium") + self.inference_premium,
+            rent_credits=counter("rent"),
+            tax_credits=counter("tax"),
+            premium_credits=counter("premium") + self.inference_premium,
             admission_credits=self.admitted.admission_credits if self.placed else 0,
             returned_credits=self.returned_credits,
-            rent_unpaid=figure("rent_unpaid"),
-            tax_unpaid=figure("tax_unpaid"),
-            erased_bits=figure("erased_bits") + freed_bits + discarded_bits,
+            rent_unpaid=counter("rent_unpaid"),
+            tax_unpaid=counter("tax_unpaid"),
+            erased_bits=counter("erased_bits") + freed_bits + discarded_bits,
             freed_bits=freed_bits,
             discarded_bits=discarded_bits,
-            memory_byte_ns=figure("memory_byte_ns"),
-            memory_bytes_max=figure("memory_bytes_max"),
+            memory_byte_ns=counter("memory_byte_ns"),
+            memory_bytes_max=counter("memory_bytes_max"),
             results=self.results,
             bits_q32=self.bits_q32,
             beliefs=self.beliefs,
             beliefs_refused=self.beliefs_refused,
             information_credits=self.information_credits,
             stake_lost_credits=self.stake_lost_credits,
-            slices=figure("slices"),
-            fuel=figure("fuel"),
-            cpu_ns=figure("cpu_ns"),
-            host_calls=figure("calls"),
-            host_bytes=figure("bytes"),
+            slices=counter("slices"),
+            fuel=counter("fuel"),
+            cpu_ns=counter("cpu_ns"),
+            host_calls=counter("calls"),
+            host_bytes=counter("bytes"),
             stdout_bytes=self.stdout_bytes,
             stdout_lost_bytes=0,
             unsupported_calls=death.unsupported,
@@ -311,11 +313,11 @@ class ProcessEntry:
             proof_uj=self.proof_uj,
             claims_paid=self.claims_paid,
             claims_refused=self.claims_refused,
-            born_ns=figure("born_ns") if self.is_held else self.ended_ns,
-            died_ns=figure("died_ns") or self.ended_ns,
+            born_ns=counter("born_ns") if self.is_scheduled else self.ended_ns,
+            died_ns=counter("died_ns") or self.ended_ns,
             cell=-1 if self.cell is None else self.cell,
-            last_bid_ppm=figure("bid_ppm"),
-            last_price_ppm=figure("price_ppm"),
+            last_bid_ppm=counter("bid_ppm"),
+            last_price_ppm=counter("price_ppm"),
             metered_by=self.metered_by,
             models=self.models,
             spend_max_microusd=self.config.spend_max_microusd,

@@ -87,5 +87,5 @@ def _needs_account(entry: ProcessEntry) -> bool:
     """Returns whether a process may draw on its account other than through `top_up`."""
     config = entry.config
     return not entry.placed or (
-        not config.top_up and bool(config.command or config.default_budget_uj)
+        not config.top_up and bool(entry.capabilities.model_gateway or config.default_budget_uj)
     )

@@ -28,17 +28,17 @@ class CommandCalls(Subsystem):
     """Opens, polls and closes gateways; implements `CallContext`.
 
     Args:
-        host: the engine.
+        engine: the engine.
         has_budget: whether credits are minted once, so that calls must be paid for.
         mode: whether the engine runs a fleet or a node.
     """
 
     event_types = (Withdrawn,)
 
-    def __init__(self, host: EngineContext, *, has_budget: bool, mode: Mode) -> None:
-        self._host = host
-        self.ledger = host.economy.ledger
-        self.journal = host.journal
+    def __init__(self, engine: EngineContext, *, has_budget: bool, mode: Mode) -> None:
+        self._engine = engine
+        self.ledger = engine.economy.ledger
+        self.journal = engine.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
@@ -119,12 +119,12 @@ class CommandCalls(Subsystem):
     @property
     def now_ns(self) -> int:
         """The engine's clock."""
-        return self._host.clock.elapsed_ns
+        return self._engine.clock.elapsed_ns
 
     @property
     def usage_store(self) -> UsageStore:
         """Persists usage."""
-        return self._host.usage_store
+        return self._engine.usage_store
 
     def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:
         """Yields the gateways of the other processes that draw on the same account or grant."""
@@ -138,12 +138,12 @@ class CommandCalls(Subsystem):
 
     def settle(self, entry: ProcessEntry) -> None:
         """Books what a process has spent so far."""
-        self._host.settle(entry)
+        self._engine.settle(entry)
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Asks a process's cell for credits from its purse."""
-        self._host.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
+        self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Returns credits to a process's purse."""
-        self._host.fund(entry, credits)
+        self._engine.fund(entry, credits)

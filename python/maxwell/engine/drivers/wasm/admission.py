@@ -101,7 +101,9 @@ class Admissions:
         self._cache = None if cache is None else cache / COMPILED_FOLDER
         self._environ = dict(environ)
         self._timed = metering == "timed"
-        self._ready = None if self._cache is None else CodeCache(self._cache, timed=self._timed)
+        self._code_cache = (
+            None if self._cache is None else CodeCache(self._cache, timed=self._timed)
+        )
         self._drafts = count()
 
     def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
@@ -112,12 +114,12 @@ class Admissions:
             GuestError: MX1204 to MX1207 for the first rejected module.
             ModuleError: MX1101 if a file cannot be read.
         """
-        self._open_cache()
+        self.open_cache()
         wanted = {path: name for name, path in reversed(list(modules))}
         digests = {path: _digest(path, name) for path, name in wanted.items()}
         # Identical files are admitted only once.
         first = {digest: path for path, digest in reversed(digests.items())}
-        known = {digest: self._take_ready(digest, path) for digest, path in first.items()}
+        known = {digest: self._load_cached(digest, path) for digest, path in first.items()}
         missing = {
             first[digest]: (wanted[first[digest]], digest)
             for digest, admitted in known.items()
@@ -127,7 +129,7 @@ class Admissions:
             known[admitted.artifact.stem] = admitted
         return {path: admitted for path in wanted if (admitted := known[digests[path]]) is not None}
 
-    def _open_cache(self) -> None:
+    def open_cache(self) -> None:
         """Creates the cache. An unwritable default, common in containers, is only a warning."""
         if self._cache is None:
             return
@@ -140,9 +142,9 @@ class Admissions:
             if self._warn is not None:
                 self._warn(f"{error.message}: each run compiles anew; {error.hint}")
 
-    def _take_ready(self, digest: str, path: Path) -> Admitted | None:
+    def _load_cached(self, digest: str, path: Path) -> Admitted | None:
         artifact = self._artifact(digest)
-        info = None if self._ready is None else self._ready.load(digest, artifact)
+        info = None if self._code_cache is None else self._code_cache.load(digest, artifact)
         if info is None:
             return None
         _log.info("%s: ready in the cache %s", path.name, self._cache)
@@ -191,8 +193,8 @@ class Admissions:
         draft = self._folder / f"{digest}.{next(self._drafts)}"
         info = self._run(name, path, draft)
         draft.replace(artifact)
-        if self._ready is not None:
-            self._ready.store(digest, artifact, info)
+        if self._code_cache is not None:
+            self._code_cache.store(digest, artifact, info)
         return Admitted(path, f"sha256:{digest}", artifact, info)
 
     def _run(self, name: str, path: Path, artifact: Path) -> ModuleInfo:

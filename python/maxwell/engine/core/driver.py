@@ -1,0 +1,107 @@
+"""The interface between the engine and the drivers that run its workloads.
+
+A driver prepares, starts, stops and cleans up one type of workload. It never charges for CPU time;
+the scheduler does. Drivers are subsystems, so they poll and report through the usual hooks.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+
+from maxwell.engine.core.hooks import Subsystem
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.protocol import Message
+    from maxwell.engine.core.workload import Admitted
+
+
+class Capabilities(NamedTuple):
+    """The properties of a driver's workloads. Check these instead of the workload type."""
+
+    deterministic: bool
+    """A workload can run in virtual time and be replayed."""
+    movable: bool
+    """A workload can change cells until its first slice."""
+    graceful_stop: bool
+    """A workload is asked to exit before it is killed, and keeps an energy reserve to do so."""
+    model_gateway: bool
+    """A workload can call models through a gateway."""
+
+
+CAPABILITIES: Final = {
+    "wasm": Capabilities(
+        deterministic=True, movable=True, graceful_stop=False, model_gateway=False
+    ),
+    "process": Capabilities(
+        deterministic=False, movable=False, graceful_stop=True, model_gateway=True
+    ),
+}
+"""Capabilities by driver name. Crash recovery reads them before any driver exists."""
+
+
+def driver_name(spec: ProcessConfig) -> str:
+    """Returns the name of the driver that runs a process."""
+    return "process" if spec.command else "wasm"
+
+
+def capabilities_of(spec: ProcessConfig) -> Capabilities:
+    return CAPABILITIES[driver_name(spec)]
+
+
+class Driver(Subsystem, ABC):
+    """Runs one type of workload. Only `probe` and `prepare` may wait for slow work."""
+
+    name: ClassVar[str]
+
+    @property
+    def capabilities(self) -> Capabilities:
+        return CAPABILITIES[self.name]
+
+    @abstractmethod
+    def probe(self) -> None:
+        """Checks at startup that the driver is usable.
+
+        Raises:
+            MaxwellError: the driver cannot run with this host's settings.
+        """
+
+    @abstractmethod
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        """Validates workloads and returns them by process name. May run on any thread.
+
+        Relative paths resolve against `base`.
+
+        Raises:
+            MaxwellError: a workload is rejected.
+        """
+
+    def start_warnings(self, spec: ProcessConfig) -> list[str]:
+        """Returns the warnings that are known before a process starts."""
+        del spec
+        return []
+
+    @abstractmethod
+    def start(
+        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+    ) -> None:
+        """Starts a placed process, or reports its exit to the engine if it cannot start.
+
+        Args:
+            entry: the process; its lease is open.
+            core: the CPU core of its cell, or None if it is not pinned.
+            ready: call once, now or from `poll`, with the driver's fields of the `spawn` message.
+        """
+
+    @abstractmethod
+    def stop(self, entry: ProcessEntry, reason: str) -> None:
+        """Ends a process as `killed`. With `graceful_stop`, a second call forces the exit."""
+
+    @abstractmethod
+    def destroy(self, entry: ProcessEntry) -> None:
+        """Releases the resources of an exited process. Idempotent."""

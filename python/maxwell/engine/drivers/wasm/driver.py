@@ -1,0 +1,139 @@
+"""The Wasm driver: compiles modules and describes them to the cells that run them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.engine.cells.pool import derived_key
+from maxwell.engine.core.driver import Driver
+from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.drivers.wasm.stdio import standard_input
+from maxwell.modules import cache_dir, resolve_module
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.protocol import Message
+    from maxwell.engine.core.workdir import WorkDir
+    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.engine.subsystems.stdin import Inputs
+
+
+class WasmDriver(Driver):
+    """Runs WebAssembly modules inside cells.
+
+    Args:
+        engine: the engine.
+        fleet: the node configuration and the initial processes.
+        workdir: holds compiled code and, in deterministic mode, copies of writable directories.
+        streams: the caller's standard streams, in a single-process run.
+        inputs: standard input supplied by daemon clients.
+        is_cancelled: returns whether to abort copying a directory.
+    """
+
+    name = "wasm"
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        fleet: FleetConfig,
+        workdir: WorkDir,
+        *,
+        streams: GuestStreams | None,
+        inputs: Inputs | None,
+        is_cancelled: Callable[[], bool],
+    ) -> None:
+        self._engine = engine
+        self._fleet = fleet
+        self._workdir = workdir
+        self._streams = streams
+        self._inputs = inputs
+        # `prepare` may run on another thread, so only `probe` writes warnings to the journal.
+        self._admissions = self._make_admissions(warn=None)
+        self._copies = None
+        if engine.clock.is_virtual:
+            from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
+
+            self._copies = DirectoryCopies(
+                workdir.folder, fleet.base_dir, engine.warn, give_up=is_cancelled
+            )
+
+    def _make_admissions(self, warn: Callable[[str], None] | None) -> Admissions:
+        environ = child_environment()
+        return Admissions(
+            self._workdir.folder,
+            cache_dir(environ),
+            environ,
+            on_compile=self._engine.journal.compiling,
+            warn=warn,
+            metering=self._fleet.node.metering,
+        )
+
+    def probe(self) -> None:
+        """Checks that the code cache is writable."""
+        self._make_admissions(self._engine.warn).open_cache()
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        paths = {spec.name: resolve_module(spec.module, base) for spec in specs}
+        modules = self._admissions.admit_all(paths.items())
+        return {name: modules[path] for name, path in paths.items()}
+
+    def before_start(self) -> None:
+        """Copies the directories of processes with no start delay, so errors surface early."""
+        for spec in self._fleet.processes:
+            if spec.start_after_ns == 0:
+                self._mounts(spec)
+
+    def start(
+        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+    ) -> None:
+        del core
+        config, node = entry.config, self._fleet.node
+        seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
+        ready(
+            {
+                "env": [list(pair) for pair in config.env],
+                "dirs": self._mounts(config),
+                "stdin": self._stdin(entry),
+                "random_seed": seed,
+                "rewards_open": entry.rewards_open,
+            }
+        )
+
+    def _mounts(self, spec: ProcessConfig) -> list[Message]:
+        """Returns the directories to mount; deterministic runs get copies of writable ones."""
+        mounts: list[Message] = []
+        for mount in spec.dirs:
+            if self._copies is None or mount.read_only:
+                path = mount.host.resolve()
+            else:
+                path = self._copies.copy_of(spec.name, mount.host)
+            host = self._workdir.text_of(path)
+            mounts.append({"guest": mount.guest, "host": host, "read_only": mount.read_only})
+        return mounts
+
+    def _stdin(self, entry: ProcessEntry) -> Message | None:
+        path = None if self._inputs is None else self._inputs.path_of(entry)
+        if path is not None:
+            return {"socket": str(path)}
+        return standard_input(entry.config, self._streams, self._workdir)
+
+    def stop(self, entry: ProcessEntry, reason: str) -> None:
+        self._engine.send(
+            entry, {"op": "kill", "pid": entry.pid, "outcome": "killed", "reason": reason}
+        )
+
+    def destroy(self, entry: ProcessEntry) -> None:
+        """Writes the process's directory copies back."""
+        if self._copies is not None:
+            self._copies.write_back(entry.name)
+
+    def close(self) -> None:
+        if self._copies is not None:
+            self._copies.close()

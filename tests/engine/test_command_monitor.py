@@ -1,0 +1,78 @@
+"""The command lifecycle: signals, exit statuses and warnings for sequences of reports."""
+
+from signal import SIGCONT, SIGKILL, SIGTERM
+
+import pytest
+
+from maxwell.engine.core.job_limits import GRACE_NS
+from maxwell.engine.drivers.process.monitor import CommandMonitor
+from maxwell.executor.handle import SupervisorHandle
+from support.fleets import run
+
+
+@pytest.fixture(params=[False, True], ids=["standalone", "on_cell"])
+def on_cell(request):
+    return request.param
+
+
+@pytest.fixture
+def monitor(on_cell):
+    return CommandMonitor(1 << 20, on_cell=on_cell)
+
+
+def finish(monitor, returncode):
+    monitor.on_report(("gone", int(returncode), 0, 0, 0))
+    monitor.on_disconnect()
+    status = monitor.exit_status()
+    return status.outcome, status.reason, status.exit_code
+
+
+def test_sigkill_follows_one_sigterm_after_the_grace_period(monitor, on_cell):
+    monitor.terminate("bankrupt", "first", 0)
+    monitor.terminate("deadline", "second", 1)
+    monitor.tick(GRACE_NS - 1)
+    assert monitor.take_signals() == ([SIGTERM] if on_cell else [SIGTERM, SIGCONT])
+    monitor.tick(GRACE_NS)
+    assert monitor.take_signals() == [SIGKILL]
+    assert finish(monitor, -SIGKILL) == ("bankrupt", "first", None)
+
+
+def test_budget_does_not_change_the_status_of_an_exited_command(monitor):
+    monitor.on_report(("ended", 3))
+    monitor.terminate("bankrupt", "low", 0)
+    monitor.kill("bankrupt", "spent")
+    assert finish(monitor, 3) == ("finished", "it ended by itself", 3)
+
+
+def test_fatal_signal_has_an_exit_code_only_on_a_cell(monitor, on_cell):
+    code = 143 if on_cell else None
+    assert finish(monitor, -SIGTERM) == ("killed", "it was ended by SIGTERM", code)
+
+
+def test_second_stop_request_skips_the_grace_period(monitor):
+    monitor.terminate("bankrupt", "low", 0)
+    monitor.request_stop("first", 1)
+    assert not monitor.is_done
+    monitor.request_stop("second", 2)
+    assert monitor.is_done
+    assert finish(monitor, 0) == ("killed", "second", None)
+
+
+def test_command_without_a_supervisor_is_lost(monitor):
+    monitor.on_disconnect()
+    assert monitor.exit_status().outcome == "lost"
+
+
+@pytest.mark.native
+def test_fleet_warns_about_processes_that_could_not_be_killed(monkeypatch):
+    """Real survivors need a second user, so the report is added to a real supervisor's."""
+    read = SupervisorHandle.read
+
+    def read_with_survivors(self):
+        reports = read(self)
+        return [("survivors", 2), *reports] if any(r[0] == "gone" for r in reports) else reports
+
+    monkeypatch.setattr(SupervisorHandle, "read", read_with_survivors)
+    command = {"name": "job", "command": ["true"], "funds": "10 J"}
+    report = run([command], budget="10 J", deterministic=False).report
+    assert "job: 2 processes of another user could not be ended" in report.warnings
