@@ -87,7 +87,7 @@ def write_atomic(path: Path, data: bytes) -> None:
 
 
 def clear_measurements(kind: str) -> None:
-    """Removes all records of one kind of this machine."""
+    """Deletes this machine's cached measurements of the given kind."""
     for path in _folder(kind).glob("*.json"):
         with suppress(OSError):
             path.unlink()

@@ -36,7 +36,7 @@ _COMMAS: Final = re.compile(r"(?P<number>[+-]?\d(?:[\d.,_' ]*\d)?)\s*(?P<unit>[^
 _SIGN: Final = re.compile(r"\$\s*([^$]+)|([^$]+?)\s*\$")
 _SPAN: Final = re.compile(r"(?:\d+(?:\.\d+)?\s*[a-z]+\s*){2,6}", re.ASCII)
 _SPAN_PART: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)", re.ASCII)
-"""`1h30m`: several quantities, the largest first."""
+"""Matches one component of a compound duration such as `1h30m`."""
 
 _ENERGY: Final[dict[str, int]] = {
     "uJ": 1,
@@ -149,10 +149,10 @@ def parse_duration_ns(text: str | float, *, what: str) -> int:
 def parse_bytes(text: str | float, *, what: str) -> int:
     """Returns a memory size in bytes; units B, KiB, MiB, GiB, TiB (powers of 1024).
 
-    `MB` and its like are refused: half of the world means 10^6 by it and the other half 2^20.
+    Units such as `MB` are rejected because they may mean either 10^6 or 2^20 bytes.
 
     Raises:
-        ConfigError: MX1005 without a unit or with a wrong one, MX1006 when out of range.
+        ConfigError: MX1005 for a missing or invalid unit, MX1006 if out of range.
 
     >>> parse_bytes("64 MiB", what="memory_max")
     67108864
@@ -271,7 +271,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
             code="MX1005",
             hint=_unit_hint(unit, kind=kind, number=number),
         )
-    # Exact: at most 64 digits times at most 15, and the default context would round at 28.
+    # Scale with integers: the product may have 64 + 15 digits, and `Decimal` rounds at 28.
     value = Decimal(number.replace(" ", ""))
     if value < 0:
         raise ConfigError(
@@ -308,7 +308,7 @@ def _plain(text: str) -> str:
 
 
 def _span_parts(text: str) -> list[str]:
-    """Returns the parts of a duration such as `1h30m`; none for any other text."""
+    """Splits a compound duration such as `1h30m`; returns [] for any other text."""
     plain = _plain(text) if len(text) <= _TEXT_LENGTH_MAX else ""
     if _SPAN.fullmatch(plain) is None:
         return []
@@ -392,7 +392,7 @@ def _format(value: int, steps: tuple[tuple[str, int], ...], *, exact: bool) -> s
 
 
 def _decimal(value: int, step: int) -> str:
-    """Writes value / step exactly, without trailing zeros; steps that are not of 2 or 5 round."""
+    """Formats value / step without trailing zeros, truncated to 40 decimal places."""
     sign = "-" if value < 0 else ""
     whole, rest = divmod(abs(value), step)
     if rest == 0:

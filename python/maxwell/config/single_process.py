@@ -31,24 +31,24 @@ def single_module(
     node: Mapping[str, object] | None = None,
     base_dir: Path | None = None,
 ) -> FleetConfig:
-    """Returns a fleet of one process that owns the whole budget.
+    """Builds a fleet that runs a single WebAssembly module.
 
-    With a `budget` in `node` and no `funds` in `process`, the process's funds are the budget, so
-    that `--budget 5J` gives the guest five joules. With a `power` it opens with `OPENING_FUNDS`
-    and lives on: its account receives all that the power mints, and passes it on into its purse.
+    If `node` sets `budget` and `process` does not set `funds`, the process receives the entire
+    budget. If `node` sets `power`, the process starts with `OPENING_FUNDS` and is topped up from an
+    account that receives all minted credits.
 
     Args:
-        module: path or `pypi:`/`samples:` reference, relative to `base_dir`.
-        args: the guest's arguments after its name.
-        env: the guest's environment.
-        dirs: folders as `host:guest` or `host:guest:ro`.
-        name: the process's name; from the module's file name when None.
-        process: further keys of `[[process]]`, such as `{"memory_max": "64 MiB"}`.
-        node: keys of `[node]`, such as `{"budget": "5 J", "cells": 1}`; one cell by default.
-        base_dir: the current folder when None.
+        module: a path relative to `base_dir`, or a `pypi:` or `samples:` reference.
+        args: the guest's arguments, excluding the program name.
+        env: the guest's environment variables.
+        dirs: directory mounts as `host:guest` or `host:guest:ro`.
+        name: the process name; defaults to the module's file name.
+        process: additional `[[process]]` keys, such as `{"memory_max": "64 MiB"}`.
+        node: `[node]` keys, such as `{"budget": "5 J"}`. `cells` defaults to 1.
+        base_dir: base for relative paths; defaults to the working directory.
 
     Raises:
-        ConfigError: as `parse_fleet`.
+        ConfigError: see `parse_fleet`.
     """
     source = Source("command line")
     node_table: dict[str, object] = {"cells": 1, **(node or {})}

@@ -157,11 +157,10 @@ class Table:
         self._errors.add(error)
 
     def what(self, key: str) -> str:
-        """Returns the name of a value for messages: file, line, table and key."""
+        """Returns the error message prefix for a value: file, line, table and key."""
         return f"{self.where(key)}: {key}"
 
     def has(self, key: str) -> bool:
-        """Returns whether the key is given."""
         return key in self._data
 
     def raw(self, key: str) -> object:
@@ -169,7 +168,7 @@ class Table:
         return self._data[key]
 
     def rest(self) -> dict[str, object]:
-        """Returns the values of the keys that are not known."""
+        """Returns the entries whose keys are not in the table's list of known keys."""
         return {key: value for key, value in self._data.items() if key not in self._known}
 
     def required(self, key: str, *, example: str) -> None:
@@ -194,7 +193,7 @@ class Table:
             )
 
     def name(self, key: str = "name") -> str:
-        """Returns a required name: letters, digits, `.`, `_` and `-`, up to 64."""
+        """Returns a required name of at most 64 letters, digits, `.`, `_` and `-`."""
         if key not in self._data:
             self.required(key, example=f'"my-{self._path}"')
             return ""
@@ -438,7 +437,7 @@ def is_unicode(text: str) -> bool:
 
 
 def _energy(uj: int) -> str:
-    """Formats an energy as a fleet file writes it."""
+    """Formats an energy in ASCII, for use in a fleet file."""
     return format_energy(uj).replace("µ", "u")
 
 

@@ -58,12 +58,11 @@ class Tables:
     def one(
         self, key: str, known: Sequence[str], overrides: Mapping[str, object] | None = None
     ) -> Table:
-        """Returns the table `[key]`, an empty one when it is not given.
+        """Returns the table `[key]`, or an empty table if it is absent.
 
         Args:
-            key: its name.
-            known: keys that it may have.
-            overrides: values from the command line; `power` and `budget` replace each other.
+            known: the allowed keys.
+            overrides: command-line values. Setting `power` removes `budget`, and vice versa.
         """
         value: object = self._top.raw(key) if self._top.has(key) else {}
         if not isinstance(value, Mapping):

@@ -36,7 +36,7 @@ def read_toml(
     import tomllib
 
     try:
-        # Ratios stay exact decimals; no float enters the configuration of money.
+        # Parse floats as decimals so that monetary ratios stay exact.
         return tomllib.loads(text, parse_float=Decimal), text
     except (tomllib.TOMLDecodeError, ValueError, RecursionError, ArithmeticError) as error:
         from maxwell.config.toml_diagnostics import find_cause

@@ -43,7 +43,7 @@ KeyPath = tuple[str, int, str]
 
 
 def deep_key_line(text: str) -> int | None:
-    """Returns the line of the first key of more than `KEY_PARTS_MAX` parts; None without one."""
+    """Returns the line of the first key with more than `KEY_PARTS_MAX` parts, or None."""
     if all(line.count(".") < KEY_PARTS_MAX for line in text.split("\n")):
         return None
     return _line_of(text, 1)
@@ -60,7 +60,7 @@ def _line_of(text: str, group: int) -> int | None:
 
 
 def find_key_lines(text: str) -> dict[KeyPath, int]:
-    r"""Returns the line of each table and of each key in it; the first one of a key given twice.
+    r"""Maps each TOML table and key to the line of its first occurrence.
 
     >>> find_key_lines('[node]\nseed = 7\n[[process]]\nname = "p"\n')["process", 0, "name"]
     4
@@ -106,5 +106,5 @@ def _end_of_value(text: str, at: int) -> int:
 
 
 def _parts(key: str) -> list[str]:
-    """Returns the parts of a dotted key; escapes stay as they are written."""
+    """Splits a dotted key into its parts without decoding escapes."""
     return [part[1:-1] if part[0] in "\"'" else part for part in _PARTS.findall(key)]

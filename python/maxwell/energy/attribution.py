@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 UNATTRIBUTED_PPM_MAX: Final = 50_000
-"""5 % of active energy: beyond it the report warns and says why."""
+"""The report warns if more than 5 % of active energy is unattributed."""
 
 
 class Metered(Protocol):
@@ -30,19 +30,19 @@ class Metered(Protocol):
 
     @property
     def idle_uj(self) -> int:
-        """The part that the node would have drawn without any work, in µJ."""
+        """The energy that the node would have used while idle, in µJ."""
         ...
 
 
 class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the node's joules went, in µJ: metered = processes + idle + system + unattributed."""
+    """Breakdown of a node's energy in µJ: metered = processes + idle + system + unattributed."""
 
     metered: int
     processes: int
     """Sum over the slices of all processes."""
     idle: int
     system: int
-    """Control plane, compilation, ledger: CPU time of the parent and its helpers."""
+    """Energy of the parent process and its helpers: control plane, compilation and ledger."""
     unattributed: int
     """Metered energy minus the other components; may be negative."""
 
@@ -53,7 +53,7 @@ class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def unattributed_ppm(self) -> int:
-        """Size of the unattributed energy relative to active energy, in ppm; 0 without any."""
+        """Absolute unattributed energy in ppm of active energy; 0 if there is no active energy."""
         if self.active_uj == 0:
             return 0
         return abs(self.unattributed) * 1_000_000 // self.active_uj
@@ -63,15 +63,15 @@ NO_ENERGY: Final = EnergySplit(metered=0, processes=0, idle=0, system=0, unattri
 
 
 def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySplit:
-    """Returns the split of a reading.
+    """Splits a meter reading into process, idle, system and unattributed energy.
 
     Args:
-        reading: the node's meter, cumulative.
-        processes_uj: sum of the metered energy of all processes, µJ.
-        system_uj: energy of the parent and its helpers, µJ.
+        reading: the node's cumulative meter reading.
+        processes_uj: total metered energy of all processes.
+        system_uj: energy of the parent process and its helpers.
 
     Raises:
-        EnergyError: MX1400 when a figure is negative.
+        EnergyError: MX1400 if a value is negative.
     """
     if min(reading.metered_uj, reading.idle_uj, processes_uj, system_uj) < 0:
         raise EnergyError(
@@ -117,16 +117,12 @@ def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
 def apportion(total: int, weights: Sequence[int]) -> list[int]:
     """Splits `total` in proportion to `weights` so that the parts sum to it exactly.
 
-    The method of the largest remainder (Hamilton): each gets the whole part of its quota, and the
-    units left go one each to the largest remainders, ties to the lower index. Deterministic;
-    every part is within one unit of its quota. O(n log n).
-
-    Args:
-        total: units to hand out, not negative.
-        weights: (n,) non-negative; all zero counts as all equal.
+    Uses the largest remainder (Hamilton) method, breaking ties by lowest index. Every part is
+    within one unit of its quota. All-zero weights are treated as equal. Deterministic, O(n log n).
 
     Raises:
-        EnergyError: MX1400 when an argument is negative, or there is nobody to hand units to.
+        EnergyError: MX1400 if an argument is negative, or `total` is nonzero and `weights` is
+            empty.
     """
     if total < 0 or any(weight < 0 for weight in weights):
         raise EnergyError(f"cannot apportion {total} over negative figures")

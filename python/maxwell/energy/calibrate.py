@@ -1,24 +1,21 @@
-"""Quick calibration: what fuel, time, bytes and calls cost on this machine, in about a second.
+"""Calibrates the energy cost of fuel, CPU time, bytes and host calls in about a second.
 
-`measure_machine` returns what was measured, for `maxwell.engine.drivers.wasm.calibration` to keep
-between runs; the energy model of a run is made of it (`Calibration.model`) and of what its user
-gives.
+`measure_machine` returns raw results, which `maxwell.engine.drivers.wasm.calibration` caches.
+`Calibration.model` combines them with user overrides into an energy model.
 
-`measure` runs a small kernel (`spin`: arithmetic, `sieve`: memory, `leech`: SHA-256, `hostcalls`:
-calls across the boundary, `switch`: entering and leaving a guest) and returns its meters.
+The `measure` callback runs a benchmark kernel and returns its resource usage. The kernels are
+`spin` (arithmetic), `sieve` (memory), `leech` (SHA-256), `hostcalls` and `switch` (entering and
+leaving a guest).
 
-- Each kernel is run twice briefly, to learn its speed (the slope between two runs, since starting
-  a guest takes longer than a brief run), and then long enough to be measured: 15 and 30 ms with
-  RAPL, 5 ms without.
-- With RAPL each run is bracketed by readings of the counters; what is above idle is fitted by
-  non-negative least squares over all kernels: E = α·fuel + β·ns + γ·bytes + δ·calls.
-- Without RAPL there is nothing to fit: energy is then *defined* as core power times CPU time, and
-  least squares would return β = core power, α = γ = δ = 0 (a test shows it). Only speeds are
-  measured: picoseconds per fuel and the time of a switch.
+- Two short runs estimate each kernel's speed. Their slope is used because guest startup dominates a
+  short run. The measured runs then take 15 and 30 ms with RAPL, or 5 ms without.
+- With RAPL, counters are read before and after each run. Energy above idle is fitted over all
+  kernels by non-negative least squares: E = α·fuel + β·ns + γ·bytes + δ·calls.
+- Without RAPL, energy is defined as core power times CPU time, so a fit would only return β = core
+  power and α = γ = δ = 0. Only time per fuel and context switch time are measured.
 
-Honesty: 30 ms per kernel against counters that tick every millisecond on a machine that does other
-work gives coefficients worth some ten to forty per cent. The interval is the worst error of
-predicting one kernel from a fit to the others (leave-one-kernel-out), and never below ±20 %.
+Short runs, 1 ms counter updates and background load leave an error of about 10 to 40 %. The
+reported uncertainty is the worst leave-one-kernel-out prediction error, and at least ±20 %.
 """
 
 from __future__ import annotations
@@ -45,15 +42,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 KERNELS: Final = ("spin", "sieve", "leech", "hostcalls")
-"""Kernels of the fit; `switch` is measured apart."""
+"""Benchmark kernels used in the fit. `switch` is measured separately."""
 SPEED_KERNELS: Final = ("spin", "sieve", "leech")
 """Kernels whose median gives the time per fuel. Host call time is not guest time."""
 PROBE_FUEL: Final = 4_000_000
-"""About 0.1 ms at 50 fuel a nanosecond, and as much again for starting a guest."""
+"""Fuel for the first short run: about 0.1 ms at 50 fuel/ns, plus 0.1 ms of guest startup."""
 ROUGH_FACTOR: Final = 8
-"""The second, rough run is this much longer than the probe."""
+"""Length of the second speed-estimation run, as a multiple of the first."""
 TARGET_NS: Final = 30_000_000
-"""30 ms: thirty ticks of a RAPL counter. Two loads of four kernels make about 200 ms."""
+"""Target run time: 30 RAPL updates. Four kernels at two loads take about 200 ms."""
 FUEL_MAX: Final = 8_000_000_000
 IDLE_NS: Final = 50_000_000
 """Length of the idle measurement with RAPL."""
@@ -62,7 +59,7 @@ IDLE_PAUSES: Final = 6
 _INTERVAL_PPM_MAX: Final = 1_000_000
 _LOADS: Final = (Fraction(1, 2), Fraction(1))
 _LOADS_SPEED: Final = (Fraction(1, 6),)
-"""Without a counter only speeds are wanted: 5 ms a kernel."""
+"""Without energy counters only speed is measured, for which 5 ms per kernel is enough."""
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,15 +69,15 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     wall_ns: int
     cpu_ns: int
     bytes: int = 0
-    """Bytes across host calls."""
+    """Bytes transferred by host calls."""
     calls: int = 0
     """Host calls; for `switch`, the number of switches."""
     around_ns: int = 0
-    """CPU time around the run, such as for compiling the kernel: counters see it as well."""
+    """CPU time spent outside the run, such as compilation, that the energy counters include."""
 
 
 class Measure(Protocol):
-    """Runs a kernel for at most `fuel_limit` fuel."""
+    """Callback that runs a calibration benchmark for at most `fuel_limit` fuel."""
 
     def __call__(self, kernel_name: str, fuel_limit: int, /) -> Measurement:
         """Runs the kernel and returns its resource usage."""
@@ -93,7 +90,7 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
     switch_ns: int
     picoseconds_per_fuel: int
     fitted: EnergyModel | None = None
-    """The model fitted to counters; None without readable ones."""
+    """The model fitted to energy counters, or None if no usable fit was obtained."""
     measured_s: int = 0
     """Unix time of the measurement, in seconds."""
     disturbed: bool = False
@@ -127,7 +124,7 @@ class _Row(msgspec.Struct, frozen=True):
     measurement: Measurement
     energy_uj: int | None
     elapsed_ns: int
-    """From one reading of the counters to the next."""
+    """Wall time between the two counter readings."""
 
     @property
     def busy_ns(self) -> int:
@@ -145,19 +142,19 @@ def calibrate(
     clock_ns: Callable[[], int] = time.monotonic_ns,
     pause_ns: Callable[[int], None] | None = None,
 ) -> EnergyModel:
-    """Returns the energy model of this machine; 0.03 s of kernels, with RAPL 0.3 s.
+    """Calibrates this machine's energy model. The benchmarks take 0.03 s, or 0.3 s with RAPL.
 
     Args:
-        measure: runs a kernel.
-        core_power_mw: power of a busy core above idle; what is given is not fitted.
-        idle_power_mw: idle power of the node.
-        host: where the sensors are.
-        cells: number of cells, for the default of `idle_power_mw`.
-        clock_ns: monotonic time.
-        pause_ns: waits, for the idle measurement; `time.sleep` by default.
+        measure: runs a benchmark kernel.
+        core_power_mw: power of a busy core above idle. Setting it skips the fit.
+        idle_power_mw: overrides the node's idle power.
+        host: locations of sysfs and procfs.
+        cells: number of cells, used for the default idle power.
+        clock_ns: a monotonic clock.
+        pause_ns: sleep function for the idle measurement; defaults to `time.sleep`.
 
     Raises:
-        EnergyError: MX1401 when a kernel reports no fuel or no time.
+        EnergyError: MX1401 if a kernel reports zero fuel or time.
     """
     found = measure_machine(
         measure, counters=core_power_mw is None, host=host, clock_ns=clock_ns, pause_ns=pause_ns
@@ -173,17 +170,15 @@ def measure_machine(
     clock_ns: Callable[[], int] = time.monotonic_ns,
     pause_ns: Callable[[int], None] | None = None,
 ) -> Calibration:
-    """Measures this machine.
+    """Runs the calibration benchmarks and returns the results, without user overrides.
 
     Args:
-        measure: runs a kernel.
-        counters: whether to read energy counters, where there are any.
-        host: where the sensors are.
-        clock_ns: monotonic time.
-        pause_ns: waits, for the idle measurement; `time.sleep` by default.
+        measure: runs a benchmark kernel.
+        counters: whether to read energy counters if they are available.
+        pause_ns: sleep function for the idle measurement; defaults to `time.sleep`.
 
     Raises:
-        EnergyError: MX1401 when a kernel reports no fuel or no time.
+        EnergyError: MX1401 if a kernel reports zero fuel or time.
     """
     rapl = _counters(host, clock_ns) if counters else None
     idle_pj_per_ns = Fraction(0)
@@ -206,7 +201,7 @@ def measure_idle_mw(
     clock_ns: Callable[[], int] = time.monotonic_ns,
     pause_ns: Callable[[int], None] | None = None,
 ) -> int | None:
-    """Returns the least power of the machine in a few short pauses, or None without counters."""
+    """Returns the minimum of several idle power samples, or None without energy counters."""
     rapl = _counters(host, clock_ns)
     if rapl is None:
         return None
@@ -268,7 +263,7 @@ def _checked(kernel: str, measurement: Measurement) -> Measurement:
 
 
 def _switch_ns(measure: Measure) -> int:
-    """Returns the time of one switch, or the default where the kernel counts none."""
+    """Measures the guest context switch time; returns the default if no switch occurred."""
     measurement = _checked("switch", measure("switch", PROBE_FUEL))
     if measurement.calls == 0:
         return SWITCH_NS_DEFAULT
@@ -278,7 +273,7 @@ def _switch_ns(measure: Measure) -> int:
 def _idle_power(
     rapl: RaplSource, clock_ns: Callable[[], int], pause_ns: Callable[[int], None]
 ) -> Fraction:
-    """Returns the machine's power without our work, in pJ/ns (milliwatts); 0 when unknown."""
+    """Measures the machine's power while this process sleeps, in mW (pJ/ns); 0 if unknown."""
     rapl.read()
     start = clock_ns()
     pause_ns(IDLE_NS)

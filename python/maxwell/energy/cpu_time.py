@@ -1,9 +1,8 @@
-"""CPU time of the processes of a node: the parent, its cells and its finished helpers.
+"""Measures the CPU time of a node's parent process, cells and helper processes.
 
-A cell's CPU time is read from its process CPU clock, which the kernel keeps to the nanosecond and
-which needs no permission. Its clock id is made from the pid as in the kernel's
-`include/linux/posix-timers.h`: ``(~pid << 3) | CPUCLOCK_SCHED`` with ``CPUCLOCK_SCHED = 2``.
-`/proc/PID/stat` (a tick of 10 ms) stands in where that fails.
+A cell's POSIX CPU clock has nanosecond resolution and needs no privileges. The clock ID is derived
+from the PID as in Linux's `include/linux/posix-timers.h`: ``(~pid << 3) | CPUCLOCK_SCHED``, where
+``CPUCLOCK_SCHED = 2``. The fallback is `/proc/PID/stat`, which has a resolution of 10 ms.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ class CpuTimes(msgspec.Struct, frozen=True, kw_only=True):
     """CPU time since the start of the run, in nanoseconds."""
 
     cells_ns: int
-    """All cells, dead ones included, and the process trees beside them."""
+    """CPU time of all cells, including exited ones, and of command process trees."""
     parent_ns: int = 0
     helpers_ns: int = 0
-    """Helper processes: finished ones such as admission, and the prover."""
+    """CPU time of the prover and of exited helpers, such as the module compiler."""
 
 
 class ProcessCpuClock:
@@ -60,7 +59,7 @@ class ProcessCpuClock:
 
     @property
     def is_dead(self) -> bool:
-        """Whether the process could not be read any more."""
+        """Whether the clock is closed or the process is no longer readable."""
         return self._is_dead
 
     def read(self) -> int:
@@ -75,7 +74,7 @@ class ProcessCpuClock:
         return self._last_ns
 
     def close(self) -> int:
-        """Reads a last time and freezes the value; call before the process is waited for."""
+        """Takes a final reading and freezes it. Call this before reaping the process."""
         last = self.read()
         self._is_dead = True
         return last
@@ -88,10 +87,10 @@ class ProcessCpuClock:
 
 
 class CpuMeter:
-    """The CPU time of a whole node, for `NodeMeter`; zero at construction.
+    """Sums a node's CPU time since construction, for `NodeMeter`.
 
-    Helpers are counted when they have been waited for, through `RUSAGE_CHILDREN`. That counts
-    waited-for cells as well: `add_cell` and `remove_cell` let the meter subtract them.
+    Helper processes are counted through `RUSAGE_CHILDREN` once reaped. That total also includes
+    reaped cells, which are registered with `add_cell` and `remove_cell` so they can be subtracted.
     """
 
     def __init__(
@@ -113,10 +112,11 @@ class CpuMeter:
         self._trees_ns: Callable[[], int] = int
 
     def watch_helper(self, living_ns: Callable[[], int]) -> None:
-        """Counts a helper that lives as long as the run.
+        """Includes the CPU time of a long-running helper process.
 
         Args:
-            living_ns: its CPU time; 0 once it has been waited for, which counts it as a child.
+            living_ns: returns the helper's CPU time, or 0 once it is reaped and therefore included
+                in `RUSAGE_CHILDREN`.
         """
         self._living_ns = living_ns
 
@@ -125,16 +125,15 @@ class CpuMeter:
         self._trees_ns = trees_ns
 
     def add_cell(self, pid: int, clock: ProcessCpuClock | None = None) -> None:
-        """Counts a process as a cell from its beginning."""
+        """Registers a cell process, including the CPU time that it has already used."""
         if pid in self._cells:
             raise InternalError(f"cell {pid} is counted already")
         self._cells[pid] = ProcessCpuClock(pid, host=self._host) if clock is None else clock
 
     def remove_cell(self, pid: int) -> int:
-        """Freezes a cell's CPU time; call when it has ended and before it is waited for.
+        """Returns an exited cell's final CPU time in ns, which remains part of `cells_ns`.
 
-        Returns:
-            Its CPU time in nanoseconds, which stays in `cells_ns`.
+        Call this before reaping the cell.
         """
         clock = self._cells.pop(pid, None)
         if clock is None:
@@ -147,7 +146,7 @@ class CpuMeter:
         """Returns CPU time since construction."""
         living_ns = 0 if self._living_ns is None else self._living_ns()
         children = self._children_ns() - self._children_start_ns - self._removed_ns + living_ns
-        # Clocks of dead cells may be ahead of or behind rusage by a tick: never run backwards.
+        # An exited cell's clock may differ from rusage by a tick, so enforce monotonicity.
         self._helpers_ns = max(self._helpers_ns, children)
         return CpuTimes(
             cells_ns=self._removed_ns

@@ -9,14 +9,14 @@ import msgspec
 
 
 class HostPaths(msgspec.Struct, frozen=True, kw_only=True):
-    """Where sysfs and procfs are mounted."""
+    """Mount points of sysfs and procfs."""
 
     sysfs: Path = Path("/sys")
     procfs: Path = Path("/proc")
 
     @property
     def powercap(self) -> Path:
-        """The kernel's folder of power capping zones, RAPL among them."""
+        """The sysfs directory of power capping zones, including RAPL."""
         return self.sysfs / "class" / "powercap"
 
     def boot_id(self) -> str:
@@ -38,6 +38,6 @@ class HostPaths(msgspec.Struct, frozen=True, kw_only=True):
         name, *fields = line.split()
         if name != "cpu" or len(fields) < 8 or not all(field.isdigit() for field in fields):
             return None
-        # user, nice, system, idle, iowait, irq, softirq, steal; idle and iowait are no work.
+        # Fields: user, nice, system, idle, iowait, irq, softirq, steal. Skip idle and iowait.
         ticks = sum(int(field) for i, field in enumerate(fields[:8]) if i not in (3, 4))
         return ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")

@@ -36,7 +36,7 @@ IDLE_WINDOW_NS: Final = 500_000_000
 
 
 class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
-    """Energy of the node since the meter was made; every figure is cumulative."""
+    """A node's cumulative energy use since the meter was created."""
 
     metered_uj: int
     idle_uj: int
@@ -44,7 +44,7 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
     system_cpu_ns: int
     """CPU time of the parent and its helpers."""
     interval_uj: int
-    """Half-width of the interval around `metered_uj`."""
+    """Half-width of the uncertainty interval around `metered_uj`."""
     provenance: Provenance
     """Provenance of the whole run or, with hourly tracking, of this hour and the previous one."""
     elapsed_ns: int = 0
@@ -53,7 +53,7 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
     gaps: int = 0
     """Epochs whose counters could not be used and were filled by the model."""
     filled_uj: int = 0
-    """Energy that the model filled in."""
+    """Energy estimated by the model during counter gaps."""
     counted_uj: int = 0
     """Energy measured by counters. If this and `filled_uj` are 0, `metered_uj` is modelled."""
     hours: int = 1
@@ -63,16 +63,16 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeMeter:
-    """Reads the node's energy, cumulatively.
+    """Meters a node's cumulative energy use.
 
     Args:
-        model: the node's energy model; `simulated` ones read no sensor.
-        clock_ns: monotonic time, or virtual time in deterministic mode.
-        cpu_ns: CPU time since the start; in deterministic mode the virtual busy time of the cells,
-            and zero for parent and helpers.
-        host: where the sensors are.
-        learns_idle: whether the model's idle power was measured, and may fall.
-        by_hour: whether a gap marks its hour alone, and not all that was ever metered.
+        model: the node's energy model. A `simulated` model disables sensors.
+        clock_ns: a monotonic clock, or a virtual clock in deterministic mode.
+        cpu_ns: returns cumulative CPU times. In deterministic mode these are the cells' virtual
+            busy time, and zero for the parent and helpers.
+        host: locations of sysfs and procfs.
+        learns_idle: whether counter readings may lower the calibrated idle power.
+        by_hour: whether a counter gap marks only its hour as modelled, instead of the entire run.
     """
 
     def __init__(
@@ -187,7 +187,7 @@ class NodeMeter:
             self._idle_mw, self._idle_since_ns, self._idle_past_pj = idle_mw, elapsed_ns, past_pj
 
     def _count(self, step_pj: int) -> int:
-        """Adds one epoch; returns the node's energy in µJ."""
+        """Accumulates energy since the previous reading and returns the total in µJ."""
         if self._rapl is None:
             return self._model_pj // _PJ_PER_UJ
         reading = self._rapl.read()

@@ -1,26 +1,22 @@
-"""The energy model of a node: what a unit of work costs, in whole picojoules.
+"""The linear energy model that converts resource usage to integer picojoules.
 
-A slice's energy is ``α·fuel + β·ns + γ·bytes + δ·calls`` plus one switch. Every coefficient is a
-non-negative integer; a remainder below one microjoule is carried in the purse by the kernel, so
-that rounding neither adds nor loses energy.
+A slice's energy is ``α·fuel + β·ns + γ·bytes + δ·calls`` plus one context switch. Coefficients are
+non-negative integers. The kernel carries sub-microjoule remainders in the purse, so rounding
+neither adds nor loses energy. Since 1 mW × 1 ns = 1 pJ, a 5 W core has β = 5,000 pJ/ns.
 
-Useful identity: one milliwatt for one nanosecond is one picojoule. A core that draws 5 W while
-busy therefore costs β = 5,000 pJ per nanosecond.
+**Without a sensor**, the model assumes 5 W per busy core above idle and 1 W of idle power per cell,
+and reports `provenance = "modelled"`. These values are based on the per-vCPU power published by
+Cloud Carbon Footprint (from SPECpower_ssj2008) and Teads (turbostress): about 0.5 to 4 W at minimum
+and 3 to 10 W at maximum. They are averages over many servers, so the uncertainty is ±40 %. Even a
+fitted model reports at least ±20 %.
 
-**Without a sensor** the model is an assumption, and says so (`provenance = "modelled"`): 5 W per
-busy core above idle, 1 W of idle power per cell. The class of the source is the minimum and
-maximum watts per vCPU of Cloud Carbon Footprint (from SPECpower_ssj2008 results) and of Teads'
-turbostress measurements, whose server processors lie between about 0.5 W and 4 W at minimum and
-3 W and 10 W at maximum per vCPU. These are averages over machines, not a measurement of this one:
-the interval is ±40 %, and no model of ours claims less than ±20 %.
+**CPU time does not distinguish instruction types.** If energy is modelled as power times CPU time,
+a least-squares fit always returns β = core power and α = γ = δ = 0. Separating α from β requires
+RAPL counters; see `maxwell.energy.calibrate`.
 
-**CPU time alone knows nothing about instructions.** Where energy is itself modelled as power times
-CPU time, the least-squares fit returns β = core power and α = γ = δ = 0, whatever the kernels do.
-Only a counter (RAPL) can separate α from β; see `maxwell.energy.calibrate`.
-
-**Deterministic mode** must not depend on this machine. There β is folded into α with a documented
-constant rate of 50 fuel per nanosecond (a plain operator costs 8 fuel, a folded one 2; the sample
-kernels run at 26 to 110 fuel per nanosecond here), written as 20 picoseconds per fuel.
+**Deterministic mode** must not depend on the machine, so it folds β into α at a fixed 50 fuel/ns
+(20 ps per fuel). A plain operator costs 8 fuel and a folded one 2; the sample kernels were measured
+at 26 to 110 fuel/ns.
 """
 
 from __future__ import annotations
@@ -32,8 +28,9 @@ import msgspec
 from maxwell.errors import EnergyError
 
 Provenance = Literal["wall", "silicon", "host", "modelled", "simulated"]
-"""Where joules come from: a power supply, a counter in the processor, the hypervisor's host, a
-model of this machine, or a simulation that belongs to no machine."""
+"""Source of an energy value, in order: a power supply meter, a processor counter, the VM's host, a
+model of this machine, or a machine-independent simulation.
+"""
 
 CORE_POWER_MW_DEFAULT: Final = 5_000
 IDLE_POWER_PER_CELL_MW_DEFAULT: Final = 1_000
@@ -41,7 +38,7 @@ SWITCH_NS_DEFAULT: Final = 1_000
 """The cost of entering and leaving a guest, as time: about one microsecond."""
 
 PICOSECONDS_PER_FUEL_DETERMINISTIC: Final = 20
-"""50 fuel a nanosecond."""
+"""Assumed speed in deterministic mode: 50 fuel per nanosecond."""
 
 MODELLED_INTERVAL_PPM: Final = 400_000
 """±40 %: uncertainty of a core power that was not measured on this machine."""
@@ -58,10 +55,10 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     alpha_pj_per_fuel: int
     beta_pj_per_ns: int
     gamma_pj_per_byte: int
-    """Per byte that crosses a host call."""
+    """Energy per byte transferred by a host call."""
     delta_pj_per_call: int
     switch_pj: int
-    """Added to each slice."""
+    """Context switch energy, added to each slice."""
     alpha_deterministic_pj_per_fuel: int
     """α with β folded in, for deterministic mode."""
     picoseconds_per_fuel: int
@@ -71,16 +68,16 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     idle_power_mw: int
     """Power of the node (all its cells) when nothing runs."""
     relative_interval_ppm: int
-    """Half-width of the interval around any energy this model gives, relative to it."""
+    """Relative half-width of the uncertainty interval of this model's estimates."""
     provenance: Provenance
     source: str
     """One-sentence description of the coefficients' origin."""
 
     def __post_init__(self) -> None:
-        """Checks the ranges.
+        """Validates the coefficients.
 
         Raises:
-            EnergyError: MX1400 when a figure is negative, absurd or missing.
+            EnergyError: MX1400 if a value is out of range, or both α and β are zero.
         """
         for name in (
             "alpha_pj_per_fuel",
@@ -117,19 +114,18 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         *,
         cells: int = 1,
     ) -> EnergyModel:
-        """Returns the model of deterministic mode: the same on every machine.
+        """Returns the machine-independent energy model for deterministic mode.
 
-        Time costs nothing (β = 0), and so do bytes and calls, whose fuel is charged already; fuel
-        costs what a busy core draws in its 20 ps. With the default 5 W that is 100 pJ per fuel,
-        80 µJ for a quantum of 800,000 fuel.
+        Only fuel is charged: β = γ = δ = 0, and bytes and calls already consume fuel. One unit of
+        fuel costs 20 ps of a busy core: 100 pJ at the default 5 W, or 80 µJ per 800,000-fuel
+        quantum.
 
         Args:
-            core_power_mw: power of a busy core in milliwatts; 5,000 when None.
-            idle_power_mw: idle power of the node in milliwatts; 1,000 per cell when None.
-            cells: number of cells, for the default of `idle_power_mw`.
+            core_power_mw: power of a busy core; defaults to 5,000.
+            idle_power_mw: idle power of the node; defaults to 1,000 per cell.
 
         Raises:
-            EnergyError: MX1400 when a power is out of range.
+            EnergyError: MX1400 if a power is out of range.
         """
         core = CORE_POWER_MW_DEFAULT if core_power_mw is None else core_power_mw
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
@@ -166,17 +162,16 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         switch_ns: int = SWITCH_NS_DEFAULT,
         picoseconds_per_fuel: int = PICOSECONDS_PER_FUEL_DETERMINISTIC,
     ) -> EnergyModel:
-        """Returns the model of a machine without a sensor: power per core times CPU time.
+        """Returns the energy model for a machine without sensors: core power times CPU time.
 
         Args:
-            core_power_mw: power of a busy core above idle in milliwatts; 5,000 when None.
-            idle_power_mw: idle power of the node in milliwatts; 1,000 per cell when None.
-            cells: number of cells, for the default of `idle_power_mw`.
-            switch_ns: measured time of a switch, in nanoseconds.
-            picoseconds_per_fuel: measured time of one unit of fuel.
+            core_power_mw: power of a busy core above idle; defaults to 5,000.
+            idle_power_mw: idle power of the node; defaults to 1,000 per cell.
+            switch_ns: measured context switch time.
+            picoseconds_per_fuel: measured time per unit of fuel.
 
         Raises:
-            EnergyError: MX1400 when a figure is out of range.
+            EnergyError: MX1400 if a value is out of range.
         """
         core = CORE_POWER_MW_DEFAULT if core_power_mw is None else core_power_mw
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
@@ -217,7 +212,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def slice_pj(self, *, fuel: int, ns: int, bytes_: int = 0, calls: int = 0) -> int:
-        """Returns the energy of one slice in picojoules, its switch included. Exact."""
+        """Returns the exact energy of one slice in picojoules, including its context switch."""
         assert min(fuel, ns, bytes_, calls) >= 0
         return (
             self.alpha_pj_per_fuel * fuel
@@ -228,21 +223,21 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def cpu_energy_uj(self, cpu_ns: int) -> int:
-        """Returns what `cpu_ns` of CPU time outside any slice cost, in µJ, rounded down."""
+        """Converts CPU time spent outside slices to µJ, rounded down."""
         assert cpu_ns >= 0
         return self.core_power_mw * cpu_ns // 1_000_000
 
     def interval_uj(self, energy_uj: int) -> int:
-        """Returns the half-width of the interval around an energy, in µJ, rounded up."""
+        """Returns the half-width of an energy's uncertainty interval in µJ, rounded up."""
         return -(-abs(energy_uj) * self.relative_interval_ppm // 1_000_000)
 
 
 def fold_alpha_pj_per_fuel(
     *, alpha_pj_per_fuel: int, beta_pj_per_ns: int, picoseconds_per_fuel: int
 ) -> int:
-    """Returns α with β folded in: what a unit of fuel costs when its time is a constant.
+    """Returns the energy per fuel including the time term, assuming a fixed time per fuel.
 
-    Rounded down, so that the error is below 1 pJ per fuel (none at the defaults).
+    Rounds down, so the error is below 1 pJ per fuel, and zero at the defaults.
     """
     assert min(alpha_pj_per_fuel, beta_pj_per_ns, picoseconds_per_fuel) >= 0
     return alpha_pj_per_fuel + beta_pj_per_ns * picoseconds_per_fuel // 1_000

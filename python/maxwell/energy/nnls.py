@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 COLUMNS_MAX: Final = 5
-"""2^5 systems of at most 5 unknowns: well under a millisecond a fit."""
+"""Column limit. Solving all 2^5 subsystems takes well under a millisecond."""
 
 
 def nnls(rows: Sequence[Sequence[int]], targets: Sequence[int]) -> tuple[Fraction, ...]:

@@ -96,9 +96,10 @@ def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Maps the real keys that the gateway left in place for a routed provider to its own key.
+    """Maps each variable that still holds a routed provider's real key to the gateway key.
 
-    It leaves a key when clients commonly hard-code the base URL, and puts its own into the URL.
+    The real key is retained if clients commonly hard-code the provider's base URL. The gateway key
+    is then embedded in the gateway URL instead.
     """
     routed = gateway_variables(environ)
     return {

@@ -38,15 +38,12 @@ _NDJSON: Final = "application/x-ndjson"
 
 
 class Call:
-    """A paid call. `run` settles it exactly once, however it ends.
+    """One billed model API call. `run` settles its reservation exactly once, even on failure.
 
     Args:
-        request: the client's request.
-        route: where it goes.
-        asked: its parsed body.
-        upstream: the provider.
-        till: the connection to the purse's owner.
-        probe_terms: for a call that the gateway makes itself, the terms to reserve by.
+        request: the client's HTTP request.
+        asked: the parsed request body.
+        probe_terms: rates to use for the reservation if the gateway itself initiates the call.
     """
 
     _reserved: Reserved
@@ -85,10 +82,10 @@ class Call:
         )
 
     async def run(self, purse: int) -> web.StreamResponse:
-        """Returns the response for the client.
+        """Reserves funds, forwards the request, settles the cost and returns the response.
 
         Raises:
-            Refusal: the purse cannot cover the call, or the provider does not answer.
+            Refusal: funds are insufficient, or the provider is unreachable or times out.
         """
         self._reserved = await self._reserver.reserve(self._till, purse, self._record)
         self._body = OutgoingBody(self._api, self._asked, self._upstream, self._reserved)
@@ -184,12 +181,12 @@ class Call:
                 if record.cost_source or not self._is_probe:
                     self._settle(replace(record, failed=state.failed, truncated=truncated))
                     return
-        # After an error event the provider writes no more than it has sent.
+        # The provider stops generating after an error, so the bytes received bound the output.
         written = state.unreported_bytes or received_bytes
         self._settle_unknown(failed=state.failed, written=written if state.failed else None)
 
     def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
-        """Charges the most that the request, as it was sent, can have cost."""
+        """Charges the maximum possible cost of a forwarded request whose usage is unknown."""
         self._upstream.history.forget(self._asked.conversation)
         bounds = (self._body.limit or self._asked.output_tokens, written)
         used = self._reserved.bound.amount(min((n for n in bounds if n is not None), default=0))

@@ -31,7 +31,7 @@ class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     output_uj: int = 0
     call_uj: int = 0
     model: str = ""
-    """The model that this name stands for, such as an Azure deployment's."""
+    """The model for which this entry is an alias, such as an Azure deployment's model."""
     output_tokens_max: int = 0
     source: str = "own table"
 
@@ -41,9 +41,9 @@ class Provider(msgspec.Struct, frozen=True):
 
     Attributes:
         address: the base URL.
-        headers: added to every request; they include the key.
-        ready: whether the caller has configured the provider.
-        replaced_prefix: the start of request paths for which `address` has a path of its own.
+        headers: headers added to every request, including the API key.
+        ready: whether the user has configured the provider.
+        replaced_prefix: prefix to strip from request paths because `address` has a custom path.
     """
 
     address: str
@@ -67,7 +67,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The environment variables that contain the key."""
     is_confined: bool
     requires: tuple[bool, bool]
-    """Whether a model needs an energy figure to be served, and whether it needs a price."""
+    """Whether a model must have (an energy estimate, a price) for calls to be allowed."""
     providers: dict[str, Provider]
     own: dict[str, TariffEntry]
     tariff_file: str
@@ -76,7 +76,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
 
 
 class Granted(msgspec.Struct, tag="granted"):
-    """The answer to `Reserve`, and to `Split` with the number of the new purse."""
+    """The reply to `Reserve` or `Split`. For `Split`, `purse` is the new sub-budget's ID."""
 
     id: int
     amount: Amount | None
@@ -85,17 +85,19 @@ class Granted(msgspec.Struct, tag="granted"):
     """Energy and money still available for calls."""
     purse: int = 0
     reason: str = ""
-    """The message for the client of a refused call."""
+    """Error message to return to the client if the reservation was denied."""
 
 
 # From the gateway.
 
 ReserveMode: TypeAlias = Literal["immediate", "tentative", "final"]
-"""Only a `final` request is booked when it is refused; an `immediate` one also never waits."""
+"""How a reservation request handles insufficient funds. `immediate` never waits, and only `final`
+records a denial on the bill.
+"""
 
 
 class Reserve(msgspec.Struct, tag="reserve"):
-    """Asks for funds before a call leaves. The owner waits for calls in flight when that helps."""
+    """Requests funds before a call is forwarded. May wait for other calls to release funds."""
 
     id: int
     purse: int
@@ -114,7 +116,7 @@ class Settle(msgspec.Struct, tag="settle"):
 
 
 class Refused(msgspec.Struct, tag="refused"):
-    """Says that a call was refused before anything was reserved."""
+    """Reports a call that was rejected before any funds were reserved."""
 
     call: CallRecord
 
@@ -143,15 +145,15 @@ _to_owner: Final = msgspec.json.Decoder(ToOwner)
 
 
 def write(message: ToGateway | ToOwner) -> bytes:
-    """Returns a message as a line."""
+    """Encodes a control message as one line of JSON."""
     return _encoder.encode(message) + b"\n"
 
 
 def read_by_gateway(line: bytes) -> ToGateway:
-    """Reads a line that the owner wrote."""
+    """Decodes a control message sent from the purse owner to the gateway."""
     return _to_gateway.decode(line)
 
 
 def read_by_owner(line: bytes) -> ToOwner:
-    """Reads a line that the gateway wrote."""
+    """Decodes a control message sent from the gateway to the purse owner."""
     return _to_owner.decode(line)

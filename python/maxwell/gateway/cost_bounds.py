@@ -1,4 +1,4 @@
-"""The most that a call can cost, as a function of its output maximum."""
+"""Computes the worst-case cost of a model call as a function of its output token limit."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from maxwell.gateway.tariff import Terms
 
 SHORTEST_TOKENS: Final = 256
-"""A call is refused rather than limited to fewer tokens than this, beyond its thinking budget."""
+"""Minimum output token limit, excluding thinking. A call that cannot afford it is rejected."""
 DEFAULT_OUTPUT_MAX: Final = 128_000
-"""For a request without a maximum, if the model's own maximum is unknown."""
+"""Output token limit to assume if neither the request nor the model specifies one."""
 
 
 class _Pass(NamedTuple):
@@ -32,19 +32,18 @@ class _Pass(NamedTuple):
 
 
 class CostBound:
-    """An upper bound on the cost of a request, including every pass that may be billed.
+    """An upper bound on a request's cost, including fallback and compaction passes.
 
     Args:
-        asked: the request.
-        terms_of: looks up a model; None stands for one that the provider chooses.
-        input_tokens: an upper bound on the input.
-        contexts: the price settings that may apply; the most expensive one counts.
+        terms_of: returns a model's rates; None means a model chosen by the provider.
+        input_tokens: an upper bound on the input size.
+        contexts: the pricing settings that may apply; the most expensive is used.
         at: the time of the request.
-        has_limit: whether the endpoint takes an output maximum.
+        has_limit: whether the endpoint accepts an output token limit.
 
     Attributes:
-        longest: the output maximum that cuts nothing short.
-        shortest: the lowest output maximum with which the call is served.
+        longest: the output token limit at which the gateway truncates nothing.
+        shortest: the lowest output token limit at which the call is allowed.
     """
 
     def __init__(
@@ -79,7 +78,7 @@ class CostBound:
         self.shortest = min(self.longest, asked.thinking_tokens + SHORTEST_TOKENS)
 
     def amount(self, output_tokens: int) -> Amount:
-        """Returns the most that the call costs with this output maximum."""
+        """Returns the worst-case cost of the call for an output token limit."""
         energy_uj, cost = 0, Decimal(0)
         for entry in self._passes:
             written = max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
@@ -88,7 +87,7 @@ class CostBound:
         return Amount(energy_uj, ceil(cost))
 
     def affordable(self, funds: Amount) -> int:
-        """Returns the highest output maximum that `funds` cover, but at least `shortest`."""
+        """Returns the highest output token limit that `funds` cover, but at least `shortest`."""
 
         def exceeds(tokens: int) -> bool:
             needed = self.amount(tokens)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
 GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
-"""The address of a program's gateway."""
+"""Environment variable that holds the gateway's URL."""
 SKIP_VARIABLE: Final = "MAXWELL_GATEWAY_SKIP"
 """Comma-separated providers whose variables are left unchanged."""
 KEY_PREFIX: Final = "sk-maxwell-"
@@ -25,7 +25,7 @@ _SDK_SETTING: Final = re.compile(
     r"(OPENAI|ANTHROPIC)_(?:\w+_)?"
     r"(?:KEY|TOKEN|SECRET|URL|BASE|ENDPOINT|HEADERS|PROFILE|FILE|DIR)"
 )
-"""Further credentials, and settings that bypass the gateway; `OPENAI_LOG` and the like stay."""
+"""Matches SDK credentials and settings that could bypass the gateway, but not `OPENAI_LOG`."""
 _TABLE_VARIABLES: Final = frozenset(
     variable for spec in PROVIDERS.values() for variable in (*spec.credentials, *spec.addresses)
 )
@@ -73,9 +73,9 @@ def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_providers(environ: Mapping[str, str], of: Mapping[str, str]) -> dict[str, str]:
-    """Replaces the provider settings in `environ` by those in `of`.
+    """Replaces the provider settings in `environ` with those in `of`.
 
-    A key that `environ` did not already hold is always one that `without_keys` removes.
+    `without_keys` removes every API key that this adds, so none is exposed to the workload.
     """
     result = without_keys(environ)
     visible = without_keys(of)

@@ -24,10 +24,10 @@ _ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)
 
 
 async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstream) -> web.Response:
-    """Forwards a request, and tracks the size of a conversation that it creates or extends.
+    """Forwards an unbilled request and tracks the size of any conversation that it modifies.
 
     Raises:
-        Refusal: the provider does not answer, or the request would store a hosted tool.
+        Refusal: the provider is unreachable, or the request would store a provider-hosted tool.
     """
     data = await read_request(request)
     match = _ADDS_ITEMS.fullmatch(f"{request.method} {route.path}")

@@ -1,12 +1,12 @@
-"""The gateway as its run sees it: an address for the program, and the owner of the purse.
+"""Starts and supervises a run's gateway process, and handles its budget requests.
 
     gateway = Gateway(purse)
     environment = without_keys(os.environ) | gateway.start(os.environ)
     ...                          # in a selector: `gateway.poll()` when `fileno()` is readable
     for bill in gateway.close(): ...
 
-`start` only binds sockets. The process that serves them is started by the first program that
-connects, or by `launch` for a command that is known to call; it never delays the command.
+`start` only binds the sockets, so it does not delay the command. The server process is spawned on
+the first connection (socket activation), or earlier by `launch`.
 """
 
 from __future__ import annotations
@@ -160,20 +160,20 @@ class Gateway:
         return found
 
     def launch(self) -> None:
-        """Starts the process that serves, so that the first call does not wait for it."""
+        """Spawns the gateway process early to reduce the latency of the first call."""
         if self._control is None:
             self._launch()
 
     def fileno(self) -> int:
-        """Readable when `poll` has something to do."""
+        """Returns a file descriptor that becomes readable when `poll` should be called."""
         return self._epoll.fileno()
 
     @property
     def cpu_ns(self) -> int:
-        """CPU time of the gateway's process: the run's own cost, not the program's."""
+        """CPU time of the gateway process, which counts as system overhead."""
         if self._process is None:
             return self._ended_cpu_ns
-        # The kernel's number of a process's CPU clock, see clock_getcpuclockid(3).
+        # Derive the process's CPU clock ID; see clock_getcpuclockid(3).
         with suppress(OSError):
             return self._ended_cpu_ns + time.clock_gettime_ns((~self._process.pid << 3) | 2)
         return self._ended_cpu_ns
@@ -207,7 +207,7 @@ class Gateway:
         self._drop_waiting()
         if self._control is not None:
             with suppress(OSError):
-                # The gateway settles what is in flight, and ends.
+                # On EOF the gateway settles its in-flight calls and exits.
                 self._control.shutdown(socket.SHUT_WR)
         deadline = time.monotonic() + _CLOSE_S_MAX
         while (control := self._control) is not None:
@@ -264,7 +264,7 @@ class Gateway:
     def _spawn(self, descriptors: list[int]) -> subprocess.Popen[bytes]:
         # -P stops files in the working directory from shadowing modules. A new session shields the
         # gateway from Ctrl-C so that it can settle the program's last calls.
-        return subprocess.Popen(  # noqa: S603 - the arguments are ours
+        return subprocess.Popen(  # noqa: S603 - the arguments are trusted
             [sys.executable, "-P", "-m", "maxwell.gateway.main", *map(str, descriptors)],
             pass_fds=descriptors,
             stdin=subprocess.DEVNULL,
@@ -309,7 +309,7 @@ class Gateway:
 
     def _send(self, message: ToGateway) -> None:
         assert self._control is not None
-        # A process that has ended is noticed when it is read from.
+        # If the gateway has exited, the next read detects it.
         with suppress(OSError):
             self._control.sendall(write(message))
 
@@ -368,7 +368,7 @@ class Gateway:
             must_wait, funds = asked.purse in blocked, None
             if purse is not None and not must_wait:
                 funds = purse.reserve(asked.most)
-                # Output is only lowered when no other call holds funds that may come back.
+                # Lower the output limit only if no other call may release funds.
                 must_wait = funds is None and self._will_fit(purse, asked)
                 if funds is None and not must_wait:
                     funds = purse.reserve(_scaled_down(asked, purse), least=asked.least)
@@ -391,7 +391,7 @@ class Gateway:
         self._release_committed()
 
     def _release_committed(self) -> bool:
-        """Lets reserved calls proceed once they are committed; returns whether all could."""
+        """Sends reservation replies once they are persisted; returns whether none remain."""
         if self._uncommitted and self._owner.is_committed():
             for granted in self._uncommitted.values():
                 self._send(granted)
@@ -407,7 +407,7 @@ class Gateway:
             self._on_step(step)
 
     def _will_fit(self, purse: Purse, asked: Reserve) -> bool:
-        """Returns whether calls in flight hold funds that, set free, would be enough."""
+        """Returns whether a reservation could succeed once in-flight calls release their funds."""
         others, least = self._held.values(), asked.least
         elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), asked, purse)
         energy_uj = elsewhere.energy_uj + sum(
@@ -428,7 +428,7 @@ class Gateway:
 
 
 class _Held(NamedTuple):
-    """A call in flight."""
+    """The reservation and provisional record of an in-flight call."""
 
     number: int
     """Purse ID."""
@@ -438,10 +438,10 @@ class _Held(NamedTuple):
 
 
 def _worth_waiting_for(elsewhere: Amount, asked: Reserve, purse: Purse) -> Amount:
-    """Selects the other processes' reservations that a call should wait for.
+    """Returns the funds reserved by other processes that a call should wait for.
 
-    Busy neighbours may never all be idle at once. A call therefore waits only if it cannot run
-    without their funds, or if it is short and they hold most of the funds.
+    Other processes may always have calls in flight. To avoid starvation, a call waits only if it
+    cannot run without their funds, or if it cannot be fully funded and they hold more than is free.
     """
     columns = astuple(elsewhere), _left(purse), astuple(asked.least), astuple(asked.most)
     return Amount(
@@ -453,10 +453,10 @@ def _worth_waiting_for(elsewhere: Amount, asked: Reserve, purse: Purse) -> Amoun
 
 
 def _scaled_down(asked: Reserve, purse: Purse) -> Amount:
-    """Shrinks energy and money together, so that a shortened call holds no more than it can use."""
+    """Scales a reservation's energy and dollars by the same factor to fit available funds."""
     least, spans = astuple(asked.least), astuple(asked.most - asked.least)
     energy_uj, cost_microusd = _left(purse)
-    # The program needs some CPU time to handle an answer that used the whole reservation.
+    # Leave 1 % of the energy so that the program can process the response.
     rooms = energy_uj and energy_uj * 99 // 100, cost_microusd
     fits, whole = 1, 1
     for room, floor, span in zip(rooms, least, spans, strict=True):

@@ -20,7 +20,7 @@ def decode(data: bytes) -> object:
 
 
 def as_object(value: object) -> Json:
-    """Returns a JSON object."""
+    """Returns `value` if it is a JSON object, otherwise an empty dict."""
     return cast(Json, value) if isinstance(value, dict) else {}
 
 
@@ -37,7 +37,7 @@ def as_objects(value: object) -> list[Json]:
 
 
 def as_text(value: object) -> str:
-    """Returns a string."""
+    """Returns `value` if it is a string, otherwise an empty string."""
     return value if isinstance(value, str) else ""
 
 

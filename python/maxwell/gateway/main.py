@@ -1,6 +1,7 @@
-"""The gateway's process: `python -m maxwell.gateway.main CONTROL LISTENER...`, descriptors.
+"""Entry point of the gateway process: `python -m maxwell.gateway.main CONTROL LISTENER...`.
 
-It serves until the owner of the purse closes the control socket, and leaves nothing behind.
+The arguments are inherited file descriptors. The process serves requests until the control socket
+closes, then removes its Unix socket files.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from maxwell.gateway.server import run
 
 
 def main() -> None:
-    """Serves on sockets that were opened before this process began."""
+    """Runs the gateway server on inherited sockets."""
     control, *listeners = (socket.socket(fileno=int(number)) for number in sys.argv[1:])
     paths = [
         Path(listener.getsockname()) for listener in listeners if listener.family == socket.AF_UNIX
@@ -23,7 +24,7 @@ def main() -> None:
         run(control, listeners)
     finally:
         for path in paths:
-            # The owner does it too, unless it was killed.
+            # Clean up here too, in case the parent process was killed.
             with suppress(OSError):
                 path.unlink()
                 path.parent.rmdir()

@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from maxwell.gateway.protocols.base import Api
 
 HIDDEN_TOKENS: Final = 1_000
-"""Allowance for what providers add: a chat template, and instructions for tools and formats."""
+"""Token allowance for provider-added input: chat template, tool and format instructions."""
 UNBOUNDED_TOKENS: Final = 2_000_000
-"""Stands for input of unknown size; the model's context window caps it."""
+"""Placeholder token count for input of unknown size, capped by the model's context window."""
 _ATTEMPTS_MAX: Final = 16
 
 
 class Attempt(NamedTuple):
-    """A further pass over the input that the provider may bill: a fallback or a compaction.
+    """An additional billable pass over a request's input: a model fallback or a compaction.
 
     Attributes:
-        model: None if the provider chooses it.
-        output_tokens: its own output maximum, if it has one.
-        output_floor: tokens that it may write regardless of the request's maximum.
-        speed: its speed mode, if it overrides the request's.
+        model: the model name, or None if the provider chooses it.
+        output_tokens: the output token limit of this pass, if any.
+        output_floor: tokens that the pass may generate regardless of the request's limit.
+        speed: the speed mode, if it overrides the request's.
     """
 
     model: str | None
@@ -41,25 +41,25 @@ class Attempt(NamedTuple):
 
 
 class ModelRequest(msgspec.Struct, kw_only=True):
-    """A request for a paid endpoint. The protocol's adapter fills in the fields.
+    """A parsed request to a billed endpoint, populated by the protocol adapter.
 
     Attributes:
-        body: the JSON that is forwarded.
+        body: the JSON to forward.
         model: the requested model or deployment.
         input_tokens: an upper bound on the input, excluding `references`.
         references: IDs of stored input, each with the tokens to assume if its size is unknown.
         conversation: the ID of a stored conversation that this call extends.
         is_batch: whether the context window applies to each input rather than to their total.
-        output_tokens: the client's output maximum.
-        output_floor: tokens that the model may write regardless of any maximum.
+        output_tokens: the client's output token limit.
+        output_floor: tokens that the model may generate regardless of any limit.
         thinking_tokens: the client's thinking budget, which is part of the output.
-        choices: the number of answers.
-        attempts: further passes that may be billed.
-        context: settings that change the price, such as `service_tier`.
-        open_setting: a key of `context` that the request leaves to the account's default.
+        choices: the number of completions requested.
+        attempts: additional passes that may be billed.
+        context: settings that affect the price, such as `service_tier`.
+        open_setting: a key of `context` that is unset, so the provider account's default applies.
         input_kinds: `genai-prices` rates that may apply to the input.
-        output_kinds: the same for the output.
-        hides_usage: whether the gateway, not the client, asked for usage in the stream.
+        output_kinds: `genai-prices` rates that may apply to the output.
+        hides_usage: whether to strip usage from the stream because only the gateway requested it.
         added: optional keys that the gateway added to `body`.
     """
 
@@ -88,7 +88,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
     @property
     def has_fallbacks(self) -> bool:
-        """Whether a different model may answer."""
+        """Whether the provider may fall back to a different model."""
         return any(attempt.model != self.model for attempt in self.attempts)
 
 

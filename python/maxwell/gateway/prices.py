@@ -17,21 +17,20 @@ if TYPE_CHECKING:
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
 _LONG_CACHE_WRITE_FACTOR: Final = 2
-"""Of the input price, for Anthropic's 1-hour and OpenAI's 12-hour retention."""
+"""Input price multiplier for Anthropic's 1-hour and OpenAI's 12-hour cache writes."""
 _US_INFERENCE_FACTOR: Final = Decimal("1.1")
 _ZERO_COUNTS: Final = dict.fromkeys(
     ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
 )
-"""`genai-prices` would infer these, but slowly."""
+"""Explicit zero counts, which avoid slow inference of missing counts in `genai-prices`."""
 
 
 class Prices:
     """The price list of one model. Results are exact; the caller rounds once per call.
 
     Args:
-        model: the list.
-        source: where it comes from, for the bill.
-        caches_implicitly: whether a request may incur cache writes without asking for them.
+        source: the origin of the prices, shown on the bill.
+        caches_implicitly: whether a request may incur cache writes without opting in.
     """
 
     def __init__(self, model: ModelInfo, source: str, *, caches_implicitly: bool = True) -> None:

@@ -42,7 +42,7 @@ _THEIRS: Final = frozenset({"alt-svc", "date", "server", "set-cookie", "strict-t
 
 
 def find_proxy(address: str) -> str | None:
-    """Returns the proxy that this process's environment names for an address."""
+    """Returns the HTTP proxy that the environment configures for a URL, if any."""
     parts = urlsplit(address)
     if proxy_bypass(parts.netloc):
         return None
@@ -80,10 +80,10 @@ def to_client(answer: ClientResponse) -> CIMultiDict[str]:
 
 
 async def read_request(request: web.BaseRequest) -> bytes:
-    """Returns a client's whole body.
+    """Reads the client's request body into memory.
 
     Raises:
-        Refusal: it is longer than 64 MiB.
+        Refusal: the body exceeds 64 MiB.
     """
     body = bytearray()
     async for chunk in request.content.iter_any():
@@ -94,10 +94,10 @@ async def read_request(request: web.BaseRequest) -> bytes:
 
 
 async def read_answer(answer: ClientResponse) -> bytes:
-    """Returns a provider's whole body.
+    """Reads the provider's response body into memory.
 
     Raises:
-        Refusal: it is longer than 64 MiB.
+        Refusal: the body exceeds 64 MiB.
     """
     body = bytearray()
     async for chunk in answer.content.iter_any():

@@ -43,7 +43,9 @@ _OUTPUT_MAX: Final = (
     (r"gemini-(?:2\.5|3)", 65_536),
     (r"deepseek-chat$", 8_192),
 )
-"""Model families whose longest answer is below the default; neither package lists this."""
+"""Output token limits of model families that are below the default. Neither `genai-prices` nor
+`ecologits` provides them.
+"""
 
 
 class Joules(msgspec.Struct, frozen=True):
@@ -83,7 +85,7 @@ def _price_source() -> str:
 
 @cache
 def dearest_model(provider: str) -> str:
-    """Returns the provider's most expensive model that has an energy estimate, if any has."""
+    """Returns a provider's most expensive model, preferring those with an energy estimate."""
     kinds, now = (["input_mtok"], ["output_mtok"]), datetime.now(UTC)
     return max(
         (find_joules(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)
@@ -93,13 +95,13 @@ def dearest_model(provider: str) -> str:
 
 
 def find_output_max(model: str) -> int | None:
-    """Returns the most tokens that a model can write, if that is known."""
+    """Returns a model's output token limit, or None if it is unknown."""
     name = model.rpartition("/")[2]
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
 
 
 def find_joules(model: str) -> Joules | None:
-    """Returns the estimate for a model, or None when there is none or `ecologits` is missing."""
+    """Returns a model's energy estimate; None if it is unlisted or `ecologits` is missing."""
     try:
         from ecologits.model_repository import models
         from ecologits.tracers.utils import llm_impacts
@@ -125,7 +127,7 @@ def find_joules(model: str) -> Joules | None:
 
 
 def nearest_joules(model: str) -> tuple[str, Joules] | None:
-    """Returns the listed model whose name is most like this one's, for advice only."""
+    """Returns the most similarly named model and its energy estimate, for error hints."""
     if not has_joules():
         return None
     from ecologits.model_repository import models
@@ -140,7 +142,7 @@ def has_joules() -> bool:
     return find_spec("ecologits") is not None
 
 
-def _kwh(impacts: Any) -> tuple[float, float]:  # noqa: ANN401 - of a package without types
+def _kwh(impacts: Any) -> tuple[float, float]:  # noqa: ANN401 - ecologits is untyped
     """Returns the lower and upper bounds of an energy estimate in kWh."""
     value = impacts.energy.value
     return cast("tuple[float, float]", (getattr(value, "min", value), getattr(value, "max", value)))

@@ -45,7 +45,7 @@ class Funds(Protocol):
 
     @property
     def source(self) -> Funds:
-        """The funds whose ceiling counts."""
+        """The funding source that defines the effective spending limit."""
         ...
 
     def hold(self, units: int) -> None:
@@ -53,11 +53,11 @@ class Funds(Protocol):
         ...
 
     def release(self, units: int) -> None:
-        """Frees what was reserved."""
+        """Releases reserved funds."""
         ...
 
     def spend(self, units: int) -> None:
-        """Spends what was reserved."""
+        """Spends reserved funds."""
         ...
 
 
@@ -102,7 +102,7 @@ class Balance:
 
     @property
     def source(self) -> Funds:
-        """The balance whose ceiling counts: this one's own, or that of the purse it shares."""
+        """This balance if it has its own limit, otherwise the ancestor whose limit applies."""
         if self.granted is not None or self._parent is None:
             return self
         return self._parent.source
@@ -131,7 +131,7 @@ class Balance:
         self._check()
 
     def release(self, units: int) -> None:
-        """Frees what was reserved."""
+        """Releases reserved funds."""
         self.reserved -= units
         if self.granted is not None:
             self._free += units
@@ -169,7 +169,7 @@ class Balance:
 
 
 class Reservation:
-    """Funds that are set apart for one call; `settle` ends it."""
+    """Funds held for one call until `Purse.settle` releases them."""
 
     __slots__ = ("amount", "open")
 
@@ -266,8 +266,8 @@ class Purse:
     def collect(self, unpaid: Amount = NOTHING) -> Amount:
         """Pays an unpaid cost and earlier debt; returns the amount by which the overrun grew.
 
-        A part passes what it cannot pay to its parent. A cost becomes an overrun only when the
-        open reservations could not cover it either.
+        A sub-budget passes any shortfall to its parent. A cost becomes an overrun only if the open
+        reservations could not cover it either.
         """
         unpaid += self._debt
         if unpaid != NOTHING:
@@ -282,7 +282,7 @@ class Purse:
         return unpaid - self._debt
 
     def charge(self, used: Amount) -> Amount:
-        """Spends what was used already, such as CPU time; returns what could not be paid."""
+        """Charges for unreserved usage, such as CPU time, and returns the unpaid remainder."""
         return self.settle(Reservation(NOTHING), used, beyond=True)
 
     def part(self, energy_uj: int | None = None, cost_microusd: int | None = None) -> Purse | None:
@@ -303,7 +303,7 @@ class Purse:
 
 
 def _fit(balance: Balance, least: int, most: int) -> int | None:
-    """Returns as much of `most` as there is, or None when that is less than `least`."""
+    """Returns the available funds capped at `most`, or None if they are below `least`."""
     if not 0 <= least <= most:
         raise InternalError(f"a reservation of {least} to {most}")
     room = balance.room

@@ -19,7 +19,7 @@ class PurseOwner:
     """
 
     def requires_energy(self) -> bool:
-        """Returns whether a model without an energy figure is rejected despite a dollar limit."""
+        """Returns whether models need an energy estimate even when a dollar limit is set."""
         return False
 
     def held_elsewhere(self) -> Amount:
@@ -30,14 +30,14 @@ class PurseOwner:
         return NOTHING
 
     def is_committed(self) -> bool:
-        """Returns whether all reservations so far would survive a crash.
+        """Returns whether all reservations so far are durably stored.
 
-        Reserved calls are held back until they would; the owner then calls `Gateway.poll`.
+        The gateway delays reserved calls until then. Call `Gateway.poll` after committing.
         """
         return True
 
     def explain(self, refused: CallStep) -> str:
-        """Returns the message for a call that the purse cannot pay."""
+        """Returns the error message for a call that was rejected for insufficient funds."""
         text = (
             f"the run's budget does not allow this call: {refused.call.model} may need "
             f"{lacking(refused.amount, refused.left)}"

@@ -30,22 +30,22 @@ if TYPE_CHECKING:
 _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
 """Account defaults that raise the price of a request that does not name the setting."""
 _INPUT_SHARE_DIVISOR: Final = 5
-"""Input is counted before output is lowered if its bound takes over a fifth of the funds."""
+"""If the input estimate exceeds a fifth of the funds, count its tokens before limiting output."""
 _COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
 _MARGIN_TOKENS: Final = 64
 _MARGIN_PERCENT: Final = 2
-"""Providers describe their counts as estimates."""
+"""Safety margin on token counts, which providers describe as estimates."""
 _FALLBACK_MARGIN_PERCENT: Final = 35
-"""A fallback model may use a different tokenizer."""
+"""Safety margin on token counts if a fallback model may use a different tokenizer."""
 
 
 class Reserved(NamedTuple):
-    """Funds held for a call.
+    """A granted reservation for one call.
 
     Attributes:
-        number: identifies the reservation to the purse's owner.
+        number: the reservation ID.
         bound: the cost bound that the funds cover.
-        limit: the output maximum to send; None if the request needs none.
+        limit: the output token limit to send, or None if none is needed.
     """
 
     number: int
@@ -58,7 +58,7 @@ class _Offer(NamedTuple):
     shortest: int
     mode: ReserveMode
     tier: str = ""
-    """The service tier that the request has to name for the bound to hold."""
+    """The service tier that the request must specify for the cost bound to hold."""
 
 
 class Reserver:
@@ -98,10 +98,10 @@ class Reserver:
         self.digest = self._digests[0][0] if self._digests else ""
 
     async def reserve(self, till: BudgetClient, purse: int, record: CallRecord) -> Reserved:
-        """Holds funds for the call, waiting for calls in flight if they are in the way.
+        """Reserves funds for the call, waiting for in-flight calls to settle if necessary.
 
         Raises:
-            Refusal: the purse cannot cover even the shortest answer.
+            Refusal: the purse cannot cover even the minimum output length.
         """
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
@@ -122,7 +122,7 @@ class Reserver:
         raise Refusal("purse", reason)
 
     async def _offers(self) -> AsyncIterator[_Offer]:
-        """Yields ever tighter bounds. Only the last one is booked as a refusal if it fails."""
+        """Yields successively tighter cost bounds to try. Only a final denial is recorded."""
         bound = self._bound(None)
         yield _Offer(bound, bound.longest, "immediate")
         if self._input_tokens > _COUNT_FROM_TOKENS:
@@ -150,7 +150,7 @@ class Reserver:
         return _Offer(bound, bound.shortest, mode, value if value and is_discounted else "")
 
     def _bound(self, value: str | None) -> CostBound:
-        """Bounds the cost for one value of the open setting, or for any value if None."""
+        """Returns the cost bound for a value of `open_setting`; None assumes the worst case."""
         asked, setting = self._asked, self._asked.open_setting
         values = [value or self._account_default() or ""]
         if value is None:

@@ -75,16 +75,16 @@ _UNCONFINED_ONLY: Final = {
 
 
 class Route(NamedTuple):
-    """Where a request goes.
+    """The provider and endpoint that a request path resolves to.
 
     Attributes:
-        provider: a key of `PROVIDERS`; empty if the path names none.
-        protocol: determines the error format.
+        provider: a key of `PROVIDERS`; empty if the path matches none.
+        protocol: the wire protocol, which determines the error format.
         key: the gateway key, if the path includes it.
-        path: relative to the provider's address.
+        path: the path relative to the provider's base URL.
         prefix: the part of `path` before the endpoint's name.
-        model: the model or deployment, if the path names it.
-        api: the adapter of a paid endpoint.
+        model: the model or deployment, if the path includes it.
+        api: the adapter, if the endpoint is billed.
         is_free: whether the request is forwarded without a reservation.
     """
 

@@ -34,12 +34,14 @@ if TYPE_CHECKING:
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_S_MAX: Final = 30.0
 _KEEPALIVE_S: Final = 4.0
-"""Many servers close idle connections after 5 s, and a call lost to that has unknown usage."""
+"""Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
+with the close has unknown usage.
+"""
 _END_S_MAX: Final = 0.5
 
 
 class Server:
-    """Answers clients of one run."""
+    """Handles the model API requests of one run's clients."""
 
     def __init__(self, setup: Setup, till: BudgetClient, session: aiohttp.ClientSession) -> None:
         self._till = till
@@ -54,7 +56,7 @@ class Server:
         self._tasks: set[asyncio.Task[object]] = set()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answers a request."""
+        """Routes an HTTP request and converts rejections to provider-style error responses."""
         task = asyncio.current_task()
         assert task is not None
         route = find_route(request.method, request.path, is_confined=self._is_confined)
@@ -67,7 +69,7 @@ class Server:
             self._tasks.discard(task)
 
     async def close(self) -> None:
-        """Cuts off what is in flight; each call settles itself."""
+        """Cancels in-flight requests and waits for their reservations to settle."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -93,7 +95,7 @@ class Server:
             data = await read_request(request)
             return await self._call(request, route, data, account)
         except Refusal as refusal:
-            # The owner books refusals for lack of funds, and provider failures are settled.
+            # Budget denials and provider failures are already recorded.
             if refusal.kind != "purse" and not refusal.may_retry:
                 self._report(route, data, refusal)
             raise
@@ -129,7 +131,7 @@ class Server:
         return self._upstreams[route.provider]
 
     def _report(self, route: Route, data: bytes, refusal: Refusal) -> None:
-        """Puts a request that was refused before any reservation on the bill."""
+        """Records on the bill a request that was rejected before funds were reserved."""
         model = route.model or as_text(as_object(decode(data)).get("model")) or route.path
         self._till.refused(
             CallRecord(
@@ -146,7 +148,7 @@ def _printable(text: str) -> str:
 
 
 def _key(request: web.BaseRequest) -> str:
-    """Returns the gateway key from wherever the client's protocol puts a key."""
+    """Extracts the gateway key from a request's authentication headers or query string."""
     values = [request.headers.get(name, "") for name in KEY_HEADERS]
     words = " ".join([*values, request.query.get("key", "")]).split()
     return next((word for word in words if word.startswith(KEY_PREFIX)), "")

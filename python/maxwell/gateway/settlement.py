@@ -73,7 +73,7 @@ def price_usage(upstream: Upstream, asked: ModelRequest, usage: Usage, at: datet
 
 
 def _resolve(upstream: Upstream, asked: ModelRequest, reported: str) -> tuple[str, Terms]:
-    """Returns the name and terms under which to bill the model that a response names."""
+    """Returns the model name and rates to bill, given the model reported in a response."""
     requested = upstream.terms(asked.model)
     if reported != asked.model and _is_name(reported):
         answered = upstream.listed(reported)

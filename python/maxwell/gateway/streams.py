@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 EVENT_BYTES_MAX: Final = 32 << 20
 """Event size limit. The Responses API's last event holds the whole response."""
 _END: Final = re.compile(rb"\n(?:\r\n?|\n)|\r\r\n?")
-"""The end of a line and an empty one; lines end in LF, CR LF or CR."""
+"""Matches the blank line that ends a server-sent event, with LF, CRLF or CR line endings."""
 _NEWLINE: Final = re.compile(rb"\n")
 
 
 class TooLong(Exception):
-    """A stream has an event beyond the limit."""
+    """A stream event exceeds `EVENT_BYTES_MAX`."""
 
 
 class Events:
@@ -61,11 +61,11 @@ class Events:
 
 
 class UsageWatch:
-    """Collects the usage in a stream's events.
+    """Extracts token usage from a response stream as it is forwarded.
 
     Args:
-        api: the adapter that interprets them.
-        hides: whether to remove the usage from what the client receives.
+        api: the protocol adapter that parses the events.
+        hides: whether to strip usage from the events sent to the client.
     """
 
     def __init__(self, api: Api, *, hides: bool) -> None:
@@ -74,7 +74,7 @@ class UsageWatch:
         self.state = StreamState()
 
     def take(self, event: bytes) -> bytes:
-        """Reads an event and returns what to forward, which may be nothing."""
+        """Processes an event and returns the bytes to forward, which may be empty."""
         data = event_data(event)
         if not data:
             if b"[DONE]" in event[:16]:

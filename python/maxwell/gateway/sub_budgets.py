@@ -25,7 +25,7 @@ PATH: Final = "/parts"
 
 
 class Account(NamedTuple):
-    """A purse's number, and whether its limits require an energy figure and a price."""
+    """A purse ID, and whether its limits require models to have (an energy estimate, a price)."""
 
     purse: int
     requires: tuple[bool, bool]

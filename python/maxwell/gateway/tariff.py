@@ -32,14 +32,12 @@ _LOCAL: Final = own_prices("local", TariffEntry(input_microusd=0, source="local 
 
 
 class Terms(NamedTuple):
-    """What is known about one model; None stands for unknown.
+    """A model's prices, energy rates and token limits. None means unknown.
 
     Attributes:
-        prices: its price list.
-        joules: its energy.
-        context_window: the most input tokens that it accepts.
-        output_max: the most tokens that it can write.
-        is_user_priced: whether the tariff file decides its price.
+        context_window: maximum input tokens.
+        output_max: maximum output tokens.
+        is_user_priced: whether the user's tariff file determines the price.
     """
 
     prices: Prices | None
@@ -50,12 +48,12 @@ class Terms(NamedTuple):
 
     @property
     def cost_source(self) -> str:
-        """Where the price comes from; empty if it is unknown."""
+        """The source of the price; empty if the price is unknown."""
         return "" if self.prices is None else self.prices.source
 
     @property
     def energy_source(self) -> str:
-        """Where the energy figure comes from; empty if it is unknown."""
+        """The source of the energy estimate; empty if there is no estimate."""
         return "" if self.joules is None else self.joules.source
 
     def energy_uj(self, input_tokens: int, output_tokens: int, answers: int) -> int:
@@ -67,14 +65,14 @@ class Terms(NamedTuple):
 
 
 class Tariff:
-    """The terms of all models.
+    """Looks up and caches model prices and energy rates.
 
     Args:
-        own: the user's tariff file, by lower-case model name.
-        file: its path, for messages.
+        own: entries of the user's tariff file, by lower-case model name.
+        file: the tariff file's path, for error messages.
 
     Attributes:
-        terms: returns a model's terms, given its name, its provider and the provider's address.
+        terms: returns a model's rates, given its name, provider and provider URL.
     """
 
     def __init__(self, own: Mapping[str, TariffEntry], file: str) -> None:
@@ -85,10 +83,10 @@ class Tariff:
     def check(
         self, terms: Terms, model: str, provider: str, requires: tuple[bool, bool], *, writes: bool
     ) -> None:
-        """Checks for an energy figure and for a price, each if `requires` says so.
+        """Checks that a model has the (energy estimate, price) that `requires` demands.
 
         Raises:
-            Refusal: one is missing; the message has the line to add to the tariff file.
+            Refusal: a required rate is missing. The message shows the tariff file line to add.
         """
         no_energy = requires[0] and terms.joules is None
         no_cost = requires[1] and terms.prices is None

@@ -1,4 +1,4 @@
-"""Token counts that a provider has reported, remembered to bound later requests."""
+"""Caches provider-reported token counts to bound the input size of later requests."""
 
 from __future__ import annotations
 
@@ -19,24 +19,23 @@ _RECENT_MESSAGES: Final = 64
 
 
 class TokenHistory:
-    """Sizes in tokens, by ID or by digest. The oldest entries are evicted first."""
+    """A bounded cache of token counts by object ID or request digest; evicts the oldest."""
 
     def __init__(self) -> None:
         self._sizes: OrderedDict[str, int] = OrderedDict()
 
     def get(self, key: str) -> int | None:
-        """Returns a remembered size."""
         return self._sizes.get(key)
 
     def add(self, key: str, tokens: int) -> None:
-        """Remembers a size; the larger one wins if a server reuses an ID."""
+        """Caches a token count. If a server reuses an ID, the larger count is retained."""
         if key:
             self._sizes[key] = max(tokens, self._sizes.pop(key, 0))
         if len(self._sizes) > ENTRIES_MAX:
             self._sizes.popitem(last=False)
 
     def forget(self, key: str) -> int | None:
-        """Removes a size that is no longer valid, and returns it."""
+        """Removes and returns a cached token count."""
         return self._sizes.pop(key, None)
 
 

@@ -1,4 +1,4 @@
-"""The connection to one provider, and what the gateway has learned about that provider."""
+"""HTTP client for one upstream provider, with a cache of observed model properties."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ _INLINE_BYTES_MAX: Final = 1 << 20
 _NEW_KEY: Final = ("max_completion_tokens",)
 _OLD_KEY: Final = ("max_tokens",)
 _REJECTS_OLD_KEY: Final = re.compile(r"(?:^|[/:])(?:o\d|gpt-(?:[5-9]|[12]\d))")
-"""OpenAI's reasoning models."""
+"""Matches OpenAI's reasoning models, which reject `max_tokens`."""
 
 
 class ModelFacts(msgspec.Struct):
-    """What earlier responses revealed about one model name.
+    """Properties of a model or deployment, learned from earlier responses.
 
     Attributes:
         deployed: the model behind an Azure deployment.
-        is_probed: whether a probe has asked the deployment for its model.
-        output_max: the highest output maximum that the provider accepts.
-        chat_keys: the keys for the output maximum that the provider accepted.
-        defaults: the account's default price settings; empty if responses do not report one.
+        is_probed: whether the deployment has been probed for its model.
+        output_max: the highest output token limit that the provider accepts.
+        chat_keys: the output limit parameter names that the provider accepted.
+        defaults: the account's default pricing settings; empty if responses do not report one.
     """
 
     deployed: str = ""
@@ -83,7 +83,7 @@ class Upstream:
         self.reports_cost = name == OPENROUTER or self._host == "openrouter.ai"
 
     def facts(self, model: str) -> ModelFacts:
-        """Returns the mutable record of a model name."""
+        """Returns a model's mutable cache entry, creating it if needed."""
         if model not in self._facts and len(self._facts) >= _MODELS_MAX:
             del self._facts[next(iter(self._facts))]
         return self._facts.setdefault(model, ModelFacts())
@@ -93,11 +93,11 @@ class Upstream:
         return self._locks.setdefault(name, asyncio.Lock())
 
     def listed(self, model: str) -> Terms:
-        """Looks up a model by its own name."""
+        """Returns a model's tariff rates without resolving learned deployment names."""
         return self._tariff.terms(model, self.name, self.address)
 
     def terms(self, model: str | None) -> Terms:
-        """Looks up the model or deployment that a request names; None: the most expensive."""
+        """Returns the rates of a model or deployment. None selects the most expensive model."""
         if model is None:
             return self.listed(dearest_model("anthropic"))
         facts, terms = self.facts(model), self.listed(model)
@@ -107,7 +107,7 @@ class Upstream:
         return terms._replace(output_max=facts.output_max or terms.output_max)
 
     def chat_keys(self, model: str) -> list[tuple[str, ...]]:
-        """Returns the ways to set a chat completion's output maximum, in the order to try them."""
+        """Returns candidate parameter names for a chat output token limit, in retry order."""
         if known := self.facts(model).chat_keys:
             return [known]
         if PROVIDERS[self.name].max_tokens_only:

@@ -1,5 +1,5 @@
-"""What a run shows and leaves behind: events, the report, plots, explanations, the live table.
+"""Presents run data as reports, plots, explanations, tables and Prometheus metrics.
 
-Everything here reads records of `maxwell.engine` and writes files or terminal objects; nothing here
-changes a run. Heavy imports (matplotlib, rich) happen in the functions that need them.
+This package only reads records and never affects a run. Expensive imports (matplotlib, rich) are
+deferred to the functions that need them.
 """

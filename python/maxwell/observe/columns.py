@@ -11,33 +11,33 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 GAP: int = 2
-"""Blanks between columns."""
+"""Number of spaces between columns."""
 
 NAME_WIDTH_MAX: int = 28
-"""Longer names are cut in the middle."""
+"""Maximum name width. Longer names are truncated in the middle."""
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
-    """One column, with its cells."""
+    """A table column: its title, cell values and layout."""
 
     title: str
     cells: Sequence[str]
     rank: int
-    """Columns of the highest rank are the first to go; rank 0 stays."""
+    """Drop order on narrow terminals: highest rank first. Rank 0 is never dropped."""
     justify: Literal["left", "right"] = "right"
     fixed: int | None = None
     """Fixed width, which keeps a live table stable. None uses the widest cell."""
 
     @property
     def width(self) -> int:
-        """Characters that the column takes."""
+        """Column width in characters."""
         if self.fixed is not None:
             return max(len(self.title), self.fixed)
         return max(len(self.title), *(len(cell) for cell in self.cells), 1)
 
 
 def fitting(columns: Sequence[Column], width: int) -> list[Column]:
-    """Returns the columns that fit into `width` characters together, in their order."""
+    """Drops low-priority columns until the rest fit in `width` characters."""
     kept = list(columns)
     while sum(column.width + GAP for column in kept) - GAP > width:
         droppable = [column for column in kept if column.rank > 0]
@@ -48,12 +48,10 @@ def fitting(columns: Sequence[Column], width: int) -> list[Column]:
 
 
 def build_table(columns: Sequence[Column], *, styles: Sequence[str], width: int) -> Table:
-    """Returns a table without borders.
+    """Builds a borderless table that fits in `width` characters.
 
     Args:
-        columns: The columns; all have as many cells as there are styles.
-        styles: A style a row.
-        width: Characters of the terminal.
+        styles: one Rich style per row.
     """
     from rich.table import Table
 
@@ -74,7 +72,7 @@ def build_table(columns: Sequence[Column], *, styles: Sequence[str], width: int)
 
 
 def plain_lines(columns: Sequence[Column], width: int | None) -> list[str]:
-    """Returns a table as lines of text; its last column takes what is left of the width.
+    """Renders a table as plain text lines, truncated to `width` characters.
 
     >>> name = Column(title="name", cells=["a", "agent"], rank=0, justify="left")
     >>> plain_lines([name, Column(title="power", cells=["1 W", "20 W"], rank=1)], None)
@@ -90,7 +88,7 @@ def plain_lines(columns: Sequence[Column], width: int | None) -> list[str]:
 
 
 def short_name(name: str, width: int = NAME_WIDTH_MAX) -> str:
-    """Cuts a long name in its middle, since numbered names differ at their end.
+    """Truncates a long name in the middle to preserve any numeric suffix.
 
     >>> short_name("a-very-long-name-of-a-process-12", 12)
     'a-ver…ess-12'

@@ -1,4 +1,4 @@
-"""The bill of one process, as `maxwell run` and `maxwell submit --wait` print it."""
+"""Formats the cost summary that `maxwell run` and `submit --wait` print at process exit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PPM: Final = 1_000_000
 
 
 def exit_summary_lines(report: Report) -> list[str]:
-    """Returns the bill of a run of one process, and the command that explains a failure."""
+    """Summarises a single-process run, and suggests `maxwell why` if it failed."""
     record = report.record
     process = record.processes[0]
     accuracy = accuracy_text(record.provenance, record.interval_uj, record.energy.metered)
@@ -35,11 +35,10 @@ def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
 
 
 def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
-    """Returns how a process ended, what it used and paid, and what would have helped a command.
+    """Formats a process's outcome, usage and charges, plus advice if it is a command.
 
     Args:
-        process: its record.
-        accuracy: from `accuracy_text`.
+        accuracy: the result of `accuracy_text`.
         is_conserved: whether the ledger's conservation checks passed.
     """
     code = "" if process.exit_code is None else f" (exit code {process.exit_code})"

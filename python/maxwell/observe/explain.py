@@ -1,7 +1,7 @@
-"""`maxwell why`: how a process ended, by which rule, and what would have kept it alive.
+"""Builds the `maxwell why` explanation of a process's exit and how to avoid it.
 
-Reads a run folder only. Every sentence carries the figures that it rests on; what is an estimate
-says from which seconds of the run it was made.
+Explanations use only recorded data. Each statement includes its supporting values, and estimates
+state which part of the run they are based on.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ RENT_CREDITS_PER_S: Final = 2_000
 """Memory rent plus base rent; see docs/concepts/economy.md."""
 
 RATE_WINDOW_NS: Final = 5 * NS
-"""Spending rates are those of the last five seconds of life, or of all of it when shorter."""
+"""Spending rates are averaged over at most this period before the process exited."""
 
 SHOWN_COSTS_MIN_RATIO: Final = 0.0005
-"""Costs below 0.05 % of the whole are left out of the list."""
+"""Cost categories below 0.05 % of the total are omitted."""
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """One kind of spending."""
+    """One category in a process's cost breakdown."""
 
     name: str
     credits: int
     ratio: float
-    """Share of all that the process paid."""
+    """Fraction of the process's total charges."""
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):
-    """Why a process ended as it did."""
+    """The cause of a process's exit, with supporting data and suggested changes."""
 
     process: str
     outcome: str
@@ -61,16 +61,16 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     counterfactuals: tuple[str, ...]
     """Changes that would have altered the outcome; empty if funding made no difference."""
     costs: tuple[Cost, ...]
-    """Largest first."""
+    """Cost breakdown in descending order."""
     opening_credits: int
     earned_credits: int
     spending_uj_per_s: int
-    """Over the last seconds, in credits per second; 0 when unknown."""
+    """Spending rate shortly before exit, in credits per second; 0 if unknown."""
     income_uj_per_s: int
     last: tuple[Sample, ...]
-    """The last epochs in which it ran, with their bids and prices, and the last of its life."""
+    """Samples of the last epochs in which the process ran, followed by its final sample."""
     balances: tuple[tuple[int, int], ...]
-    """Time in ns and purse in credits, over the whole life."""
+    """Balance history as (time in ns, credits) pairs."""
     log_gap: str = ""
     """Description of any gap in the event log, the source of bids, prices and balances."""
 
@@ -101,10 +101,10 @@ UNFINISHED_RULE: Final = (
 
 
 def explain_process(report: Report, name: str) -> Explanation:
-    """Explains the end of one process of a run.
+    """Explains why a process in a finished run exited.
 
     Raises:
-        ConfigError: MX1001 when the run had no such process; the hint names the nearest.
+        ConfigError: MX1001 if there is no such process; the hint suggests the closest name.
     """
     explained = explain_record(report.process(name), report.history.process(name))
     return msgspec.structs.replace(explained, log_gap=_log_gap(report))
@@ -128,10 +128,10 @@ def _log_gap(report: Report) -> str:
 
 
 def explain_unfinished(events: Path, name: str) -> Explanation:
-    """Explains what became of a process of a run that left no report.
+    """Explains a process's outcome from the event log of a run that wrote no report.
 
     Raises:
-        ConfigError: MX1001 when the run had no such process.
+        ConfigError: MX1001 if there is no such process.
     """
     from maxwell.observe.history import read_history
     from maxwell.observe.unfinished import REASON, unfinished_process
@@ -202,10 +202,9 @@ def _last(history: ProcessHistory) -> tuple[Sample, ...]:
 
 
 def opening_credits(process: ProcessRecord) -> int:
-    """Returns what the purse was funded with besides rewards, from what went out and came in.
+    """Returns a process's total funding: opening funds, top-ups and net transfers.
 
-    It counts opening funds, top-ups and transfers received, less transfers sent:
-    funded + earned = paid + stakes lost + returned.
+    Derived from the identity funded + earned = paid + stakes lost + returned.
     """
     out = process.paid_credits + process.stake_lost_credits + process.returned_credits
     return max(out - process.earned_credits, 0)
@@ -222,12 +221,12 @@ def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
 
 
 def _burned(process: ProcessRecord) -> int:
-    """Returns the joules that were paid, in credits."""
+    """Returns the credits collected for a process's energy use."""
     return process.energy_uj - process.uncollected_uj
 
 
 def _costs(process: ProcessRecord) -> tuple[Cost, ...]:
-    """Lists what the process spent, the largest first."""
+    """Returns a process's cost breakdown in descending order."""
     kinds = (
         ("joules burned", _burned(process)),
         ("premium of the auction", process.premium_credits),
@@ -243,10 +242,10 @@ def _costs(process: ProcessRecord) -> tuple[Cost, ...]:
 
 
 def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
-    """Estimates spending and income in credits per second at the end of life.
+    """Estimates a process's spending and income before exit, in credits per second.
 
-    Income is that of the whole life, since rewards come in lumps; spending is what the purse lost
-    over the window, corrected for that income.
+    Income is averaged over the process's lifetime because rewards arrive in bursts. Spending is
+    energy use times mean price over the last `RATE_WINDOW_NS`, plus rent.
     """
     lived_ns = process.died_ns - process.born_ns
     if lived_ns <= 0:
@@ -266,7 +265,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
 
 
 def _rent_per_s(process: ProcessRecord) -> int:
-    """Returns the mean rent per second of life; the runway holds one second of it."""
+    """Returns a process's mean rent per second, which is also the size of its rent reserve."""
     lived_ns = process.died_ns - process.born_ns
     if lived_ns <= 0:
         return RENT_CREDITS_PER_S
@@ -478,6 +477,6 @@ def _less(income: int) -> str:
 
 
 def _round_joules(uj: int) -> int:
-    """Rounds down to one significant digit, so that the example is a number people would write."""
+    """Rounds down to one significant digit, so that suggested amounts are round numbers."""
     step = 10 ** (len(str(uj)) - 1)
     return uj // step * step

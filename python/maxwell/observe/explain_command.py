@@ -48,7 +48,7 @@ def what_happened(process: ProcessRecord) -> list[str]:
 
 
 def call_facts(process: ProcessRecord) -> list[str]:
-    """Returns the bill of its model calls and its warnings, as sentences."""
+    """Formats a command's model call charges and warnings as sentences."""
     lines = [*call_lines(process), *(f"warning: {text}" for text in process.warnings)]
     return [f"{line[:1].upper()}{line[1:]}." for line in lines]
 

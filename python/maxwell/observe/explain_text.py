@@ -1,4 +1,4 @@
-"""An `Explanation` for the terminal."""
+"""Renders the `maxwell why` explanation for the terminal."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 CURVE_HEIGHT: Final = 6
 CURVE_WIDTH_MAX: Final = 72
 AXIS_WIDTH: Final = 9
-"""Characters left of the curve."""
+"""Width of the chart's y-axis labels, in characters."""
 
 
 def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
@@ -59,7 +59,7 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
 
 
 def _item(text: str) -> Text:
-    """Writes one alternative, its subject in bold."""
+    """Renders one suggestion with its label in bold."""
     from rich.text import Text
 
     subject, colon, rest = text.partition(": ")
@@ -83,7 +83,7 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
     if len(points) < 2 or not any(credits for _, credits in points):
         return []
     columns = max(min(width - AXIS_WIDTH - 4, CURVE_WIDTH_MAX), 10)
-    # A short life is stretched: each epoch takes as many columns as fit.
+    # Stretch a short history to fill the available width.
     stretch = max(columns // len(points), 1)
     purses = [float(credits) for _, credits in points for _ in range(stretch)]
     lines = curve(purses, width=columns, height=CURVE_HEIGHT)
@@ -114,7 +114,7 @@ def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
 
 
 def _samples(samples: Sequence[Sample], width: int) -> RenderableType:
-    """Draws the last epochs."""
+    """Renders a table of a process's most recent samples."""
     columns = [
         Column(title="time", cells=[moment(sample.t_ns) for sample in samples], rank=0),
         Column(title="state", cells=[sample.state for sample in samples], rank=1, justify="left"),

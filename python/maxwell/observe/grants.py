@@ -1,4 +1,4 @@
-"""A node's grants as a table of plain text: what `maxwell grant ls` prints."""
+"""Formats the table of grants for `maxwell grant ls`."""
 
 from __future__ import annotations
 

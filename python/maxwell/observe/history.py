@@ -20,11 +20,11 @@ POINTS_MAX: Final = 2_000
 """Maximum samples per series; exceeds the pixel width of a plot."""
 
 LAST_SAMPLES: Final = 10
-"""Epochs kept at full rate before each process's end."""
+"""Number of final samples per process that are exempt from downsampling."""
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """One process at the end of one epoch."""
+    """A process's state, bid, balance and energy at the end of an epoch."""
 
     t_ns: int
     state: str
@@ -35,7 +35,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class ProcessHistory(msgspec.Struct):
-    """One process over time."""
+    """Time series and lifecycle events of one process."""
 
     name: str
     funds_credits: int = 0
@@ -44,15 +44,15 @@ class ProcessHistory(msgspec.Struct):
     samples: list[Sample] = msgspec.field(default_factory=list[Sample])
     """Downsampled series, in chronological order."""
     last: list[Sample] = msgspec.field(default_factory=list[Sample])
-    """The last `LAST_SAMPLES` epochs in which it ran, never thinned."""
+    """The last `LAST_SAMPLES` epochs in which the process ran, at full resolution."""
     final: Sample | None = None
     """Sample of the process's final epoch."""
     died_ns: int | None = None
     outcome: str | None = None
     result_ns: list[int] = msgspec.field(default_factory=list[int])
-    """When results were paid; thinned like samples."""
+    """Timestamps of paid results, downsampled."""
     refused: int = 0
-    """Results that were refused."""
+    """Number of rejected results."""
     refused_why: str = ""
     """Reason for the most recent rejected result."""
     repeated_ns: int | None = None
@@ -62,7 +62,7 @@ class ProcessHistory(msgspec.Struct):
 
 
 class NodeSample(msgspec.Struct, frozen=True):
-    """The node at the end of one epoch."""
+    """A node's price and power at the end of an epoch."""
 
     t_ns: int
     price_ppm: int
@@ -70,17 +70,17 @@ class NodeSample(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct):
-    """A run over time."""
+    """Time series of a run, for the node and for each process."""
 
     node: list[NodeSample] = msgspec.field(default_factory=list[NodeSample])
     processes: dict[str, ProcessHistory] = msgspec.field(default_factory=dict[str, ProcessHistory])
     end_ns: int = 0
     """Time of the last event."""
     finished: bool = False
-    """Whether the file has its last event: it was not cut, and the run was not killed."""
+    """Whether the log has a `run_finished` event, so it is known to be complete."""
 
     def process(self, name: str) -> ProcessHistory:
-        """Returns a process's history, an empty one when nothing is known of it."""
+        """Returns a process's history, or an empty history if the name is unknown."""
         return self.processes.get(name) or ProcessHistory(name=name)
 
 
@@ -162,10 +162,10 @@ def _add_sample(history: History, event: Event, *, keep: bool) -> None:
 
 
 def _row(t_ns: int, row: object) -> tuple[str, Sample]:
-    """Reads one process's row of a sample.
+    """Parses one process row of a `sample` event.
 
     Raises:
-        ConfigError: It has not the six columns of docs/reference/run-files.md.
+        ConfigError: The row lacks the six columns described in docs/reference/run-files.md.
     """
     columns = cast(list[object], row) if isinstance(row, list) else []
     if len(columns) != 6:

@@ -56,14 +56,14 @@ def call_lines(process: ProcessRecord) -> list[str]:
 
 
 def _sum_text(amount: str, sources: list[str], noun: str) -> str:
-    """Qualifies a sum for which some models have no figure."""
+    """Labels a total as a lower bound or as unknown if some models have no known rate."""
     if all(sources):
         return amount
     return f"at least {amount}" if any(sources) else f"an unknown amount of {noun}"
 
 
 def _line(bill: ModelBill) -> str:
-    """Writes the line of one model.
+    """Formats the usage and cost of one model as a single line.
 
     >>> _line(ModelBill(provider="openai", model="gpt-4o-mini", refused=2))
     'gpt-4o-mini: 0 calls; 2 refused'
@@ -94,7 +94,7 @@ def _line(bill: ModelBill) -> str:
 
 
 class CallEvents:
-    """The bill of a run that left no report, from its events."""
+    """Rebuilds model call charges from the events of a run that wrote no report."""
 
     def __init__(self) -> None:
         self._bill = Bill()
@@ -121,7 +121,7 @@ class CallEvents:
                 self.paid_credits += paid
 
     def models(self) -> tuple[ModelBill, ...]:
-        """Returns the bill; a call that was in flight at the end may have cost its reserve."""
+        """Returns charges per model. Calls still in flight are charged their reservation."""
         for call, amount, paid in self._open.values():
             self.paid_credits += paid
             self._bill.add_interrupted(call, amount)

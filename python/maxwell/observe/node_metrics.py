@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))
-"""1 ms to 4 s."""
+"""Histogram bucket bounds for commit latency, from 1 ms to 4 s."""
 
 
 def _micro(value: int) -> str:

@@ -1,4 +1,4 @@
-"""A report as HTML, for notebooks: a table of the processes and the plot of the run."""
+"""Renders a report as HTML for Jupyter notebooks, with a process table and a plot."""
 
 from __future__ import annotations
 
@@ -51,7 +51,6 @@ def report_html(report: Report) -> str:
 
 
 def _row(cells: tuple[str, ...]) -> str:
-    """Returns a row of the table."""
     return "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in cells) + "</tr>"
 
 

@@ -1,6 +1,7 @@
-"""Numbers for tables: always three significant digits, so that columns line up, and small plots.
+"""Formats numbers and small text plots for terminal tables.
 
-Prose uses `maxwell.units.format_*`, which drop zeros at the end.
+Quantities have three significant digits so that columns align. For running text, use
+`maxwell.units.format_*`, which strip trailing zeros.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ def bits(q32: int) -> str:
 
 
 def ended(outcome: str) -> str:
-    """Returns an outcome as it stands after a process's name in a sentence.
+    """Returns the human-readable wording of a process outcome.
 
     >>> ended("out_of_memory"), ended("deadline")
     ('out of memory', 'stopped')
@@ -122,7 +123,7 @@ def ended(outcome: str) -> str:
 
 
 def moment(ns: int) -> str:
-    """Formats a time of a run, or a length of time, for prose and tables that show both.
+    """Formats a duration, or a timestamp relative to the start of a run.
 
     >>> [moment(x) for x in (0, 42_100_000, 12_240_000_000, 75 * 10**9, 4_000 * 10**9)]
     ['0.0 s', '42.1 ms', '12.2 s', '75.0 s', '66.7 min']
@@ -152,12 +153,11 @@ def share(ratio: float) -> str:
 
 
 def sparkline(values: Sequence[float], *, width: int, floor: float | None = None) -> str:
-    """Draws a series as a line of blocks, the mean of a bin each.
+    """Renders a series as a sparkline, averaging values into at most `width` bins.
 
     Args:
         values: The series, oldest first.
-        width: Characters at most.
-        floor: What the lowest block stands for; the least value when None.
+        floor: Value of the lowest block; defaults to the minimum.
 
     >>> sparkline([0, 1, 2, 3, 4, 5, 6, 7], width=8)
     '▁▂▃▄▅▆▇█'
@@ -187,7 +187,7 @@ def resample(values: Sequence[float], width: int) -> list[float]:
 
 
 def curve(values: Sequence[float], *, width: int, height: int) -> list[str]:
-    """Draws a series from zero as a filled curve of `height` lines, the top line first.
+    """Renders a series as a zero-based area chart of `height` text lines, top line first.
 
     >>> curve([8, 4, 0], width=3, height=2)
     ['█  ', '██ ']
@@ -199,7 +199,7 @@ def curve(values: Sequence[float], *, width: int, height: int) -> list[str]:
     if top <= 0:
         return [" " * len(bins)] * height
     eighths = [round(max(value, 0.0) / top * height * 8) for value in bins]
-    # A value above zero always shows.
+    # Ensure that every positive value is visible.
     eighths = [
         max(level, 1) if value > 0 else 0 for level, value in zip(eighths, bins, strict=True)
     ]

@@ -1,6 +1,6 @@
-"""`prices.svg`: price, purses and power of a run over time, with every death marked.
+"""Plots a run's price, balances, power and process exits as `prices.svg`.
 
-Deterministic: equal runs give equal files, byte for byte, with the same version of matplotlib.
+The output is byte-for-byte reproducible for a given matplotlib version.
 """
 
 # pyright: reportUnknownMemberType=false
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 NAMED_MAX: Final = 10
-"""Processes that get a colour and a line of the legend; the others are grey."""
+"""Maximum number of processes with a colour and a legend entry. The rest are grey."""
 
 FAINT_MAX: Final = 200
 """Maximum number of grey lines; more are unreadable and add megabytes."""
@@ -36,8 +36,9 @@ WIDTH_IN: Final = 9.6
 HEIGHT_IN: Final = 6.0
 
 MARGINS: Final = {"left": 0.06, "right": 0.77, "top": 0.95, "bottom": 0.085, "hspace": 0.34}
-"""Fixed, in fractions of the figure: matplotlib's layout solver differs by rounding from call to
-call, which would make equal runs give different files."""
+"""Fixed margins, as fractions of the figure. Rounding in matplotlib's layout solver varies between
+calls and would make the output non-reproducible.
+"""
 
 LEGEND_LEFT: Final = 0.785
 
@@ -83,7 +84,7 @@ STYLE: Final = {
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """One process as it is drawn."""
+    """The data for one process's line in the balance plot."""
 
     record: ProcessRecord
     history: ProcessHistory
@@ -96,7 +97,7 @@ class _Line(msgspec.Struct, frozen=True):
 
     @property
     def points(self) -> tuple[list[float], list[float]]:
-        """Times in seconds and purses in joules, from birth to death."""
+        """Times in seconds and balances in joules, from process start to exit."""
         samples = self.history.samples
         times = [sample.t_ns / NS for sample in samples]
         purses = [sample.balance_credits / 1e6 for sample in samples]
@@ -112,7 +113,7 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 def save_prices(path: Path, history: History, record: RunRecord) -> None:
-    """Draws a run and writes it as SVG, whole or not at all.
+    """Plots a run and writes the SVG file atomically.
 
     Raises:
         OSError: The file cannot be written.
@@ -121,12 +122,7 @@ def save_prices(path: Path, history: History, record: RunRecord) -> None:
 
 
 def prices_svg(history: History, record: RunRecord) -> bytes:
-    """Draws a run as SVG.
-
-    Args:
-        history: The run over time; an empty one gives empty axes.
-        record: The figures, for the legend and the outcomes.
-    """
+    """Plots a run as SVG. An empty history produces empty axes."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
@@ -165,7 +161,7 @@ def _draw(figure: Figure, history: History, record: RunRecord) -> None:
 
 def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
     """Draws the mean price of each epoch, on a logarithmic axis when it spikes."""
-    # A sample stands for the epoch that it ends.
+    # Each sample describes the epoch that ends at its timestamp.
     times = [0.0, *(sample.t_ns / NS for sample in history.node)]
     prices = [sample.price_ppm / 1e6 for sample in history.node]
     axes.step(times, [*prices[:1], *prices] or [1.0], where="pre", color=INK, linewidth=1.0)
@@ -220,7 +216,7 @@ def _draw_power(axes: Axes, history: History) -> None:
 
 
 def _mark_deaths(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
-    """Draws a line through all panels for each failure; when many, ticks under the purses."""
+    """Marks each process failure with a vertical line, or an axis tick if there are many."""
     times = [
         line.history.died_ns / NS
         for line in lines
@@ -245,14 +241,14 @@ def _mark_deaths(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -
 
 
 def _named(lines: Sequence[_Line]) -> list[_Line]:
-    """Returns the processes that burned most, at most `NAMED_MAX`, in the fleet's order."""
+    """Returns the `NAMED_MAX` processes that used the most energy, in fleet order."""
     by_energy = sorted(lines, key=lambda line: -line.record.energy_uj)[:NAMED_MAX]
     names = {line.record.name for line in by_energy}
     return [line for line in lines if line.record.name in names]
 
 
 def _others(lines: Sequence[_Line]) -> str:
-    """Counts the processes without a line of their own, by outcome."""
+    """Summarises, by outcome, the processes that have no legend entry."""
     names = {line.record.name for line in _named(lines)}
     counts = Counter(line.record.outcome for line in lines if line.record.name not in names)
     parts = ", ".join(
@@ -262,7 +258,7 @@ def _others(lines: Sequence[_Line]) -> str:
 
 
 def _draw_legend(figure: Figure, named: Sequence[_Line], others: str) -> None:
-    """Writes the legend to the right of the panels: name, outcome, when, joules."""
+    """Draws the legend with each process's name, outcome, exit time and energy."""
     from matplotlib.lines import Line2D
 
     handles: list[Line2D] = []
@@ -297,5 +293,5 @@ def _draw_legend(figure: Figure, named: Sequence[_Line], others: str) -> None:
 
 
 def _short(name: str) -> str:
-    """Cuts a long name in its middle, where numbered names are alike."""
+    """Truncates a long name in the middle to preserve any numeric suffix."""
     return name if len(name) <= 24 else f"{name[:11]}…{name[-12:]}"

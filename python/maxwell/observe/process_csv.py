@@ -1,8 +1,8 @@
-"""`processes.csv`: what each process of a run cost and earned, one a row, for a spreadsheet.
+"""Exports per-process costs and earnings as `processes.csv`.
 
-The columns are those of a process in `report.json`. Figures are whole numbers with the unit in
-their name, which no language's decimal comma changes. Names and reasons stay text: a cell that a
-spreadsheet would take for a formula begins with an apostrophe.
+Columns match the process fields of `report.json`. Values are integers with the unit in the column
+name, so they do not depend on the locale's decimal separator. Text that a spreadsheet would
+evaluate as a formula is prefixed with an apostrophe.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "�
 
 
 def sheet(record: RunRecord) -> bytes:
-    """Returns the file's content."""
+    """Returns the contents of `processes.csv`, encoded as UTF-8 with a BOM."""
     rows = [_row(process) for process in record.processes]
     names = dict.fromkeys((*CSV_COLUMNS, *(name for row in rows for name in row)))
     buffer = io.StringIO(newline="")
@@ -37,7 +37,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     plain = cast("dict[str, object]", msgspec.to_builtins(process))
     plain["lived_ms"] = (process.died_ns - process.born_ns) // 1_000_000
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
-    del plain["prior"]  # only a node restarts processes
+    del plain["prior"]  # only a daemon restarts processes
     return {
         name: escape_formula(value) if isinstance(value, str) else value
         for name, value in plain.items()

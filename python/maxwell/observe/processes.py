@@ -1,4 +1,4 @@
-"""A node's processes and accounts as tables of plain text: what `maxwell ps` prints."""
+"""Formats a daemon's processes and accounts as plain text, as in `maxwell ps`."""
 
 from __future__ import annotations
 
@@ -81,10 +81,7 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
 
 
 def ending_text(process: Process) -> str:
-    """Says how a process ended.
-
-    Its reason is left out where the outcome says it all.
-    """
+    """Formats a process's exit status, including the reason unless it finished normally."""
     if process.outcome is None:
         return f"{process.name} {process.state}"
     code = f" (exit code {process.exit_code})" if process.exit_code else ""

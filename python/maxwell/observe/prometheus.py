@@ -28,18 +28,18 @@ _PROCESS: Final = {
     "earned_credits_total": ("earned_credits", "Credits that results earned a process"),
     "results_total": ("results", "Results of a process that were paid"),
 }
-"""Figures of a process, in joules where their fields are in microjoules."""
+"""Source field and help text of each per-process metric. Microjoules are exported as joules."""
 
 
 def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[str]:
-    """Returns a node and its processes in the text format of Prometheus.
+    """Formats node and process metrics in the Prometheus text format.
+
+    Energy and results are counters. Proof and inference energy are exported per process, and their
+    ratio per node.
 
     Args:
-        view: the node at the end of an epoch.
-        record: of the run that has ended since: its joules and credits are the last ones.
-
-    Joules are counters, and so are results; proofs have their joules beside those of the inferences
-    that they are about, and their ratio for the whole node.
+        view: the most recent node snapshot.
+        record: the final record of a finished run, whose totals override those in `view`.
     """
     split = view.energy if record is None else record.energy
     processes = view.processes if record is None else record.processes
@@ -129,7 +129,7 @@ class PrometheusFile:
             ) from error
 
     def on_view(self, view: NodeView) -> None:
-        """Writes the file if a second has passed, or all have ended."""
+        """Rewrites the metrics file if a second has passed or all processes have exited."""
         self._last = view
         over = all(process.outcome is not None for process in view.processes)
         if view.elapsed_ns < self._next_ns and not over:

@@ -1,4 +1,4 @@
-"""The report of a run: typed figures, `report.json`, `prices.svg`, and a view for notebooks."""
+"""The `Report` class, which loads, saves and displays the results of a run."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ REPORT_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Size limit for loading a report, which takes about 1 KiB per process."""
 
 TEXT_WIDTH: Final = 100
-"""Characters of a line of `str(report)`."""
+"""Line width of `str(report)`, in characters."""
 
 
 class Report:
-    """What a run cost and earned.
+    """The results of a run: energy use, charges and earnings.
 
     Args:
-        record: The figures.
-        run_dir: Where the run's files are; None when it left none.
-        warnings: Found after the record was made, such as lost events.
-        seal: Signs the summary of the run over the bytes of `report.json`, and returns a warning
-            when it cannot; None when the run keeps no receipts.
+        record: The run's measurements.
+        run_dir: The run's output directory, if any.
+        warnings: Warnings raised after the record was created, such as for dropped events.
+        seal: Signs the run summary over the contents of `report.json`, returning a warning on
+            failure. None if receipts are disabled.
     """
 
     def __init__(
@@ -64,7 +64,10 @@ class Report:
 
     @property
     def conservation_ok(self) -> bool:
-        """Whether minted = held + leased + escrowed + burned + commons + expired held always."""
+        """Whether the ledger balanced throughout the run.
+
+        The invariant is minted = held + leased + escrowed + burned + commons + expired.
+        """
         return self._record.conservation_ok
 
     @property
@@ -89,10 +92,10 @@ class Report:
 
     @cached_property
     def history(self) -> History:
-        """The run over time, from `events.jsonl`; empty when the run left no file.
+        """The run's time series from `events.jsonl`; empty if that file does not exist.
 
         Raises:
-            ConfigError: The file is damaged before its last line.
+            ConfigError: The file is corrupt before its last line.
         """
         from maxwell.observe.history import History, read_history
 
@@ -101,10 +104,10 @@ class Report:
         return read_history(RunDirectory(self._run_dir).events)
 
     def process(self, name: str) -> ProcessRecord:
-        """Returns the process of a name.
+        """Looks up a process by name.
 
         Raises:
-            ConfigError: MX1001 when the run had no such process.
+            ConfigError: MX1001 if there is no such process.
         """
         found = self.processes.get(name)
         if found is None:
@@ -175,10 +178,10 @@ class Report:
 
     @classmethod
     def load(cls, run_dir: Path | str) -> Report:
-        """Reads the report of a run folder.
+        """Loads the report from a run directory.
 
         Raises:
-            ConfigError: MX1002 when there is none, or it is not a report of this version.
+            ConfigError: MX1002 if the report is missing, invalid or has another schema version.
         """
         run_dir = Path(run_dir)
         path = RunDirectory(run_dir).report
@@ -193,12 +196,12 @@ class Report:
         return cls(report_from_json(data, what=str(path)), run_dir=run_dir)
 
     def with_warnings(self, texts: tuple[str, ...]) -> Report:
-        """Returns the same report with further warnings."""
+        """Returns a copy of the report with additional warnings."""
         warnings = (*self._later_warnings, *texts)
         return Report(self._record, run_dir=self._run_dir, warnings=warnings, seal=self._seal)
 
     def _with_warnings(self) -> RunRecord:
-        """Returns the record with the warnings that were found later."""
+        """Returns the run record, including warnings added after it was created."""
         import msgspec
 
         if not self._later_warnings:
@@ -206,13 +209,13 @@ class Report:
         return msgspec.structs.replace(self._record, warnings=self.warnings)
 
     def _repr_html_(self) -> str:
-        """Draws the processes and the prices in a notebook."""
+        """Renders the report as HTML for Jupyter notebooks."""
         from maxwell.observe.notebook import report_html
 
         return report_html(self)
 
     def __str__(self) -> str:
-        """Returns the tables that a run ends with, as plain text."""
+        """Returns the end-of-run summary tables as plain text."""
         from rich.console import Console
 
         from maxwell.observe.table import report_table, run_line, summary

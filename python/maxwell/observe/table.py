@@ -1,4 +1,4 @@
-"""Terminal tables: the node while it runs, and the report when it has run."""
+"""Renders the live process table and the final report table for the terminal."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ STATE_STYLES: Final = {"blocked": "dim", "pending": "dim", "broke": "red", "unkn
 
 SPARK_WIDTH: Final = 24
 HEAT_WIDTH: Final = 6
-"""Width of the price sparkline, in characters."""
+"""Width of the temperature field, in characters."""
 
 SPARK_TERMINAL_WIDTH_MIN: Final = 96
 """Minimum terminal width for showing the price sparkline."""
@@ -57,26 +57,26 @@ ENERGY_NAMES: Final = (
     ("processes", "idle", "system", "rest"),
     ("proc", "idle", "sys", "rest"),
 )
-"""Names of an energy line's parts, the longest first."""
+"""Alternative label sets for the energy breakdown, longest first."""
 
 STATES_SHORT: Final = {"out_of_memory": "no memory"}
 NAME_WIDTH_MIN: Final = 7
-"""Characters of the title `process`."""
+"""Width of the column title `process`."""
 
 REPORT_ROWS_MAX: Final = 60
-"""Rows of the final table; `report.json` has them all."""
+"""Row limit of the final table. `report.json` lists every process."""
 
 
 def live_table(
     view: NodeView, prices_ppm: Sequence[int], *, width: int, rows_max: int
 ) -> RenderableType:
-    """Draws the node as it is.
+    """Renders the live table of a running node.
 
     Args:
-        view: The last epoch.
-        prices_ppm: Prices of the last epochs, oldest first.
-        width: Characters of the terminal.
-        rows_max: Processes shown at most; those that burn most come first when not all fit.
+        view: The most recent node snapshot.
+        prices_ppm: Recent prices, oldest first.
+        width: Terminal width in characters.
+        rows_max: Row limit. Processes with the highest power take priority.
     """
     from rich.console import Group
 
@@ -97,7 +97,7 @@ def live_table(
 
 
 def report_table(report: Report, *, width: int) -> RenderableType:
-    """Draws what each process of a finished run cost and earned."""
+    """Renders the per-process costs and earnings of a finished run."""
     from rich.console import Group
 
     record = report.record
@@ -154,15 +154,14 @@ def energy_line(energy: EnergySplit, setup: EnergySplit, setup_ns: int, *, width
 def summary(
     report: Report, *, power: str | None = None, rewards: str | None = None
 ) -> RenderableType:
-    """Draws the node's account: conservation, energy, credits, price, provenance.
+    """Renders a run's totals: conservation check, energy, credits, price and provenance.
 
-    The ratio of metering is left to `report.json`: a sample of a run's few programs is too short
-    to be told from noise, and `make bench` measures it.
+    Metering overhead appears only in `report.json`, because a single run's sample is too noisy.
+    `make bench` measures it.
 
     Args:
-        report: The account.
-        power: What the power cap minted, in words; None for a run with a budget.
-        rewards: What results paid, in words, where their cost on this machine decided it.
+        power: Description of the credits minted under a power cap; None for a fixed budget.
+        rewards: Description of any reward prices derived from measured costs.
     """
     from rich.table import Table
     from rich.text import Text
@@ -245,10 +244,10 @@ def heat_text(heat: HeatView) -> str:
 
 
 def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) -> list[Column]:
-    """Makes the columns of the live table, in their order.
+    """Builds the columns of the live table.
 
-    Their widths depend on the fleet's names only, so that which of them fit does not change while
-    the run goes on: `joules` and `watts` write 7 characters at most, `price` 7 up to 9,999.9.
+    Widths depend only on process names, so the layout is stable during a run. `joules` and `watts`
+    produce at most 7 characters, as does `price` up to 9,999.9.
     """
     names = max((len(short_name(p.name)) for p in everyone), default=0)
     return [
@@ -297,7 +296,7 @@ def _purse(process: ProcessView) -> int:
 
 
 def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
-    """Makes the columns of the final table, in their order."""
+    """Builds the columns of the final report table."""
     return [
         Column(title="process", cells=[short_name(p.name) for p in shown], rank=0, justify="left"),
         Column(
@@ -326,7 +325,7 @@ def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
 
 
 def _information_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord]) -> list[Column]:
-    """Makes the columns of verified bits, if any process won or lost some."""
+    """Builds the `bits` and `bits/J` columns if any process has a nonzero information score."""
     if not any(p.bits_q32 for p in shown):
         return []
     return [
@@ -356,7 +355,7 @@ def _proof_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord]) -> li
 
 
 def proof_ratio(process: ProcessView | ProcessRecord) -> str:
-    """Formats the joules of proofs over those of inferences; a dash without inferences."""
+    """Formats the ratio of proof energy to inference energy; a dash if there was no inference."""
     if process.inference_uj == 0:
         return "–"
     return significant(process.proof_uj / process.inference_uj)

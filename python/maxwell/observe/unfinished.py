@@ -72,7 +72,7 @@ class _ProcessReplay:
                 self.figures["claims_paid"] += 1
                 self.figures["earned_credits"] += event.integer("paid_credits")
             case "refused_claim":
-                # Logs of older versions have one event each.
+                # Older logs have one event per claim and no `count` field.
                 self.figures["claims_refused"] += (
                     event.integer("count") if "count" in event.fields else 1
                 )

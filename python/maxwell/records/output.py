@@ -18,14 +18,14 @@ OPEN_FILES_MAX: Final = 64
 
 
 class OutputFiles:
-    """Appends guests' output to `output/NAME.stdout` and `output/NAME.stderr`.
+    """Appends guest output to `output/NAME.stdout` and `output/NAME.stderr`.
 
-    What does not fit, or cannot be written because the disk is full, is counted, never raised.
-    `close` ends each shortened file with one line that says how many bytes are missing.
+    Output that exceeds the limit or cannot be written is dropped and counted, without raising.
+    `close` appends the number of dropped bytes to each truncated file.
 
     Args:
-        folder: The run's folder; its `output` must exist.
-        stream_bytes_max: Kept of each stream.
+        folder: The run directory, whose `output` subdirectory must exist.
+        stream_bytes_max: Size limit per stream.
     """
 
     def __init__(self, folder: RunDirectory, *, stream_bytes_max: int = STREAM_BYTES_MAX) -> None:
@@ -50,11 +50,11 @@ class OutputFiles:
             self._lost[key] = self._lost.get(key, 0) + missing
 
     def lost(self) -> dict[tuple[str, str], int]:
-        """Returns the bytes missing by process and stream; only those that miss some."""
+        """Returns the number of dropped bytes for each (process, stream) that lost output."""
         return dict(self._lost)
 
     def warnings(self) -> tuple[str, ...]:
-        """Returns the warnings that belong into the report."""
+        """Returns a warning for the report if any output was dropped."""
         if not self._lost:
             return ()
         total = sum(self._lost.values())
@@ -63,7 +63,7 @@ class OutputFiles:
         return (f"{format_bytes(total)} of guests' output were dropped: {listed}",)
 
     def close(self) -> None:
-        """Marks shortened files and closes all."""
+        """Appends a notice to each truncated file and closes all files."""
         for key, missing in self._lost.items():
             self._append(key, f"\n[maxwell: {missing:,} bytes lost]\n".encode())
         for descriptor in self._open.values():
@@ -71,7 +71,7 @@ class OutputFiles:
         self._open.clear()
 
     def _append(self, key: tuple[str, str], data: bytes) -> int:
-        """Writes a prefix of `data`; returns its length."""
+        """Appends as much of `data` as possible and returns the number of bytes written."""
         done = 0
         try:
             descriptor = self._descriptor(key)

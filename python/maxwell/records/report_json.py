@@ -1,8 +1,8 @@
-"""`report.json`: a `RunRecord` as JSON and back, without loss.
+"""Serializes a `RunRecord` to and from `report.json` without loss.
 
-The format is docs/reference/report.schema.json. An integer with a unit is a decimal string, a
-count is a number; `lived_s`, `memory_byte_seconds`, `erased_bits_by_tier`, `burned_credits`,
-`bits`, `bits_per_joule` and `wall_s` are derived, for readers, and ignored when read back.
+See docs/reference/report.schema.json. Integers with a unit are decimal strings; counts are JSON
+numbers. The derived fields `lived_s`, `memory_byte_seconds`, `erased_bits_by_tier`,
+`burned_credits`, `bits`, `bits_per_joule` and `wall_s` are ignored on load.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from maxwell.util.fixed_point import ONE
 NS: Final = 1_000_000_000
 
 RENAMED: Final = {"energy": "energy_uj", "setup": "setup_uj"}
-"""Fields of `RunRecord` whose key in the file carries the unit."""
+"""`RunRecord` fields whose JSON key adds a unit suffix."""
 
 
 def erased_bits_by_tier(process: ProcessRecord) -> dict[str, int]:
-    """Returns the bits that a process erased: freed, discarded, and left at its death."""
+    """Splits a process's erased memory bits into freed, discarded and remaining at exit."""
     by_tier = {"t1": process.freed_bits, "discard": process.discarded_bits}
     return {**by_tier, "death": max(process.erased_bits - sum(by_tier.values()), 0)}
 
@@ -54,7 +54,7 @@ def report_to_json(record: RunRecord) -> dict[str, JsonValue]:
 
 
 def per_joule(amount: float, energy_uj: int) -> float:
-    """Returns an amount per joule; 0 for a process that used none."""
+    """Divides an amount by an energy in joules; returns 0 if the energy is zero."""
     return amount * 1e6 / energy_uj if energy_uj else 0.0
 
 
@@ -66,14 +66,13 @@ def report_text(record: RunRecord) -> str:
 
 
 def report_from_json(data: bytes, *, what: str) -> RunRecord:
-    """Reads `report.json`.
+    """Parses the contents of `report.json`.
 
     Args:
-        data: The file's content.
-        what: The file's name, for messages.
+        what: The file name for error messages.
 
     Raises:
-        ConfigError: It is no report, or one of another format.
+        ConfigError: The data is not a valid report or has another schema version.
     """
     try:
         fields = msgspec.json.decode(data, type=dict[str, object])
@@ -90,7 +89,7 @@ def report_from_json(data: bytes, *, what: str) -> RunRecord:
         if key in fields:
             fields[name] = fields.pop(key)
     try:
-        # Not strict: decimal strings become the integers that they stand for.
+        # Non-strict mode converts decimal strings to integers.
         return msgspec.convert(fields, RunRecord, strict=False)
     except msgspec.ValidationError as error:
         raise ConfigError(f"not a whole report: {what}: {error}", code="MX1002") from error

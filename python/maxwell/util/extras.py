@@ -31,7 +31,7 @@ def extra_command(extra: str) -> str:
 
     try:
         listed = requires(DISTRIBUTION) or []
-    except PackageNotFoundError:  # run from its sources
+    except PackageNotFoundError:  # running from a source checkout
         listed = []
     found = [match for line in listed if (match := _REQUIREMENT.fullmatch(line))]
     wanted = [match[1] for match in found if match[2] == extra]

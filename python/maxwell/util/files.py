@@ -281,7 +281,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 
 def _own_descriptor(path: Path) -> int | None:
-    """Returns the descriptor of this process that a path such as `/dev/stdout` stands for."""
+    """Returns the file descriptor that a path such as `/dev/stdout` refers to, or None."""
     folder = f"/proc/{os.getpid()}/fd"
     for _ in range(LINKS_MAX):
         if path.name.isdecimal() and os.path.realpath(path.parent) == folder:

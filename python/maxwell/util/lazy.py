@@ -1,4 +1,4 @@
-"""Public names that are loaded when they are first used, so that importing a package is cheap."""
+"""Imports a package's public names on first use to reduce startup time."""
 
 from __future__ import annotations
 

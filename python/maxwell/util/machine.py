@@ -31,7 +31,7 @@ def cores() -> int:
 
 
 def day_and_machine(day: str, name: str, count: int) -> str:
-    """Returns `2026-12-19, AMD EPYC 7763, 2 cores`."""
+    """Formats a benchmark label such as `2026-12-19, AMD EPYC 7763, 2 cores`."""
     return f"{day}, {name}, {count} core{'s' if count != 1 else ''}"
 
 

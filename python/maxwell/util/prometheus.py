@@ -1,4 +1,4 @@
-"""The text format of Prometheus: one metric, its help, its type and its samples."""
+"""Formats metrics in the Prometheus text exposition format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sources of measured energy: counters of the machine, and the rules for reading them."""
+"""Discovers and reads hardware energy counters (RAPL)."""
 
 from maxwell.energy.sources.delta import Delta, GapReason, Sample, delta
 from maxwell.energy.sources.rapl import RaplReading, RaplSource

@@ -1,9 +1,9 @@
-"""From two samples of an energy counter to the energy between them, or the reason why not.
+"""Computes the energy between two counter samples, detecting wraparound and resets.
 
-A counter that fell may have wrapped, or may have been reset by a resume, a driver reload or a
-reboot. Billing a reset as a wrap invents up to the whole range of the counter (262 kJ on common
-servers), so that a wrap is only believed when it is the only explanation. The rules are (a) to (d)
-of docs/design, energy §1.4; what they leave unknown is filled by the model and counted as a gap.
+A counter may decrease because it wrapped, or because a resume, driver reload or reboot reset it.
+Treating a reset as a wrap would overbill by up to the counter's range (262 kJ on common servers),
+so a wrap is accepted only if it is the only plausible explanation. An unknown delta is recorded as
+a gap and estimated by the energy model.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ to hide a wrap; a decrease that one wrap cannot explain; more energy than the do
 """
 
 COUNTER_UJ_MAX: Final = 2**63
-"""Sentinels such as 2^63 have been seen in counters of virtual machines; they are no energy."""
+"""Values at or above this are sentinels, observed in the counters of virtual machines."""
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,14 +42,12 @@ class Delta(msgspec.Struct, frozen=True):
 
 
 def delta(previous: Sample, current: Sample, *, power_max_mw: int, late_ns: int = 0) -> Delta:
-    """Returns the energy between two samples of one domain. Exact, or unknown; never a guess.
+    """Returns the exact energy between two samples of a domain, or the reason it is unknown.
 
     Args:
-        previous: the earlier sample.
-        current: the later one, of the same domain.
-        power_max_mw: the most that the domain can draw, in milliwatts.
-        late_ns: how long before the earlier sample the energy may have been drawn that the
-            counter shows only now: it moves in ticks.
+        power_max_mw: maximum plausible power of the domain.
+        late_ns: maximum counter update lag. The delta may include energy used this long before
+            `previous`.
     """
     assert previous.domain == current.domain
     assert power_max_mw > 0
@@ -68,7 +66,7 @@ def delta(previous: Sample, current: Sample, *, power_max_mw: int, late_ns: int 
     energy = current.counter_uj - previous.counter_uj
     wrapped = energy < 0
     if wrapped:
-        # Rule (b): one wrap only where less than half the range can have been drawn.
+        # Accept a wrap only if less than half the range could have been consumed.
         if modulus is None or previous.counter_uj > modulus or 2 * drawn_uj_max >= modulus:
             return Delta(None, "reset")
         energy += modulus

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.energy.host_paths import HostPaths
 
 RAPL_INTERVAL_PPM: Final = 100_000
-"""±10 %, an assumption of ours; see the module."""
+"""Assumed RAPL uncertainty of ±10 %; vendors publish no error bound."""
 TICK_NS: Final = 2_000_000
 """Maximum lag of a counter, which updates about once per millisecond."""
 STUCK_TIMEOUT_NS: Final = 50_000_000
@@ -52,7 +52,7 @@ class RaplReading(msgspec.Struct, frozen=True):
 
 
 class _Counter:
-    """One zone: its last sample, and what it has drawn."""
+    """Tracks the last sample and accumulated energy of one RAPL zone."""
 
     def __init__(self, zone: Zone) -> None:
         self.zone = zone
@@ -84,14 +84,10 @@ class _Counter:
 
 
 class RaplSource:
-    """The counters of this machine.
-
-    Args:
-        host: where sysfs is.
-        clock_ns: monotonic time.
+    """Reads the machine's total energy from its RAPL counters.
 
     Raises:
-        EnergyError: MX1402 when there is no readable counter.
+        EnergyError: MX1402 if no counter is readable.
     """
 
     def __init__(self, host: HostPaths, clock_ns: Callable[[], int]) -> None:
@@ -116,7 +112,7 @@ class RaplSource:
 
     @property
     def zones(self) -> tuple[Zone, ...]:
-        """The counters whose sum is the machine's energy, as far as is known by now."""
+        """The non-overlapping zones currently summed to give the machine's energy."""
         cover: _Cover = self._cover or next(
             c.cover for c in self._of("psys") or self._of("package")
         )

@@ -21,8 +21,8 @@ _ZONE: Final = re.compile(r"(?P<driver>[a-z-]+):(?P<package>\d+)(?::(?P<part>\d+
 
 Kind: TypeAlias = Literal["psys", "package", "dram"]
 
-# The most that a domain can draw, for plausibility: above any product of 2026, and low enough to
-# expose a reset (262 kJ in one 100 ms epoch would be 2.6 MW).
+# Plausibility limits per domain: above any hardware of 2026, but low enough to detect a reset (262
+# kJ in a 100 ms epoch would be 2.6 MW).
 _POWER_MW_MAX: Final[dict[Kind, int]] = {
     "psys": 3_000_000,
     "package": 1_000_000,
@@ -31,7 +31,7 @@ _POWER_MW_MAX: Final[dict[Kind, int]] = {
 
 
 class Zone(msgspec.Struct, frozen=True, kw_only=True):
-    """One readable counter."""
+    """A RAPL zone with a readable energy counter."""
 
     domain: str
     """Unique name, such as `package-0` or `package-0/dram`."""
@@ -45,12 +45,12 @@ class Zone(msgspec.Struct, frozen=True, kw_only=True):
         return _POWER_MW_MAX[self.kind]
 
     def read(self) -> int | None:
-        """Returns what the counter shows in µJ, or None when it cannot be read now."""
+        """Returns the counter value in µJ, or None if it is unreadable."""
         return _read_integer(self.counter)
 
 
 def find_zones(host: HostPaths) -> tuple[Zone, ...]:
-    """Lists readable psys, package and DRAM zones, sorted by domain; maybe none."""
+    """Returns the readable psys, package and DRAM zones, sorted by domain."""
     try:
         folders = sorted(host.powercap.iterdir())[:ZONES_MAX]
     except OSError:

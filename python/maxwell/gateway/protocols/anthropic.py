@@ -1,4 +1,4 @@
-"""Anthropic's Messages API."""
+"""Gateway adapter for Anthropic's Messages API."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ _FREE_REFUSALS: Final = (None, "cyber", "cryptanalysis", "general_harms")
 
 
 class Messages(Api):
-    """`POST /v1/messages`."""
+    """Adapter for Anthropic's `POST /v1/messages`."""
 
     has_limit = True
     history_key = "messages"
     counts_references = False
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Also accounts for threads, compaction and fallback models."""
+        """Computes token bounds, including threads, compaction and fallback models."""
         body = asked.body
         if body.get("mcp_servers"):
             raise hosted("mcp_servers")
@@ -81,11 +81,11 @@ class Messages(Api):
         return body
 
     def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
-        """Counts the new turn only: the count endpoint does not accept threads."""
+        """Builds a token-count request for the new turn; the endpoint does not accept threads."""
         return "/messages/count_tokens", {k: asked.body[k] for k in _COUNT_KEYS if k in asked.body}
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Usage is cumulative, and a later event omits the fields that have not changed."""
+        """Merges a stream event into `state`. Usage is cumulative and omits unchanged fields."""
         answer = state.answer
         match event.get("type"):
             case "message_start":
@@ -111,7 +111,10 @@ class Messages(Api):
                 pass
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Top-level counts omit compaction and declined attempts; `iterations` lists them."""
+        """Extracts token usage from a Messages response.
+
+        Top-level counts omit compaction and declined attempts, so `iterations` is used if present.
+        """
         top = _counts(asked, as_object(answer.get("usage")))
         if top is None:
             return None

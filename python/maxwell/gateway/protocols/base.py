@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 CHOICES_MAX: Final = 128
 IMAGE_TOKENS: Final = 12_000
-"""The most that one image counts for, except with the models below."""
+"""Maximum tokens per image, unless `_IMAGE_TOKENS_BY_MODEL` overrides it."""
 _IMAGE_TOKENS_BY_MODEL: Final = {"4o-mini": 50_000, "claude": 5_000}
 _SUMMARY_TOKENS: Final = 4_096
 """Allowance for a compaction summary when the request's own maximum is smaller."""
@@ -47,16 +47,16 @@ _CLIENT_TOOLS: Final = {
 
 
 class Usage(msgspec.Struct):
-    """What a provider reports about a call.
+    """The token usage that a provider reports for a call.
 
     Attributes:
-        passes: the billed passes, each with its model (empty: the one that answered) and its
-            token counts under the names of `genai_prices.Usage`.
-        model: the model that answered.
-        context: reported settings that change the price.
-        hit_limit: whether the answer stopped at the output maximum.
-        stored: the size in tokens of what later requests can refer to, by ID.
-        cost_usd: the provider's own figure for the charge.
+        passes: (model, token counts) for each billed pass. An empty name means `model`. Counts use
+            the field names of `genai_prices.Usage`.
+        model: the model that produced the response.
+        context: reported settings that affect the price.
+        hit_limit: whether generation stopped at the output token limit.
+        stored: token counts of stored objects that later requests can reference, by ID.
+        cost_usd: the cost as reported by the provider.
     """
 
     passes: list[tuple[str, dict[str, int]]]
@@ -72,11 +72,11 @@ class Usage(msgspec.Struct):
 
 
 class StreamState(msgspec.Struct):
-    """What the events of a stream have reported so far.
+    """Usage and completion status accumulated from a streaming response.
 
     Attributes:
         answer: the fields that `Api.read_usage` needs, shaped like a non-streaming response.
-        finished: whether the model has stopped writing, so that reported usage is final.
+        finished: whether generation has ended, so that reported usage is final.
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
         unreported_bytes: output received since the usage was last reported.
@@ -90,10 +90,10 @@ class StreamState(msgspec.Struct):
 
 
 class Api(ABC):
-    """Adapts one paid endpoint.
+    """Base class for adapters that bound and extract the token usage of a billed endpoint.
 
     Attributes:
-        has_limit: whether requests take an output maximum.
+        has_limit: whether requests accept an output token limit.
         history_key: the body key of the message list that grows from turn to turn.
         counts_references: whether the result of `count_request` includes stored input.
     """
@@ -104,7 +104,7 @@ class Api(ABC):
 
     @abstractmethod
     def inspect(self, asked: ModelRequest) -> None:
-        """Fills in the bounds of a request.
+        """Sets a request's input and output token bounds from its body.
 
         Raises:
             Refusal: the request is invalid, or its cost has no upper bound.
@@ -115,7 +115,10 @@ class Api(ABC):
         """Extracts the usage from a response; returns None if it has none that is valid."""
 
     def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Returns the body with an output maximum; `chat_keys` name it in chat completions."""
+        """Returns the request body with an output token limit applied.
+
+        `chat_keys` are the parameter names to use for the limit in chat completions.
+        """
         return asked.body
 
     def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
@@ -144,7 +147,7 @@ def read_whole(source: Json, key: str, *, least: int = 1, most: int = TOKENS_MAX
 
 
 def hosted(feature: str) -> Refusal:
-    """Returns the refusal of a feature that the provider executes."""
+    """Builds the error for a provider-hosted feature, whose cost cannot be bounded."""
     return Refusal(
         "request",
         f"{feature} is not served: it runs at the provider and its cost has no upper bound; "

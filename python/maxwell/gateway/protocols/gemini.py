@@ -1,4 +1,4 @@
-"""The Gemini API. It accepts field names in both camelCase and snake_case."""
+"""Gateway adapters for the Gemini API, which accepts camelCase and snake_case fields."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
 
 _CLIENT_TOOLS: Final = {"functionDeclarations": 0, "computerUse": 10_000}
-"""Each with an allowance for the definition that the provider adds to the prompt."""
+"""Client-side tool types, with a token allowance for each provider-added definition."""
 _MEDIA_KINDS: Final = ("input_audio_mtok", "input_image_mtok", "input_video_mtok")
 _EMBEDDED_FILE_TOKENS: Final = 8_192
 
 
 class Generate(Api):
-    """`generateContent` and `streamGenerateContent`."""
+    """Adapter for Gemini's `generateContent` and `streamGenerateContent`."""
 
     has_limit = True
     history_key = "contents"
 
     def inspect(self, asked: ModelRequest) -> None:
-        """`maxOutputTokens` includes thinking tokens."""
+        """Computes a request's token bounds. `maxOutputTokens` includes thinking tokens."""
         body = asked.body = _camel(asked.body)
         for tool in map(_camel, as_objects(body.get("tools"))):
             for name in tool:
@@ -61,12 +61,12 @@ class Generate(Api):
         return asked.body | {"generationConfig": config}
 
     def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
-        """Wraps the whole request, so that tools and cached content are counted too."""
+        """Builds a `countTokens` request that includes tools and cached content."""
         model = f"models/{asked.model}"
         return f"/{model}:countTokens", {"generateContentRequest": asked.body | {"model": model}}
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Every chunk may carry cumulative usage; the last one counts."""
+        """Records a stream chunk's finish reason and cumulative usage."""
         state.answer |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
         state.finished |= "blockReason" in as_object(event.get("promptFeedback"))
         for candidate in as_objects(event.get("candidates")):
@@ -75,15 +75,15 @@ class Generate(Api):
                 state.answer["candidates"] = [candidate]
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Thinking tokens are billed as output."""
+        """Extracts token usage, counting thinking tokens as output."""
         return _read_usage(answer)
 
 
 class Embed(Api):
-    """`embedContent` and `batchEmbedContents`."""
+    """Adapter for Gemini's `embedContent` and `batchEmbedContents`."""
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Bounds the total of all inputs."""
+        """Computes an upper bound on the total input tokens of an embedding request."""
         asked.is_batch = True
         asked.input_tokens -= HIDDEN_TOKENS
         for request in (asked.body, *as_objects(asked.body.get("requests"))):

@@ -1,4 +1,4 @@
-"""Ollama's native API, which streams newline-delimited JSON."""
+"""Gateway adapters for Ollama's native API, which streams newline-delimited JSON."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 
 
 class Generate(Api):
-    """`POST /api/chat` and `POST /api/generate`."""
+    """Adapter for Ollama's `POST /api/chat` and `POST /api/generate`."""
 
     has_limit = True
 
     def inspect(self, asked: ModelRequest) -> None:
-        """A `num_predict` of 0, -1 or -2 means no limit."""
+        """Computes a request's token bounds. A `num_predict` of 0, -1 or -2 means no limit."""
         stated = read_whole(as_object(asked.body.get("options")), "num_predict", least=-2)
         asked.output_tokens = as_count(stated) or None
         for message in (asked.body, *as_objects(asked.body.get("messages"))):
@@ -31,25 +31,25 @@ class Generate(Api):
         return asked.body | {"options": options}
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """The last line carries the counts."""
+        """Records the final stream event, which contains the token counts."""
         if event.get("done") is True:
             state.answer = event
             state.finished = state.complete = True
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Ollama omits counts that are zero, so a request that only loads a model has none."""
+        """Extracts token usage. Ollama omits the counts when it only loads or unloads a model."""
         return _read_usage(answer, allow_empty=answer.get("done_reason") in ("load", "unload"))
 
 
 class Embed(Api):
-    """`POST /api/embed`, and the older `POST /api/embeddings`, which reports no usage."""
+    """Adapter for Ollama's `/api/embed` and legacy `/api/embeddings` (which reports no usage)."""
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Bounds the total of all inputs."""
+        """Marks the request as a batch, so the context window does not cap its total input."""
         asked.is_batch = True
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Reads `prompt_eval_count`."""
+        """Extracts the input token count from `prompt_eval_count`."""
         return _read_usage(answer, allow_empty=False)
 
 

@@ -1,4 +1,4 @@
-"""OpenAI's chat completions, responses and embeddings, which many other providers also serve."""
+"""Gateway adapters for OpenAI-compatible chat completions, responses and embeddings."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
 
 _CHAT_LIMITS: Final = ("max_completion_tokens", "max_tokens", "n_predict")
-"""llama.cpp gives `n_predict` precedence over the other two."""
+"""Output limit parameters. llama.cpp gives `n_predict` precedence over the other two."""
 _COUNT_PATH: Final = "/responses/input_tokens"
 _COUNT_KEYS: Final = (
     "conversation", "input", "instructions", "model", "parallel_tool_calls", "personality",
     "previous_response_id", "reasoning", "text", "tool_choice", "tools", "truncation",
 )  # fmt: skip
 _STORED_REASONING_TOKENS: Final = 32_768
-"""Assumed for a stored reasoning item that the gateway has not seen."""
+"""Token count assumed for a stored reasoning item that the gateway has not seen."""
 _COMPACTED_TOKENS_MAX: Final = 8_192
 _EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
 """OpenAI's limit for all inputs of one request."""
@@ -41,13 +41,13 @@ _COST_USD_MAX: Final = 1e6
 
 
 class Chat(Api):
-    """`POST /chat/completions`."""
+    """Adapter for OpenAI's `POST /chat/completions`."""
 
     has_limit = True
     history_key = "messages"
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Also asks for usage at the end of a stream."""
+        """Computes a request's token bounds and enables usage reporting if it streams."""
         body = asked.body
         _inspect_generation(asked, body.get("messages"))
         # Local servers take -1 for "no limit".
@@ -61,7 +61,7 @@ class Chat(Api):
             asked.added.append("stream_options")
 
     def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Leaves the choice of key to a client that sends `max_tokens`."""
+        """Applies an output token limit, using `chat_keys` unless the client set `max_tokens`."""
         body = dict(asked.body)
         stated = {key: value for key in _CHAT_LIMITS if (value := body.pop(key, None))}
         if "max_tokens" not in stated:
@@ -71,7 +71,7 @@ class Chat(Api):
         }
 
     def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
-        """Counts the same content as Responses input; chat has no count endpoint of its own."""
+        """Builds a Responses API token-count request, since chat has no count endpoint."""
         if "input_audio_mtok" in asked.input_kinds:
             return None
         items: list[Json] = []
@@ -84,12 +84,12 @@ class Chat(Api):
             items.append({"role": "user", "content": parts or ""})
         schemas = [asked.body.get(key) for key in ("tools", "functions", "response_format")]
         if any(schemas):
-            # The padding stands for the instructions that the provider adds for them.
+            # The padding approximates the provider's instructions for these schemas.
             items.append({"role": "user", "content": [_json_part([*schemas, "x " * 200])]})
         return _COUNT_PATH, {"model": asked.model, "input": items}
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """Collects finish reasons and the last usage."""
+        """Records a stream chunk's finish reason and usage."""
         state.answer |= texts_of(event, "model", "service_tier")
         for choice in as_objects(event.get("choices")):
             state.finished |= bool(choice.get("finish_reason"))
@@ -101,7 +101,7 @@ class Chat(Api):
                 state.complete = True
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Also reads the fields in which compatible providers deviate from OpenAI."""
+        """Extracts token usage, including non-standard fields of OpenAI-compatible providers."""
         usage = _read_usage(asked, answer, "chat", "prompt_tokens_details")
         if usage is None:
             return None
@@ -117,13 +117,13 @@ class Chat(Api):
 
 
 class Responses(Api):
-    """`POST /responses`."""
+    """Adapter for OpenAI's `POST /responses`."""
 
     has_limit = True
     history_key = "input"
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Also collects references to stored input."""
+        """Computes a request's token bounds and collects its references to stored input."""
         body = asked.body
         _inspect_generation(asked, body.get("input"))
         asked.output_tokens = read_whole(body, "max_output_tokens")
@@ -147,13 +147,13 @@ class Responses(Api):
         return asked.body | {"max_output_tokens": tokens}
 
     def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
-        """The count endpoint does not accept stored prompts."""
+        """Builds a token-count request; returns None for stored prompts, which are unsupported."""
         if asked.body.get("prompt"):
             return None
         return _COUNT_PATH, {key: asked.body[key] for key in _COUNT_KEYS if key in asked.body}
 
     def read_event(self, state: StreamState, event: Json) -> None:
-        """The terminal event carries the whole response."""
+        """Records the terminal stream event, which contains the complete response."""
         kind = event.get("type")
         if kind in (
             "response.completed",
@@ -166,7 +166,7 @@ class Responses(Api):
             state.failed |= kind == "response.failed"
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Also reports the sizes of the response, its items and its conversation."""
+        """Extracts token usage and the sizes of the stored response, items and conversation."""
         usage = _read_usage(asked, answer, "responses", "input_tokens_details")
         if usage is None:
             return None
@@ -182,22 +182,22 @@ class Responses(Api):
 
 
 class Compaction(Responses):
-    """`POST /responses/compact`, which takes no output maximum."""
+    """Adapter for OpenAI's `POST /responses/compact`, which accepts no output token limit."""
 
     has_limit = False
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Assumes that the summary is no longer than the input."""
+        """Computes token bounds, assuming that the summary is no longer than the input."""
         super().inspect(asked)
         longest = UNBOUNDED_TOKENS if asked.references else asked.input_tokens
         asked.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
 
 
 class Embeddings(Api):
-    """`POST /embeddings`."""
+    """Adapter for OpenAI's `POST /embeddings`."""
 
     def inspect(self, asked: ModelRequest) -> None:
-        """Bounds the total of all inputs; arrays of token IDs are counted exactly."""
+        """Computes an upper bound on input tokens. Arrays of token IDs are counted exactly."""
         if asked.body.get("stream"):
             raise Refusal("request", "embeddings cannot be streamed")
         asked.is_batch = True
@@ -210,7 +210,7 @@ class Embeddings(Api):
             asked.input_tokens = min(asked.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
 
     def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
-        """Reads `usage.prompt_tokens`."""
+        """Extracts the input token count from `usage.prompt_tokens`."""
         return _read_usage(asked, answer, "embeddings", "prompt_tokens_details")
 
 
@@ -258,7 +258,7 @@ def _read_usage(asked: ModelRequest, answer: Json, flavor: str, details_key: str
         counts["cache_write_12h_tokens"] = counts.get("cache_write_tokens", 0)
     usage = Usage([("", counts)], as_text(answer.get("model")), texts_of(answer, "service_tier"))
     cost = reported.get("cost")
-    # With the user's own upstream key, OpenRouter's figure is only its fee.
+    # With a user-supplied upstream key (BYOK), OpenRouter's `cost` is only its fee.
     if type(cost) in {int, float} and 0 <= cost <= _COST_USD_MAX and not reported.get("is_byok"):
         usage.cost_usd = cost
     return usage
