@@ -342,11 +342,11 @@ def test_logs_are_followed_to_the_end(node: ApiFixture, maxwell: Maxwell) -> Non
     node.engine.add("a")
     node.engine.write("a", b"one\n")
 
-    def go_on() -> None:
+    def write_and_exit() -> None:
         node.engine.write("a", b"two\n")
         node.engine.end("a")
 
-    threading.Timer(0.2, go_on).start()
+    threading.Timer(0.2, write_and_exit).start()
     assert maxwell("logs", "-qf", "a").out == "one\ntwo\n"
 
 
@@ -397,12 +397,12 @@ def test_top_renders_and_handles_keys(node: ApiFixture) -> None:
         def shows(text: bytes, *, without: bytes = b"nothing") -> None:
             """Waits for a complete frame that contains `text` but not `without`."""
 
-            def look() -> bool:
+            def frame_matches() -> bool:
                 sample()
                 frames = bytes(drawn).split(BEGIN.encode())[1:-1]
                 return any(text in frame and without not in frame for frame in frames)
 
-            await_true(text.decode(), look, while_runs=top)
+            await_true(text.decode(), frame_matches, while_runs=top)
             drawn.clear()
 
         shows(b"busy")

@@ -89,7 +89,7 @@ def test_suspended_time_does_not_count_toward_duration() -> None:
     """Time spent suspended does not count toward the run's duration."""
     pauses: list[int] = []
 
-    def stand_still(*_: object) -> None:
+    def simulate_suspend(*_: object) -> None:
         began = time.monotonic_ns()
         cells = cells_of(os.getpid())
         await_true("cells stand still", lambda: {state(pid) for pid in cells} == {"T"})
@@ -97,16 +97,18 @@ def test_suspended_time_does_not_count_toward_duration() -> None:
             time.sleep(0.01)
         pauses.append(time.monotonic_ns() - began)
 
-    def press_once(view: NodeView) -> None:
+    def suspend_once(view: NodeView) -> None:
         del view
         if not pauses:
             signal.raise_signal(signal.SIGTSTP)
 
-    before = signal.signal(signal.SIGTSTP, stand_still)
+    before = signal.signal(signal.SIGTSTP, simulate_suspend)
     try:
         spin = process("spin", "samples:spin.wasm", funds="90 J")
-        result = run([spin], on_view=press_once, deterministic=False, duration="1 s", budget="90 J")
-        assert signal.getsignal(signal.SIGTSTP) is stand_still
+        result = run(
+            [spin], on_view=suspend_once, deterministic=False, duration="1 s", budget="90 J"
+        )
+        assert signal.getsignal(signal.SIGTSTP) is simulate_suspend
     finally:
         signal.signal(signal.SIGTSTP, before)
     assert len(pauses) == 1

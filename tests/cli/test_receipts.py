@@ -67,7 +67,7 @@ def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "says"),
+    ("arguments", "code", "expected_text"),
     [
         (("receipt", "show", "run", "--out", "x"), 2, "need a process"),
         (("receipt", "show", "run", "nobody"), 2, "MX1001"),
@@ -88,14 +88,14 @@ def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
     ],
 )
 def test_failures(
-    maxwell: Maxwell, folder: Path, arguments: tuple[str, ...], code: int, says: str
+    maxwell: Maxwell, folder: Path, arguments: tuple[str, ...], code: int, expected_text: str
 ) -> None:
     Path("text").write_text("{}")
     Path("empty").write_bytes(b"")
     Path("bomb").write_bytes(b"\x82" * 100_000)
     result = maxwell(*arguments)
     assert result.code == code, result.err
-    assert says in result.err.lower() or says in result.err
+    assert expected_text in result.err.lower() or expected_text in result.err
     assert result.err.count("error: ") == 1
     assert "hint: " in result.err or code == 1
     assert "BUG" not in result.err

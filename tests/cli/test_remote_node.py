@@ -45,7 +45,7 @@ SHOW: Final = """
 
 
 @pytest.fixture(scope="module")
-def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, str]]:
+def remote_daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, str]]:
     listeners = Listeners(None, BindAddress("127.0.0.1", 0))
     with serving(tmp_path_factory.mktemp("node"), listeners) as served:
         address = listeners.address(TOKEN)
@@ -55,9 +55,9 @@ def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ApiFixture, 
 
 @pytest.fixture
 def node(
-    far: tuple[ApiFixture, str], maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+    remote_daemon: tuple[ApiFixture, str], maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ApiFixture]:
-    served, address = far
+    served, address = remote_daemon
     monkeypatch.setenv("MAXWELL_NODE", address)
     yield served
     served.reset()

@@ -218,10 +218,10 @@ def test_interrupt_before_start_leaves_no_directory(
 ) -> None:
     del fleet
 
-    def compile_for_long(*_: object, **__: object) -> None:
+    def interrupt_compilation(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(hypervisor, "run_fleet", compile_for_long)
+    monkeypatch.setattr(hypervisor, "run_fleet", interrupt_compilation)
     assert maxwell("run", target, "--out", "out").code == 130
     assert not (here / "out").exists()
 

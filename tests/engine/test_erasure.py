@@ -60,9 +60,9 @@ def test_a_churner_pays_for_what_it_frees_and_a_tidy_program_does_not(tmp_path: 
     assert died["churner"].integer("freed_bits") == churner.freed_bits
 
 
-@pytest.mark.parametrize(("seconds", "keeping_is_dearer"), [(5, False), (20, True)])
+@pytest.mark.parametrize(("seconds", "keeping_costs_more"), [(5, False), (20, True)])
 def test_keeping_memory_costs_more_beyond_break_even_time(
-    seconds: int, keeping_is_dearer: bool
+    seconds: int, keeping_costs_more: bool
 ) -> None:
     pauses, mib = 3, 4
     bills: dict[str, ProcessRecord] = {}
@@ -87,7 +87,7 @@ def test_keeping_memory_costs_more_beyond_break_even_time(
     more_tax = discard.tax_credits - keep.tax_credits
     assert more_tax == pytest.approx((pauses - 1) * mib * TAX_PER_MIB, rel=0.02)
     per_use = (saved_rent / pauses, discarded_mib / pauses * TAX_PER_MIB)
-    assert (per_use[0] > per_use[1]) is keeping_is_dearer
+    assert (per_use[0] > per_use[1]) is keeping_costs_more
 
 
 def test_rent_for_leaked_memory_grows_superlinearly() -> None:

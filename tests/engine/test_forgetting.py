@@ -73,25 +73,25 @@ class EngineHarness:
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[EngineHarness]:
+def harness(tmp_path: Path) -> Iterator[EngineHarness]:
     with ExitStack() as stack:
-        small = EngineHarness(stack, tmp_path)
-        yield small
-        small.engine.stop("killed", "the test is over")
+        harness = EngineHarness(stack, tmp_path)
+        yield harness
+        harness.engine.stop("killed", "the test is over")
 
 
-def test_exited_processes_leave_no_state(small: EngineHarness) -> None:
-    engine = small.engine
-    small.start("too-poor-to-be-admitted", funds_uj=1)
-    moved = small.start("moved")
+def test_exited_processes_leave_no_state(harness: EngineHarness) -> None:
+    engine = harness.engine
+    harness.start("too-poor-to-be-admitted", funds_uj=1)
+    moved = harness.start("moved")
     for _ in range(3):
         before = moved.pid
         moved.revoking = True
         engine.send(moved, {"op": "revoke", "pid": before})
-        await_true("it is elsewhere", lambda: small.step() or moved.pid != before)  # noqa: B023
+        await_true("it is elsewhere", lambda: harness.step() or moved.pid != before)  # noqa: B023
     engine.placement.kill("moved", "it was wanted no more")
     engine.placement.apply_kills()
-    await_true("all have ended", lambda: small.step() or not engine.processes.known)
+    await_true("all have ended", lambda: harness.step() or not engine.processes.known)
     ledger = engine.economy.ledger
     assert ledger.balance("a") == 10**9 - moved.paid_credits
     for pid in range(1, engine.processes.new_pid()):

@@ -350,7 +350,7 @@ def test_information_example_matches_documentation(tmp_path: Path) -> None:
 def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
     """With equal bids, quality weighting gives the learner more CPU time than a busy loop."""
 
-    def learnt(node: dict[str, Any], out: Path | None = None) -> Run:
+    def run_learner(node: dict[str, Any], out: Path | None = None) -> Run:
         return run(
             [
                 predictor("learner", "samples:learner.wasm", bid_ppm=2_000_000),
@@ -363,8 +363,8 @@ def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
             **node,
         )
 
-    plain = learnt({})
-    ranked = learnt({"quality_bits_per_joule": 10_000}, tmp_path / "out")
+    plain = run_learner({})
+    ranked = run_learner({"quality_bits_per_joule": 10_000}, tmp_path / "out")
     assert plain["learner"].bits_q32 == ranked["learner"].bits_q32
     # Unweighted, the learner gets half the core; weighted, nearly all after the first epoch.
     assert ranked["learner"].died_ns < 0.85 * plain["learner"].died_ns

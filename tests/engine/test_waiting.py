@@ -50,7 +50,7 @@ def test_blocked_host_call_is_not_billed_as_cpu_time(tmp_path: Path) -> None:
     others = children()
     stopped = False
 
-    def stop_or_go(view: NodeView) -> None:
+    def toggle_cells(view: NodeView) -> None:
         nonlocal stopped
         stopped = not stopped and view.elapsed_ns < 1_800_000_000
         for pid in children() - others:
@@ -62,7 +62,7 @@ def test_blocked_host_call_is_not_billed_as_cpu_time(tmp_path: Path) -> None:
         budget="100 J",
         duration="2 s",
         deterministic=False,
-        on_view=stop_or_go,
+        on_view=toggle_cells,
     )
     (cell,) = alone.report.record.cells
     assert alone["reader"].outcome == "deadline"

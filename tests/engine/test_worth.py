@@ -94,13 +94,13 @@ def test_repeated_output_lowers_share_and_is_explained(tmp_path: Path) -> None:
     write(tmp_path, "reader", chatter(step=1))
     agents = [process(name, f"{name}.wasm", funds="9 J", bid_ppm=2_000_000) for name in NAMES]
 
-    def served(out: Path, **node: object) -> dict[str, float]:
+    def energy_shares(out: Path, **node: object) -> dict[str, float]:
         found = run(agents, base=tmp_path, duration="1 s", out=out, **node)
         energy = {name: found[name].energy_uj for name in NAMES}
         return {name: energy[name] / sum(energy.values()) for name in NAMES}
 
-    plain = served(tmp_path / "plain")
-    weighted = served(tmp_path / "weighed", quality_bits_per_joule=100)
+    plain = energy_shares(tmp_path / "plain")
+    weighted = energy_shares(tmp_path / "weighed", quality_bits_per_joule=100)
     assert abs(plain["parrot"] - 0.5) < 0.1
     assert weighted["parrot"] < 0.3
     events = {e.text("process") for e in read_events(tmp_path / "weighed/events.jsonl")

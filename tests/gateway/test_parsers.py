@@ -123,7 +123,7 @@ def test_input_token_upper_bounds() -> None:
 
 
 @pytest.mark.parametrize(
-    ("api", "more", "says"),
+    ("api", "more", "expected_text"),
     [
         (RESPONSES, {"tools": [{"type": "code_interpreter"}]}, "'code_interpreter' is not served"),
         (MESSAGES, {"tools": [{"type": "web_search_20250305"}]}, "'web_search_20250305'"),
@@ -141,9 +141,9 @@ def test_input_token_upper_bounds() -> None:
     ],
 )
 def test_requests_with_unbounded_cost_are_rejected(
-    api: object, more: dict[str, object], says: str
+    api: object, more: dict[str, object], expected_text: str
 ) -> None:
-    with pytest.raises(Refusal, match=says):
+    with pytest.raises(Refusal, match=expected_text):
         parse_request(api, body(**more))  # type: ignore[arg-type]
 
 

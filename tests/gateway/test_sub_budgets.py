@@ -39,7 +39,7 @@ def test_sub_budget_limits_its_holder(start: StartRun) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wish", "status", "says"),
+    ("payload", "status", "expected_text"),
     [
         ({"spend_max": "1 USD"}, 402, "0.01 USD are left"),
         ({"budget": "1 MJ"}, 402, "100 kJ"),
@@ -49,12 +49,12 @@ def test_sub_budget_limits_its_holder(start: StartRun) -> None:
     ],
 )
 def test_invalid_or_unaffordable_sub_budget_is_rejected(
-    start: StartRun, wish: object, status: int, says: str
+    start: StartRun, payload: object, status: int, expected_text: str
 ) -> None:
     purse = Purse(100 * KILOJOULE, 10_000)
     with start(purse) as run:
-        response = run.http().post("/parts", json=wish)
+        response = run.http().post("/parts", json=payload)
         assert response.status_code == status
-        assert says in response.json()["error"]["message"]
+        assert expected_text in response.json()["error"]["message"]
         assert run.http().delete("/parts").status_code == 400
     assert purse.cost.free == 10_000

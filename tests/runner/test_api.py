@@ -135,13 +135,13 @@ def test_process_names_are_generated_and_unique() -> None:
 def test_resolver_can_be_a_callable() -> None:
     seen: list[str] = []
 
-    def judge(line: str) -> bool:
+    def resolver(line: str) -> bool:
         seen.append(line)
         return line.endswith("3")
 
     hypervisor = make_hypervisor()
     hypervisor.sponsor("academy", escrow="1 J")
-    hypervisor.reward("threes", sponsor="academy", resolver=judge, pays="1 mJ")
+    hypervisor.reward("threes", sponsor="academy", resolver=resolver, pays="1 mJ")
     scientist = hypervisor.spawn("samples:scientist.wasm", args=PRIMES, rewards=["threes"])
     hypervisor.run()
     record = scientist.record
@@ -167,12 +167,12 @@ def test_callable_resolver_uses_stream_and_base_rate() -> None:
 
 
 def test_resolver_exception_pays_nothing() -> None:
-    def judge(line: str) -> bool:
+    def resolver(line: str) -> bool:
         raise ValueError(line)
 
     hypervisor = make_hypervisor()
     hypervisor.sponsor("academy", escrow="1 J")
-    hypervisor.reward("never", sponsor="academy", resolver=judge, pays="1 mJ")
+    hypervisor.reward("never", sponsor="academy", resolver=resolver, pays="1 mJ")
     hypervisor.spawn("samples:scientist.wasm", args=["1000000", "1001000"], rewards=["never"])
     report = hypervisor.run()
     check_sums(report)
@@ -385,10 +385,10 @@ def test_spawn_options_reach_process_config(tmp_path: Path) -> None:
 def test_on_output_receives_raw_bytes(tmp_path: Path) -> None:
     captured: list[tuple[str, str, bytes, int]] = []
 
-    def take(process: str, stream: str, data: bytes, lost_bytes: int) -> None:
+    def on_output(process: str, stream: str, data: bytes, lost_bytes: int) -> None:
         captured.append((process, stream, data, lost_bytes))
 
-    hypervisor = make_hypervisor(on_output=take)
+    hypervisor = make_hypervisor(on_output=on_output)
     hypervisor.spawn("samples:hello.wasm", args=["Ada"], funds="1 J")
     hypervisor.run()
     assert captured == [("hello", "stdout", b"hello, Ada\n", 0)]
@@ -452,7 +452,7 @@ def test_concurrent_hypervisors_are_isolated() -> None:
     """Concurrent hypervisors share no state, so identical runs give identical reports."""
     from concurrent.futures import ThreadPoolExecutor
 
-    def go(_: int) -> str:
+    def run_once(_: int) -> str:
         hypervisor = make_hypervisor(duration="500 ms")
         hypervisor.spawn("samples:leech.wasm", funds="9 J")
         hypervisor.spawn("samples:spin.wasm", funds="9 J")
@@ -461,6 +461,6 @@ def test_concurrent_hypervisors_are_isolated() -> None:
         return str(report.record)
 
     with ThreadPoolExecutor(2) as pool:
-        records = set(pool.map(go, range(2)))
+        records = set(pool.map(run_once, range(2)))
     assert len(records) == 1
     assert leftover_directories() == set()

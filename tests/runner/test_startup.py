@@ -36,7 +36,7 @@ HEAVY = {
 
 
 @pytest.fixture
-def noted(tmp_path):
+def traced_cli(tmp_path):
     """Returns a function that runs the CLI and reports its subprocesses and imports."""
 
     def run(*words, **variables):
@@ -57,10 +57,10 @@ def spawned_entry_points(trace):
     return [word for command in trace["started"] for word in command if "maxwell.engine." in word]
 
 
-def test_warm_start_spawns_only_a_cell(noted):
-    first, _ = noted("run", "samples:hello.wasm")
+def test_warm_start_spawns_only_a_cell(traced_cli):
+    first, _ = traced_cli("run", "samples:hello.wasm")
     assert "maxwell.engine.drivers.wasm.compile_main" in spawned_entry_points(first)
-    second, result = noted("run", "samples:hello.wasm", "--", "Ada")
+    second, result = traced_cli("run", "samples:hello.wasm", "--", "Ada")
     assert (second["code"], result.stdout.splitlines()[0]) == (0, "hello, Ada")
     assert len(second["started"]) == 1, "one process"
     assert spawned_entry_points(second) == ["maxwell.engine.cells.main"]
@@ -73,11 +73,11 @@ def test_warm_start_spawns_only_a_cell(noted):
     assert lines[2].endswith("conservation ok")
 
 
-def test_new_module_reuses_cached_calibration(noted, tmp_path):
-    noted("run", "samples:hello.wasm")
+def test_new_module_reuses_cached_calibration(traced_cli, tmp_path):
+    traced_cli("run", "samples:hello.wasm")
     (record,) = (tmp_path / "cache").glob("measured/*/calibration/*.json")
     before = record.read_bytes()
-    other, _ = noted("run", "samples:scientist.wasm", "--", "10", "20")
+    other, _ = traced_cli("run", "samples:scientist.wasm", "--", "10", "20")
     assert "maxwell.engine.drivers.wasm.compile_main" in spawned_entry_points(other)
     assert record.read_bytes() == before
 
@@ -92,8 +92,8 @@ def test_new_module_reuses_cached_calibration(noted, tmp_path):
               "COMP_CWORD": "2"}),
     ],
 )  # fmt: skip
-def test_help_version_and_completion_do_not_import_engine(noted, words, variables):
-    trace, _ = noted(*words, **variables)
+def test_help_version_and_completion_do_not_import_engine(traced_cli, words, variables):
+    trace, _ = traced_cli(*words, **variables)
     assert trace["started"] == []
     assert (HEAVY | {"msgspec"}) & set(trace["modules"]) == set()
 
@@ -104,17 +104,19 @@ def admitted(cache, directory, path):
     return admissions.admit_all([("hello", path)])[path]
 
 
-@pytest.mark.parametrize("is_kept", [False, True])
-def test_artifact_in_use_is_never_overwritten(tmp_path, is_kept):
+@pytest.mark.parametrize("use_cache", [False, True])
+def test_artifact_in_use_is_never_overwritten(tmp_path, use_cache):
     """Readmission replaces the artifact; truncating it in place would crash a running cell."""
     path = resolve_module("samples:hello.wasm", tmp_path)
-    admissions = Admissions(tmp_path, tmp_path / "cache" if is_kept else None, child_environment())
+    admissions = Admissions(
+        tmp_path, tmp_path / "cache" if use_cache else None, child_environment()
+    )
     artifact = admissions.admit_all([("a", path)])[path].artifact
     with artifact.open("rb") as running:
         code = running.read()
         again = admissions.admit_all([("b", path)])[path]
         assert again.artifact == artifact
-        assert again.info.cached == is_kept
+        assert again.info.cached == use_cache
         assert os.fstat(running.fileno()).st_ino != artifact.stat().st_ino
         assert os.pread(running.fileno(), len(code) + 1, 0) == code
     assert [file.name for file in tmp_path.glob("*.*")] == [artifact.name], "no drafts are left"

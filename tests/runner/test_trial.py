@@ -304,10 +304,10 @@ def test_file_deleted_during_copy_is_skipped(tmp_path, monkeypatch):
     (tmp_path / "data").mkdir()
     walk = os.walk
 
-    def before_it_vanished(top, **options):
+    def walk_with_deleted_file(top, **options):
         for root, folders, names in walk(top, **options):
             yield root, folders, [*names, "gone"]
 
-    monkeypatch.setattr("os.walk", before_it_vanished)
+    monkeypatch.setattr("os.walk", walk_with_deleted_file)
     worker = {**SCIENTIST, "dirs": {"/data": "data"}}
     assert priced_fleet(fleet(tmp_path, [primes()], [worker])).rewards[0].cost_credits

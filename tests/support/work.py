@@ -13,11 +13,11 @@ def calls_of(function: Callable[[], object]) -> int:
     """Counts the Python calls, C calls and generator resumptions in `function`."""
     count = 0
 
-    def see(frame: object, event: str, argument: object) -> None:
+    def on_event(frame: object, event: str, argument: object) -> None:
         nonlocal count
         count += event in ("call", "c_call")
 
-    sys.setprofile(see)
+    sys.setprofile(on_event)
     try:
         function()
     finally:
