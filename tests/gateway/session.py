@@ -8,7 +8,7 @@ from maxwell.gateway.purse import Purse
 from maxwell.records.amount import NOTHING
 from support.provider import Behavior, serving
 
-from .conftest import Run, ThreadGateway
+from .conftest import GatewayHarness, ThreadGateway
 
 SERVICES = ("openai", "anthropic", "azure", "gemini", "openrouter", "ollama")
 APIS = {
@@ -40,7 +40,7 @@ class Session:
         self.provider = provider
         self.invoice = provider.invoice
         self.steps = []
-        self.run = Run(ThreadGateway(purse, on_step=self.steps.append), environ)
+        self.run = GatewayHarness(ThreadGateway(purse, on_step=self.steps.append), environ)
         self.http = self.run.http()
         self.http.headers["anthropic-version"] = "2023-06-01"
         self.http.timeout = 50

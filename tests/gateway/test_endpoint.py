@@ -17,17 +17,17 @@ from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.purse import Purse
 
-from .conftest import Run
+from .conftest import GatewayHarness
 from .provider import OPENAI_KEY, Provider
-from .test_clients import CHAT_MICROUSD, MINI, ask
+from .test_clients import CHAT_MICROUSD, MINI, user_messages
 
-BODY = {"model": MINI, "messages": ask("?")}
+BODY = {"model": MINI, "messages": user_messages("?")}
 
 
 def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
     purse = Purse(None, 500_000)
     gateway = Gateway(purse)
-    run = Run(gateway, provider.environ)
+    run = GatewayHarness(gateway, provider.environ)
     try:
         headers = {"Authorization": f"Bearer {gateway.key}"}
         transport = httpx2.HTTPTransport(uds=str(gateway.socket_path))
@@ -49,7 +49,7 @@ def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
 
 def test_gateway_starts_on_first_connection() -> None:
     gateway = Gateway(Purse(None, 500_000))
-    run = Run(gateway, {"MAXWELL_TARIFF": "/nonexistent"})
+    run = GatewayHarness(gateway, {"MAXWELL_TARIFF": "/nonexistent"})
     try:
         assert gateway._process is None
         with run.http() as client:
@@ -67,12 +67,17 @@ def test_killed_gateway_charges_reservation_and_restarts(
 ) -> None:
     purse = Purse(None, 500_000)
     gateway = Gateway(purse)
-    run = Run(gateway, provider.environ)
+    run = GatewayHarness(gateway, provider.environ)
     try:
         client = run.http()
         client.timeout = 50
         assert client.post("/openai/v1/chat/completions", json=BODY).status_code == 200
-        held = {"model": MINI, "messages": ask("hold"), "max_tokens": 1_000, "stream": True}
+        held = {
+            "model": MINI,
+            "messages": user_messages("hold"),
+            "max_tokens": 1_000,
+            "stream": True,
+        }
         with pytest.raises(httpx2.TimeoutException):
             client.post("/openai/v1/chat/completions", json=held, timeout=0.5)
         gateway._process.kill()
@@ -123,7 +128,7 @@ def test_spawn_failure_refuses_connections(
 ) -> None:
     monkeypatch.setattr(sys, "executable", "/nonexistent/python")
     gateway = Gateway(Purse(None, 1))
-    run = Run(gateway, {"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
+    run = GatewayHarness(gateway, {"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
     try:
         with pytest.raises(httpx2.TransportError):
             run.http().get("/openai/v1/models")

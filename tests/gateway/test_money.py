@@ -14,7 +14,7 @@ from maxwell.records.amount import NOTHING, Amount
 
 from .conftest import KILOJOULE, StartRun, wait_until
 from .provider import Provider
-from .test_clients import CHAT_MICROUSD, MINI, SONNET, ask
+from .test_clients import CHAT_MICROUSD, MINI, SONNET, user_messages
 
 SPEND_LIMIT_MICROUSD = 10 * CHAT_MICROUSD
 """A spend limit that covers ten calls."""
@@ -28,7 +28,7 @@ def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: Sta
         def call(_: int) -> int:
             try:
                 client.chat.completions.create(
-                    model=MINI, messages=ask("slow"), max_completion_tokens=500
+                    model=MINI, messages=user_messages("slow"), max_completion_tokens=500
                 )
             except openai.APIStatusError as error:
                 return error.status_code
@@ -60,7 +60,7 @@ def test_parallel_calls_without_a_maximum_share_the_purse(start: StartRun) -> No
 
         def call(_: int) -> int:
             try:
-                client.chat.completions.create(model=MINI, messages=ask("slow"))
+                client.chat.completions.create(model=MINI, messages=user_messages("slow"))
             except openai.APIStatusError as error:
                 return error.status_code
             return 200
@@ -85,7 +85,10 @@ def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str
                 text = f"cut {events:02}"
                 if interface == "chat":
                     stream = run.openai(max_retries=0).chat.completions.create(
-                        model=MINI, messages=ask(text), stream=True, max_completion_tokens=9_000
+                        model=MINI,
+                        messages=user_messages(text),
+                        stream=True,
+                        max_completion_tokens=9_000,
                     )
                 elif interface == "responses":
                     stream = run.openai(max_retries=0).responses.create(
@@ -93,7 +96,7 @@ def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str
                     )
                 else:
                     stream = run.anthropic(max_retries=0).messages.create(
-                        model=SONNET, messages=ask(text), stream=True, max_tokens=9_000
+                        model=SONNET, messages=user_messages(text), stream=True, max_tokens=9_000
                     )
                 list(stream)
                 completed = True
@@ -115,7 +118,9 @@ def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str
 def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
-        run.openai().chat.completions.create(model=MINI, messages=ask("silent"), max_tokens=1_000)
+        run.openai().chat.completions.create(
+            model=MINI, messages=user_messages("silent"), max_tokens=1_000
+        )
         (bill,) = run.close()
     assert bill.reserve_charged == 1
     assert bill.cost_microusd > 600
@@ -129,11 +134,11 @@ def test_provider_timeout_or_disconnect_is_charged_its_reservation(
     with start(purse, silence_s_max=0.2) as run:
         with pytest.raises(openai.InternalServerError, match="has sent nothing"):
             run.openai(max_retries=0).chat.completions.create(
-                model=MINI, messages=ask("hold"), max_tokens=1_000
+                model=MINI, messages=user_messages("hold"), max_tokens=1_000
             )
         with pytest.raises(openai.InternalServerError, match="broke off"):
             run.openai(max_retries=0).chat.completions.create(
-                model=MINI, messages=ask("break"), max_tokens=1_000
+                model=MINI, messages=user_messages("break"), max_tokens=1_000
             )
         (bill,) = run.close()
     assert (bill.calls, bill.failed, bill.reserve_charged) == (2, 2, 2)
@@ -144,7 +149,9 @@ def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun)
     purse = Purse(None, 500_000)
     with start(purse, {"OPENAI_BASE_URL": "http://127.0.0.1:1/v1"}) as run:
         with pytest.raises(openai.InternalServerError, match=r"127\.0\.0\.1:1"):
-            run.openai(max_retries=0).chat.completions.create(model=MINI, messages=ask("?"))
+            run.openai(max_retries=0).chat.completions.create(
+                model=MINI, messages=user_messages("?")
+            )
         (bill,) = run.close()
     assert (bill.calls, bill.failed, bill.cost_microusd) == (1, 1, 0)
 
@@ -153,13 +160,15 @@ def test_call_is_settled_after_client_disconnects(provider: Provider, start: Sta
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)
-        stream = client.chat.completions.create(model=MINI, messages=ask("step"), stream=True)
+        stream = client.chat.completions.create(
+            model=MINI, messages=user_messages("step"), stream=True
+        )
         next(iter(stream))
         stream.close()
         provider.steps.release(100)
         with pytest.raises(openai.APITimeoutError):
             client.with_options(timeout=0.1).chat.completions.create(
-                model=MINI, messages=ask("hold")
+                model=MINI, messages=user_messages("hold")
             )
         provider.released.set()
         wait_until(lambda: purse.reserved == NOTHING)
@@ -175,7 +184,9 @@ def test_call_is_settled_when_client_stalls(
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)
-        stream = client.chat.completions.create(model=MINI, messages=ask("flood"), stream=True)
+        stream = client.chat.completions.create(
+            model=MINI, messages=user_messages("flood"), stream=True
+        )
         wait_until(lambda: purse.spent.cost_microusd == CHAT_MICROUSD)
         assert purse.reserved == NOTHING
         with pytest.raises((openai.APIError, httpx2.HTTPError)):
@@ -186,7 +197,9 @@ def test_call_is_settled_when_client_stalls(
 def test_stream_events_are_not_buffered(provider: Provider, start: StartRun) -> None:
     with start(Purse(None, 500_000)) as run:
         stream = iter(
-            run.openai().chat.completions.create(model=MINI, messages=ask("step"), stream=True)
+            run.openai().chat.completions.create(
+                model=MINI, messages=user_messages("step"), stream=True
+            )
         )
         # The provider sends each event only after the client has received the previous one.
         for _ in range(8):
@@ -202,7 +215,7 @@ def test_calls_in_flight_at_shutdown_are_charged(provider: Provider, start: Star
         call = pool.submit(
             run.openai(max_retries=0).chat.completions.create,
             model=MINI,
-            messages=ask("hold"),
+            messages=user_messages("hold"),
             max_tokens=1_000,
         )
         wait_until(lambda: len(provider.seen) == 1)
@@ -217,7 +230,7 @@ def test_calls_in_flight_at_shutdown_are_charged(provider: Provider, start: Star
 def test_cpu_time_and_calls_share_one_energy_limit(start: StartRun) -> None:
     purse = Purse(1_000_000_000, kept_uj=100_000_000)
     with start(purse) as run:
-        run.openai().chat.completions.create(model=MINI, messages=ask("?"))
+        run.openai().chat.completions.create(model=MINI, messages=user_messages("?"))
         (bill,) = run.close()
     assert purse.charge(Amount(energy_uj=1_000_000_000)) == Amount(energy_uj=bill.energy_uj)
     assert purse.energy.spent == 1_000_000_000

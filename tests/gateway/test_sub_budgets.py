@@ -8,7 +8,7 @@ import pytest
 from maxwell.gateway.purse import Purse
 
 from .conftest import KILOJOULE, StartRun, wait_until
-from .test_clients import CHAT_MICROUSD, MINI, ask
+from .test_clients import CHAT_MICROUSD, MINI, user_messages
 
 
 def test_sub_budget_limits_its_holder(start: StartRun) -> None:
@@ -22,18 +22,22 @@ def test_sub_budget_limits_its_holder(start: StartRun) -> None:
         ended = None
         for calls in range(10):
             try:
-                helper.chat.completions.create(model=MINI, messages=ask("?"), max_tokens=500)
+                helper.chat.completions.create(
+                    model=MINI, messages=user_messages("?"), max_tokens=500
+                )
             except openai.APIStatusError as error:
                 ended = (calls, error.status_code)
                 break
         assert ended == (4, 402)
         assert purse.spent.cost_microusd == 4 * CHAT_MICROUSD
-        run.openai().chat.completions.create(model=MINI, messages=ask("?"), max_tokens=500)
+        run.openai().chat.completions.create(
+            model=MINI, messages=user_messages("?"), max_tokens=500
+        )
         bearer = {"Authorization": f"Bearer {sub_budget_key}"}
         assert http.delete("/parts", headers=bearer).status_code == 204
         wait_until(lambda: purse.cost.free == 10_000 - 5 * CHAT_MICROUSD)
         with pytest.raises(openai.AuthenticationError):
-            helper.chat.completions.create(model=MINI, messages=ask("?"))
+            helper.chat.completions.create(model=MINI, messages=user_messages("?"))
         (bill,) = run.close()
     assert bill.calls == 5
 
