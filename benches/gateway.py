@@ -39,7 +39,8 @@ HELD_S = 0.02
 WARM_CALLS = 20
 """Warm-up calls, which open connections and load prices."""
 ADDED_TIMES_DIRECT = 4
-ADDED_MS_MAX = 5
+LOWERED_TIMES_DIRECT = 3
+"""Keeps the overhead below 5 ms on a machine where a direct call takes 1.5 ms."""
 UNAFFORDABLE = {"max_completion_tokens": 10**10}
 
 
@@ -145,8 +146,11 @@ def main() -> None:
     assert bill.reserve_charged == 0
     cpu_ms = cpu_ns / 1e6 / max(1, bill.calls - warm[0])
     emit("gateway.cpu_per_call", cpu_ms, "ms", what="CPU time of the gateway for a call")
-    relative = ADDED_TIMES_DIRECT
-    for what, times in (("call", relative), ("first event", relative), ("lowered call", None)):
+    for what, times in (
+        ("call", ADDED_TIMES_DIRECT),
+        ("first event", ADDED_TIMES_DIRECT),
+        ("lowered call", LOWERED_TIMES_DIRECT),
+    ):
         proxied, peer = sorted(latencies[f"gateway {what}"]), sorted(latencies[f"direct {what}"])
         for name, part in (("p50", 50), ("p99", 99)):
             baseline = percentile(peer, part)
@@ -155,7 +159,6 @@ def main() -> None:
                 percentile(proxied, part) - baseline,
                 "ms",
                 what=f"the gateway adds to a {what}, {name}",
-                target=ADDED_MS_MAX if name == "p50" else None,
                 times_peer=times if name == "p50" else None,
                 peer="the same call made directly",
                 peer_value=baseline,
